@@ -82,6 +82,11 @@ class Dialect(Protocol):
         """Close all connections."""
 
 
+def lasting_part(identity: str) -> str:
+    """Return a database's identity without what differs after a restart of the machine."""
+    return "-".join(identity.split("-")[:2])
+
+
 def key_range(prefix: str) -> tuple[bytes, bytes]:
     """Return the first key that begins with a prefix, and a bound above all that do."""
     first = prefix.encode(errors="surrogatepass")

@@ -23,7 +23,7 @@ from clusterkit.store.protocol.placement import PARTITIONS
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.dialect import Dialect, Unavailable
+from clusterkit.store.sql.dialect import Dialect, Unavailable, lasting_part
 from clusterkit.store.sql.lane import retry_delays
 from clusterkit.store.sql.sqlite import SqliteDialect
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
@@ -69,7 +69,7 @@ async def check_state_directory(directory: Path, database: Database | None) -> N
             )
             raise _refusal(f"{problem}. If that is intended and you need the data", f"delete {note}")
         return
-    if former_identity == _lasting_part(database.identity):
+    if former_identity == lasting_part(database.identity):
         return
     [(newest,)] = await database.query(sql.NEWEST)
     if not newest and former:
@@ -93,7 +93,7 @@ def _refusal(problem: str, last_step: str) -> ConfigError:
 
 async def note_database(directory: Path, database: Database) -> None:
     """Let the state directory of a node that has started remember its database. Raises `StateError`."""
-    text = f"{_lasting_part(database.identity)} {database.url}\n"
+    text = f"{lasting_part(database.identity)} {database.url}\n"
     await in_thread(partial(_write_note, directory / NOTE, text, entropy(8).hex()))
 
 
@@ -113,11 +113,6 @@ def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
     except (OSError, StoreError):
         return True  # it cannot be shown to be empty
     return any(not key.startswith(MARK) for replica in replicas for key in replica.entries)
-
-
-def _lasting_part(identity: str) -> str:
-    """Drop what differs after a restart of the machine."""
-    return "-".join(identity.split("-")[:2])
 
 
 def _read_note(note: Path) -> str:

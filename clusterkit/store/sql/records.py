@@ -63,14 +63,18 @@ class Record:
     system: str = ""
     """Equal for processes that share their process ids; empty if that is unknown."""
     pid: int = 0
+    database: str = ""
+    """The lasting part of its database's identity. A record with another one was copied here with the data."""
+    is_joining: bool = False
+    """Whether the node has yet to look for the members of its ring, or was removed from it."""
 
     @classmethod
-    def of_this_process(cls, ring: str, name: str, slot: str) -> Self:
+    def of_this_process(cls, ring: str, name: str, slot: str, database: str = "") -> Self:
         """Return the record of a node that does not listen yet."""
         boot, processes = boot_id(), _namespace("pid")
         network = _digest(boot or host_name(), _namespace("net"))
         system = _digest(boot, processes, host_name()) if boot and processes else ""
-        return cls(ring, name, slot=slot, network=network, system=system, pid=os.getpid())
+        return cls(ring, name, slot=slot, network=network, system=system, pid=os.getpid(), database=database)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self | None:
@@ -105,7 +109,9 @@ class Record:
             try:
                 os.kill(other.pid, 0)  # sends no signal
             except (OSError, OverflowError) as error:
-                return isinstance(error, ProcessLookupError)
+                if not isinstance(error, PermissionError):  # which means a process of another user
+                    return isinstance(error, ProcessLookupError)
+            return _is_zombie(other.pid)
         return False
 
 
@@ -127,6 +133,15 @@ def boot_id() -> str:
         return Path("/proc/sys/kernel/random/boot_id").read_text()
     except OSError:
         return ""
+
+
+def _is_zombie(pid: int) -> bool:
+    """Return whether all threads of a process have exited, and only its parent has yet to wait for it."""
+    with suppress(OSError, IndexError):
+        if Path("/proc/self").readlink().name == str(os.getpid()):  # otherwise /proc shows another namespace
+            state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+            return state[0] == b"Z" and state[17] == b"1"  # the state and the number of threads; see proc(5)
+    return False
 
 
 def _namespace(kind: str) -> str:

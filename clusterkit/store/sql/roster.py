@@ -23,7 +23,7 @@ from clusterkit.errors import ConfigError, NoQuorum, StoreError
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, entropy, now, until
-from clusterkit.store.sql.dialect import key_range
+from clusterkit.store.sql.dialect import key_range, lasting_part
 from clusterkit.store.sql.records import (
     LIVE,
     MEMBER,
@@ -50,6 +50,8 @@ _unpack = lru_cache(1_024)(Record.unpack)
 
 class Statements(Protocol):
     """The part of `clusterkit.store.sql.database.Database` that its roster uses."""
+
+    identity: str
 
     @property
     def local_host(self) -> str:
@@ -79,6 +81,7 @@ class Roster:
         self.records: tuple[Record, ...] = ()
         """The live records of the other nodes that listen, in all rings, as they were last read."""
         self._database = database
+        self._identity = lasting_part(database.identity)
         self._tasks = Tasks("roster")
         self._owner = entropy(12)
         self._claimed = b""  # the key that `claim` has chosen, until another node turns out to have it
@@ -105,7 +108,7 @@ class Roster:
         Raises `NoQuorum` and `StoreError` if the records cannot be read, and `ConfigError` if all names are taken.
         """
         candidates = list(islice(names, _MAX_NAMES))
-        self.me = Record.of_this_process(ring, candidates[0], slot)
+        self.me = Record.of_this_process(ring, candidates[0], slot, self._identity)
         await self.refresh()
         while True:
             others = [row for row in self._rows if row.owner != self._owner]
@@ -126,7 +129,7 @@ class Roster:
 
     async def announce(self, ring: str, node: NodeId) -> None:
         """Write the record of a node that listens, read the others, and keep doing both until the database closes."""
-        self._describe(ring, node)
+        self._describe(ring, node, is_joining=True)
         if not self.failure:  # otherwise `claim` has waited for the database already
             self._is_due.clear()
             await self._renew()
@@ -138,14 +141,17 @@ class Roster:
 
         def look(name: str) -> None:
             if name == kernel.id.name:  # the node of a group keeps its name while it waits to join again
-                self._describe(kernel.links.me.ring if ring.is_group else ring.id, kernel.id)
+                ring_id = kernel.links.me.ring if ring.is_group else ring.id
+                self._describe(ring_id, kernel.id, is_joining=bool(ring.exclusion))
 
         ring.presence.follow(look)
         look(kernel.id.name)
 
-    def _describe(self, ring: str, node: NodeId) -> None:
-        before = self.me or Record.of_this_process(ring, node.name, "")
-        self.me = replace(before, ring=ring, name=node.name, incarnation=node.incarnation, address=node.address)
+    def _describe(self, ring: str, node: NodeId, *, is_joining: bool) -> None:
+        before = self.me or Record.of_this_process(ring, node.name, "", self._identity)
+        self.me = replace(
+            before, ring=ring, name=node.name, incarnation=node.incarnation, address=node.address, is_joining=is_joining
+        )
         if self.me != before:
             self._is_due.set()
 
@@ -201,7 +207,8 @@ class Roster:
             return False
         if row.age > RESERVED or row.record is None or self.me is None:
             return row.age > RESERVED
-        return self._is_predecessor(row.record) or self.me.has_seen_exit(row.record)
+        is_copy = row.record.database != self._identity
+        return is_copy or self._is_predecessor(row.record) or self.me.has_seen_exit(row.record)
 
     def _report(self, action: str, failure: str) -> None:
         if failure and not self.failure:

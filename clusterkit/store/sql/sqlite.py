@@ -20,6 +20,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from clusterkit.disk.sharing import share_log, share_with_writers
 from clusterkit.disk.sqlite import (
     FileErrors,
     connect,
@@ -115,12 +116,15 @@ class SqliteDialect:
         with no_fork:
             db = self._db = self._connect()
             is_ready = self._has_tables(db) and db.execute("PRAGMA journal_mode").fetchone()[0] == "wal"
+        share_log(path)
         lock = self._lock = WriterLock(path)
+        share_with_writers(lock.fileno(), lock.path, path)
         if not is_ready:
             with lock.held(timeout), no_fork:
                 self._prepare(db, new_id)
         with no_fork:
             version, database_id = db.execute("SELECT schema_version, id FROM clusterkit_meta").fetchall()[0]
+            share_log(path)
             self._pin = WalPin(path)
             self._quick = self._connect()
             self._quick.execute("PRAGMA busy_timeout = 0")

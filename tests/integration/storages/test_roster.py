@@ -18,7 +18,8 @@ from clusterkit.store.sql.url import parse_url
 
 SAMPLE = (
     b'{"ring":"shop","name":"shop-1","incarnation":7,"address":"10.0.0.5:7022","slot":"folder/1",'
-    b'"network":"0123456789abcdef","system":"fedcba9876543210","pid":41}'
+    b'"network":"0123456789abcdef","system":"fedcba9876543210","pid":41,'
+    b'"database":"postgresql-0123456789ab","is_joining":false}'
 )
 
 
@@ -48,6 +49,7 @@ async def eventually(condition):
 async def plant(connection, record, *, age=0.0):
     """Write the record of a process that does not renew it."""
     key = f"{MEMBER}{record.ring}\0{record.name}".encode()
+    record = replace(record, database=record.database or sql.lasting_part(connection.identity))
     await connection.execute(WRITE, key, b"another process", record.pack())
     await connection.execute("UPDATE clusterkit_entry SET expires = expires - $1 WHERE key = $2", age, key)
 
@@ -55,7 +57,15 @@ async def plant(connection, record, *, age=0.0):
 def test_the_first_format_of_a_record_is_still_read():
     record = Record.unpack(SAMPLE)
     assert record == Record(
-        "shop", "shop-1", 7, "10.0.0.5:7022", "folder/1", "0123456789abcdef", "fedcba9876543210", 41
+        "shop",
+        "shop-1",
+        7,
+        "10.0.0.5:7022",
+        "folder/1",
+        "0123456789abcdef",
+        "fedcba9876543210",
+        41,
+        "postgresql-0123456789ab",
     )
     assert record.node == NodeId("shop-1", "10.0.0.5", 7022, 7)
     assert Record.unpack(SAMPLE[:-1] + b',"later":[1]}') == record
@@ -103,13 +113,20 @@ async def test_a_record_expires_before_its_name_is_free(connect):
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux says which processes share their ids")
 async def test_the_record_of_a_process_that_has_exited_is_not_live(connect):
     with subprocess.Popen(["true"]) as process:
-        pass
+        local = replace(Record.of_this_process("shop", "shop-1", "b"), address="127.0.0.1:1", pid=process.pid)
+        await eventually(lambda: local.has_seen_exit(local))  # before its parent has waited for it
     connection = await connect()
-    local = replace(Record.of_this_process("shop", "shop-1", "b"), address="127.0.0.1:1", pid=process.pid)
     await plant(connection, local)
     await plant(connection, replace(local, name="shop-2", system="another container"))
     assert await connection.roster.claim("shop", names(), "a") == "shop-1"
     assert [record.name for record in connection.roster.records] == ["shop-2"]
+
+
+async def test_records_that_were_copied_with_the_data_do_not_count(connect):
+    connection = await connect()
+    await plant(connection, Record("shop", "shop-1", 5, "10.0.0.5:7022", database="sqlite-0123456789ab"))
+    assert await connection.roster.claim("shop", names(), "a") == "shop-1"
+    assert connection.roster.records == ()
 
 
 async def test_given_names_may_be_equal_and_are_not_claimed(connect):
@@ -137,7 +154,7 @@ async def test_a_lost_record_is_written_again_even_if_its_name_was_taken(connect
     await owner.roster.claim("shop", names(), "a")
     await owner.roster.announce("shop", NodeId("shop-1", "127.0.0.1", 1, 5))
     await other.roster.announce("", NodeId("observer", "127.0.0.1", 2, 1))
-    usurper = Record("shop", "shop-1", 9, "10.0.0.5:7022")
+    usurper = Record("shop", "shop-1", 9, "10.0.0.5:7022", database=other.roster.me.database)
     changes = []
     other.roster.on_change(lambda: changes.append({record.incarnation for record in other.roster.records}))
     await other.execute(
