@@ -160,6 +160,11 @@ class ClassHolder(GenServer):
             self.create_task(self._alarm_clock.run())
 
     @property
+    def alarm_clock(self) -> AlarmClock:
+        """The clock that wakes this member's keys."""
+        return self._alarm_clock
+
+    @property
     def unsaved_attributes(self) -> list[str]:
         """The attributes that actors of this class have set, and that look like state but are not saved."""
         return self._context.persistence.schema.strays
