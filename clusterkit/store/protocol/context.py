@@ -22,6 +22,8 @@ class Context:
         self.replicas = replicas
         self.view = view
         self.limit = limit
+        self.entry_limit = limit
+        """The bytes that a value may have together with its siblings. It is higher if messages can be sent in pieces."""
         self.is_durable = is_durable
         self.now = 0.0
         self.next_deadline = inf

@@ -8,14 +8,16 @@ is counted twice, and an element that one side removed stays removed.
 
 from collections.abc import Callable, Mapping
 from functools import reduce
+from itertools import count
 from typing import Any, Literal, TypeAlias
 
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.protocol.entries import StoreEntry, Term
+from clusterkit.store.protocol.entries import RECORD, StoreEntry, Term
 from clusterkit.store.protocol.fencing import MARK, token_of
 from clusterkit.store.protocol.history import History
+from clusterkit.store.protocol.placement import PARTITIONS, copies_of, slot_of
 
-_MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`
+_KEY_KEPT = 200  # characters of a key that are repeated in the key of a value that is set aside
 
 Merge: TypeAlias = Callable[[Any, Any], Any] | Literal["set", "counter", "map"]
 """A function of two values, the earlier one first, or the name of a rule."""
@@ -63,12 +65,23 @@ def _covers(history: History, entry: StoreEntry) -> bool:
     return history.covers(entry.term, entry.stamp)
 
 
-def fitting(entry: StoreEntry) -> StoreEntry:
-    """Drop siblings, earliest first, until the entry fits into one message."""
-    siblings, size = list(entry.siblings), len(entry.packed) + sum(len(sibling.packed) for sibling in entry.siblings)
-    while siblings and size > _MAX_TOGETHER:
-        size -= len(siblings.pop().packed)
-    return entry._replace(siblings=tuple(siblings))
+def fitting(part: int, key: str, entry: StoreEntry, limit: int) -> dict[str, StoreEntry]:
+    """Return the entries that hold all values of a key, so that none of them exceeds ``limit`` bytes with its siblings.
+
+    Siblings that do not fit, the earliest first, get keys of their own in the store ``conflicts-<copies>``.
+    """
+    siblings, aside = list(entry.siblings), {}
+    while siblings and sum(RECORD + len(value.packed) for value in (entry, *siblings)) > limit:
+        sibling = siblings.pop()
+        aside[_key_aside(part, key, f"{sibling.stamp:x}.{len(siblings)}")] = sibling
+    return aside | {key: entry._replace(siblings=tuple(siblings))}
+
+
+def _key_aside(part: int, key: str, version: str) -> str:
+    """Return a new key that belongs to the same partition, so that the value is committed with the merge."""
+    store, _, name = key.partition("\0")
+    keys = (f"conflicts-{copies_of(part)}\0{store}/{name[:_KEY_KEPT]}/{version}.{number}" for number in count())
+    return next(new for new in keys if slot_of(new) == part % PARTITIONS)
 
 
 def check_merge(merge: object) -> Merge | None:

@@ -33,6 +33,11 @@ def partition_of(copies: int, slot: int) -> int:
     return copies * PARTITIONS + slot
 
 
+def slot_of(key: str) -> int:
+    """Return which of the partitions of its store a key belongs to. ``key`` begins with the name of the store."""
+    return crc32(key.encode()) % PARTITIONS
+
+
 def copies_of(part: int) -> int:
     """Return how many replicas a partition should have; 0 for the catalog."""
     return part // PARTITIONS
@@ -55,6 +60,16 @@ def memory_replica(name: str, incarnation: int) -> str:
     'web-1/mff'
     """
     return f"{name}/m{incarnation:x}"
+
+
+def birth_of(replica: str) -> int:
+    """Return the incarnation that is in the id of a replica in memory; 0 for any other id.
+
+    >>> birth_of("web-1/mff"), birth_of("web-1/d0badcafe")
+    (255, 0)
+    """
+    kind = replica.rpartition("/")[2]
+    return int(kind[1:], 16) if kind.startswith("m") else 0
 
 
 def placeholder(name: str) -> str:
@@ -97,7 +112,8 @@ class View:
     """The members as one of them sees them at one moment.
 
     ``order`` returns the positions of all members in the preference order of a partition. ``fence`` returns the last
-    incarnation of a name that left the ring or was removed from it, or 0. ``given_up`` has digests of replica ids.
+    incarnation of a name that is known to have ended, left the ring or been removed by an operator, or 0.
+    ``given_up`` has digests of replica ids.
     """
 
     def __init__(
@@ -163,7 +179,7 @@ class View:
         """Return whether a partition may stop waiting for a replica.
 
         It may if an operator has given the replica up, or if the replica was in the memory of a process that has ended, left
-        the ring or been removed from it. Silence is never enough, and neither is a name that is merely missing from the ring.
+        the ring or been removed by an operator. Silence is never enough, and so neither is an automatic removal.
         """
         if replica.endswith(_UNKNOWN) or self.is_given_up(replica):
             return True
@@ -171,8 +187,7 @@ class View:
             return False
         if (peer := self.peer(replica)) is not None:
             return peer.has_ended
-        name, _, kind = replica.rpartition("/")
-        born = int(kind[1:], 16) if kind.startswith("m") else 1
+        name, born = name_of(replica), birth_of(replica) or 1
         if (successor := self._by_name.get(name)) is None:
             return self._fence(name) >= born
         if successor.replica.endswith(_UNKNOWN):

@@ -150,7 +150,7 @@ def read_values(replica: Replica, keys: Sequence[str], now: float) -> list[Any]:
     size = 0
     for key in keys:
         entry: StoreEntry | None = replica.entries.get(key)
-        size += 0 if entry is None else len(entry.packed)
+        size += 0 if entry is None else sum(len(value.packed) for value in (entry, *entry.siblings))
         if size > _MAX_BYTES and found:
             break
         found.append(None if entry is None else pack_entry(entry, now))

@@ -44,6 +44,8 @@ from clusterkit.store.replication.refresh import ViewRefresh
 
 logger = logging.getLogger("clusterkit.store")
 
+_REPLY_OVERHEAD = 2_048  # bytes
+
 Report = CatalogChanged | Committed | Conflicted | Forced | ViewChanged
 """The effects and events that the driver passes on to the other parts of the store."""
 OnOutcomes = Callable[[list[Outcome]], object]
@@ -89,6 +91,7 @@ class StoreMember:
         replicas = {} if disk is None else disk.load()
         limit = kernel.config.message_limit // 2
         context = Context(presence.replica, replicas, presence.view(), limit, is_durable=disk is not None)
+        context.entry_limit = kernel.max_message // 2 - _REPLY_OVERHEAD  # a reply has the latest value twice
         self.machine = StoreMachine(context, environment().wall_time)
         self._arm(self.now())
 
@@ -111,6 +114,11 @@ class StoreMember:
     def me(self) -> str:
         """This member's replica id."""
         return self.machine.context.me
+
+    @property
+    def refusal(self) -> str:
+        """Why this member may not use the store now, with the remedy. Empty if it may."""
+        return self.presence.refusal
 
     @property
     def view(self) -> View:

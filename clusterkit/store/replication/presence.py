@@ -23,22 +23,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from clusterkit.core.identity import is_automatic_fence
 from clusterkit.errors import UsageError
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.hashring.ring import HashRing
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.store.protocol.placement import PARTITIONS, Peer, View, digest_of, placeholder, ring_key_of
+from clusterkit.store.protocol.placement import PARTITIONS, Peer, View, birth_of, digest_of, placeholder, ring_key_of
 from clusterkit.store.protocol.quorum import name_of
 
 logger = logging.getLogger("clusterkit.store")
 
 META_KEY = "clusterkit.store"
 REPLICA_KEY = "clusterkit.replica"
-_ENDED = (
-    "stopped",
-    "connection refused",
-)  # reasons why a member is down that prove the end of a process on this machine
+_STOPPED = "stopped"  # the reason why a member is down that has said goodbye
+_ENDED = (_STOPPED, "connection refused")  # on another machine, a firewall may refuse connections too
 
 
 class StoreHint(NamedTuple):
@@ -84,6 +83,8 @@ class StorePresence:
         self.is_spare = False
         self.is_waiting = False
         self.is_leaving = False
+        self.refusal = ""
+        """Why this member may not use the store now."""
         self.hint: StoreHint | None = None
         self.given_up: dict[str, float] = {}
         """The replicas that an operator has given up here, and when."""
@@ -94,6 +95,7 @@ class StorePresence:
         self._ring = ring
         self._order = _Order(ring, {})
         self._known: dict[str, tuple[Member, bool, Peer]] = {}  # each peer, with what it was read from
+        self._ended: dict[str, int] = {}  # by name, the last incarnation whose memory is known to be gone
         self._names: set[str] = set()  # of the members when the order was made
 
     # -- this member
@@ -141,7 +143,24 @@ class StorePresence:
             self._known = {name: known for name, known in self._known.items() if name in members}
         given_up = {digest for digests in self._published_by_others("given up", reachable=True) for digest in digests}
         given_up.update(map(digest_of, self.given_up))
-        return View(self.replica, peers, self._order, self._ring.last_removed, given_up)
+        return View(self.replica, peers, self._order, self._last_ended, given_up)
+
+    def _last_ended(self, name: str) -> int:
+        """Return the last incarnation of a name that will not use its replicas in memory again; 0 for none.
+
+        A member that was removed automatically may be running on the other side of a network split.
+        """
+        fence = self._ring.last_removed(name)
+        return max(self._ended.get(name, 0), 0 if is_automatic_fence(fence) else fence)
+
+    def _note_end(self, member: Member, peer: Peer) -> None:
+        """Remember the evidence that a process has ended, which the ring forgets when it removes the member."""
+        if peer.has_ended or member.why == _STOPPED:
+            self._ended[member.name] = member.node.incarnation
+        elif born := birth_of(peer.replica) or (member.node.incarnation if peer.is_durable else 0):
+            self._ended[member.name] = max(
+                self._ended.get(member.name, 0), born - 1
+            )  # it has replaced the earlier ones
 
     def hints(self, *, reachable: bool = False) -> list[StoreHint]:
         """Return the stores of this ring that other members know."""
@@ -211,6 +230,7 @@ class StorePresence:
         is_linked, known = self._is_linked(member), self._known.get(member.name)
         if known is None or known[0] is not member or known[1] != is_linked:
             known = self._known[member.name] = member, is_linked, self._read_peer(member, is_linked=is_linked)
+            self._note_end(member, known[2])
         return known[2]
 
     def _read_peer(self, member: Member, *, is_linked: bool) -> Peer:

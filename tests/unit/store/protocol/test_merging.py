@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.store.client.places import key_places
 from clusterkit.store.protocol.entries import StoreEntry, Term
 from clusterkit.store.protocol.history import History
 from clusterkit.store.protocol.merging import check_merge, fitting, meet, merged
@@ -122,6 +123,15 @@ def test_clocks_know_what_a_branch_began_with() -> None:
 
 def test_siblings_that_fit_stay_with_the_value() -> None:
     small, large = StoreEntry(b"1", THEIRS, 2), StoreEntry(bytes(40_000), THEIRS, 1)
-    assert fitting(StoreEntry(b"3", OURS, 3, None, (small, large))).siblings == (small,)
-    assert fitting(StoreEntry(b"3", OURS, 3, None, (small,))).siblings == (small,)
-    assert fitting(StoreEntry(bytes(40_000), OURS, 3, None, (small,))).siblings == ()
+    entry = StoreEntry(b"3", OURS, 3, None, (small, large))
+    assert fitting(800, "carts\0ada", entry, 50_000) == {"carts\0ada": entry}
+
+
+def test_a_sibling_that_does_not_fit_gets_a_key_of_its_own_in_the_same_partition() -> None:
+    small, large = StoreEntry(b"1", THEIRS, 2), StoreEntry(bytes(40_000), THEIRS, 1)
+    entries = fitting(800, "carts\0ada", StoreEntry(b"3", OURS, 3, None, (small, large)), 30_000)
+    assert entries.pop("carts\0ada").siblings == (small,)
+    [(key, aside)] = entries.items()
+    assert aside == large
+    assert key.startswith("conflicts-3\0carts/ada/")
+    assert key_places("conflicts-3", 3)(key.partition("\0")[2]) == (key, 800)
