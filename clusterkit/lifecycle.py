@@ -22,6 +22,7 @@ from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.gossip.discovery import Seeds
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
@@ -33,6 +34,7 @@ from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupt
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
+from clusterkit.store.stores import Stores
 from clusterkit.wire.channel import Reason
 
 logger = logging.getLogger("clusterkit.node")
@@ -53,6 +55,9 @@ class NodePlan:
     make_capabilities: Callable[[], Iterable[Capability]]
     database: DatabaseUrl | None
     config: Config
+    ring: str | None = None
+    """The ring that a node with an address joins through ``seeds`` while it opens."""
+    seeds: Seeds = ()
 
 
 class _Step(NamedTuple):
@@ -85,6 +90,20 @@ class Lifecycle:
         self._drain = False
         self._step: _Step | None = None
 
+    @property
+    def why_not_ready(self) -> str:
+        """Why the node cannot serve shared state now; empty if it can."""
+        ring = self.ring
+        if self._closing is not None:
+            reason = "is closing or closed"
+        elif ring is None or self._opening is not None:
+            reason = "is not open yet"
+        elif not ring.id:
+            reason = ring.exclusion or ring.unformed or "has not joined a ring: call ring.join, or set CLUSTERKIT_RING"
+        else:
+            reason = ring.exclusion or next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
+        return reason and f"node {self.address.name} {reason}"
+
     # -- opening
 
     async def open(self) -> None:
@@ -116,6 +135,8 @@ class Lifecycle:
             kernel.set_port(port)
         if group is not None:
             await group.join(kernel.id, ring)
+        elif self._plan.ring is not None:
+            await ring.join_preset(self._plan.ring, self._plan.seeds)
         if self.state_directory.shared is not None:
             self._takeover = Takeover(ring, kernel.id.name, self._tasks)
         if self.database is not None and self._plan.state_dir is not None:

@@ -267,6 +267,16 @@ class Node:
         return ring
 
     @property
+    def ready(self) -> bool:
+        """Whether this member has joined its ring and can use its storage. Costs no I/O, so it suits a readiness probe."""
+        return not self._life.why_not_ready
+
+    @property
+    def why_not_ready(self) -> str:
+        """Why `ready` is false, with the remedy if there is one. Empty if the node is ready."""
+        return self._life.why_not_ready
+
+    @property
     def config(self) -> Config:
         """The settings of this node."""
         return self._config

@@ -7,7 +7,7 @@ different for each run of the process, so a restarted node counts as a new node 
 import re
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from ipaddress import IPv6Address
+from ipaddress import IPv6Address, ip_address
 from typing import Self
 
 from clusterkit.errors import AddressError, ConfigError
@@ -141,6 +141,15 @@ def is_wildcard(host: str) -> bool:
     if ":" in host:
         return int(IPv6Address(host)) in {0, 0xFFFF << 32}  # the second is 0.0.0.0 as IPv6 writes it
     return not host.strip("0.")
+
+
+@lru_cache(1_024)
+def is_loopback(host: str) -> bool:
+    """Return whether an address can only refer to this machine."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def format_host_port(host: str, port: int) -> str:

@@ -17,6 +17,7 @@ from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.shared_directory import SharedDirectory
 from clusterkit.errors import ConfigError, JoinTimeout, ListenError
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
+from clusterkit.gossip.join import GroupContacts
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
 from clusterkit.transport.own_address import address_towards, host_name
@@ -151,9 +152,10 @@ class Group:
         place = self._place
         assert place is not None
         await uninterrupted(in_thread)(lambda: place.announce(str(node)))  # `leave` closes the file that it writes
-        ring.belong_to_group(self.find)
-        found = await self.find()
-        await ring.join(self.name, self.find if found else (), alone=True)
+        ring.belong_to_group(
+            GroupContacts(self.name, lambda: in_thread(place.others), has_others=bool(await self.find()))
+        )
+        await ring.join(self.name, self.seeds, alone=True)
 
     async def find(self) -> list[str]:
         """Return the addresses of all other nodes that are known now."""

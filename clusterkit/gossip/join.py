@@ -8,13 +8,14 @@ its removal. One lock serializes all these changes.
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 from clusterkit.core.checks import check_seconds
 from clusterkit.core.identity import NodeId, check_name
-from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError
+from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError, WrongRing
 from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.events import (
@@ -31,11 +32,12 @@ from clusterkit.gossip.events import (
     Started,
     Stopped,
 )
+from clusterkit.gossip.formation import count_machines, missing_machines, missing_seeds, missing_workers
 from clusterkit.gossip.members import MemberEvent
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.metadata import Presence
 from clusterkit.gossip.replication.frames import Full, Verdict
-from clusterkit.gossip.seeds import SeedDialer
+from clusterkit.gossip.seeds import REVIEW_AFTER, Origin, SeedDialer
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng, until, wall_time
@@ -45,8 +47,22 @@ from clusterkit.wire.proof import MAX_RING_WITH_DATABASE
 logger = logging.getLogger("clusterkit.ring")
 
 LEAVE_TIMEOUT = 2.0  # seconds that all members have to acknowledge a leave
-_REJOIN_TIMEOUT = 10.0  # seconds
+_JOIN_TIMEOUT = 10.0  # seconds
 _MAX_SETTLE = 1.0  # seconds
+
+
+class GroupContacts(NamedTuple):
+    """How the node of a group finds the other nodes, besides its seeds."""
+
+    name: str
+    workers: Seeds
+    """The other workers on this machine."""
+    recorded: Seeds = ()
+    """The members that the database lists."""
+    unmet: Callable[[], Collection[str]] = tuple
+    """Returns the workers that were running before this one, and that it has not met."""
+    has_others: bool = False
+    """Whether other nodes were found when this one started."""
 
 
 class JoinedRing:
@@ -65,8 +81,10 @@ class JoinedRing:
         refresh: Callable[[], None],
     ) -> None:
         self.driver: Driver | None = None
-        self.dialer = SeedDialer(kernel, self._outbid)
+        self.reaches_storage: Callable[[], bool] = lambda: False
+        """Whether this node has a database, or reaches a quorum of its ring's store."""
         self._kernel = kernel
+        self.dialer = self._new_dialer()
         self._state_directory = state_directory
         self._presence = presence
         self._notify = notify
@@ -79,8 +97,12 @@ class JoinedRing:
         self._joining = 0  # calls of `join` that have not returned
         self.settles_at = 0.0
         """Until when members that joined at the same moment may be unknown here: as long again as the join took."""
-        self.group_seeds: Seeds | None = None
-        """The group's seeds, through which this node rejoins after an automatic removal. None outside a group."""
+        self.group: GroupContacts | None = None
+        """None outside a group. The node of a group rejoins after an automatic removal."""
+        self._seeds: list[Seeds] = []  # those that the program has given for this ring
+        self._is_preset = False  # the environment chose this ring, not a call of the program
+        self._refusal = ""  # why the last join left this node outside a ring
+        self._entered_at = 0.0
 
     @property
     def id(self) -> str:
@@ -111,6 +133,42 @@ class JoinedRing:
         saved = self._state_directory.load() if not self._joined_before else None
         return saved is not None and len(saved.entries) > 1
 
+    @property
+    def unformed(self) -> str:
+        """Why this node has no evidence that its ring is the whole cluster. Empty if it has. O(members + seeds)."""
+        if (running := self.membership) is None:
+            return self._refusal
+        if self.group is not None and (waiting := missing_workers(self.group.unmet())):
+            return waiting
+        met = [member.node for member in running.members.values() if member.node.incarnation]
+        seeds = self.dialer.reports(met, running.ring.fence)
+        if (expected := self._kernel.config.expected_machines) is not None:
+            return missing_machines(self._count_machines(), expected, seeds)
+        return missing_seeds(seeds)
+
+    @property
+    def isolation(self) -> str:
+        """Why this node may be cut off from a cluster that it has never met. Empty if nothing suggests that."""
+        return "" if self.reaches_storage() else self.unformed
+
+    @property
+    def has_seeds(self) -> bool:
+        """Whether the program has given seeds for this ring."""
+        return bool(self._seeds)
+
+    @property
+    def awaits_callers(self) -> bool:
+        """Whether this node is a seed that has just started alone. Members of a running ring would dial it in a moment."""
+        is_new = now() < self._entered_at + REVIEW_AFTER
+        return is_new and self.dialer.is_seed and self._count_machines() == 1
+
+    def _count_machines(self) -> int:
+        return count_machines(self._live_nodes(), is_group=self.group is not None)
+
+    def _live_nodes(self) -> list[NodeId]:
+        members = self.membership.members.values() if self.membership is not None else ()
+        return [member.node for member in members if member.node.incarnation and not member.is_out]
+
     def check(self) -> Driver:
         """Return the driver of the ring; raise `UsageError` outside a ring."""
         if self._kernel.closed:
@@ -132,14 +190,31 @@ class JoinedRing:
         seeds = self._check_join(ring_id, seeds, timeout)
         began = now()
         with self._while_joining():
+            if self._is_preset and self.id != ring_id:
+                await self.leave(LEAVE_TIMEOUT)
             if self.id != ring_id:
                 async with self._changing:
+                    self._seeds = []
                     await self._enter(ring_id, has_seeds=bool(seeds))
-            if seeds:
-                self.dialer.add(seeds, lambda: self.nodes)
+            if seeds and seeds not in self._seeds:
+                if self._is_preset:  # arguments win over variables
+                    self._seeds = []
+                    self.dialer.demote_seeds()
+                self._seeds.append(seeds)
+                self.dialer.add(seeds, self._live_nodes)
             if self.dialer.searching:
                 await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
                 self.settles_at = now() + min(now() - began, _MAX_SETTLE)
+
+    async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
+        """Join the ring that the environment names. The program may still join it, or another one."""
+        try:
+            self._state_directory.check(ring_id)
+        except WrongRing as error:
+            logger.warning("node %s does not join ring %r of CLUSTERKIT_RING: %s", self._kernel.id.name, ring_id, error)
+            return
+        await self.join(ring_id, seeds, _JOIN_TIMEOUT, alone=True, wait=False)
+        self._is_preset = True
 
     @contextmanager
     def _while_joining(self) -> Iterator[None]:
@@ -162,6 +237,8 @@ class JoinedRing:
             )
         seeds = check_seeds(seeds)
         check_seconds("timeout", timeout, allow_infinite=True)
+        if self._is_preset:
+            return seeds
         if self.id and (self.id != ring_id or self.dialer.accepted.is_set() or not self.dialer.searching):
             raise AlreadyInRing(
                 f"node {self._kernel.id.name} is in ring {self.id!r}: call `await node.ring.leave()` first"
@@ -171,6 +248,7 @@ class JoinedRing:
         return seeds
 
     async def _enter(self, ring_id: str, *, has_seeds: bool) -> None:
+        """Start a run, and dial the seeds that are known for this ring."""
         await self._stop_seeking()
         saved = self._state_directory.load() if not self._joined_before else None
         await self._end_run(save=False)
@@ -178,7 +256,16 @@ class JoinedRing:
             await self._renew(0)
         self._joined_before = True
         self._set_ring(ring_id)
-        self._start_run(saved, has_seeds=has_seeds or (saved is not None and len(saved.entries) > 1))
+        self._refusal, self._entered_at = "", now()
+        group = self.group if self.group is not None and self.group.name in ("", ring_id) else None
+        has_others = (saved is not None and len(saved.entries) > 1) or (group is not None and group.has_others)
+        self._start_run(saved, has_seeds=has_seeds or has_others)
+        sources = [(seeds, Origin.SEEDS) for seeds in self._seeds]
+        if group is not None:
+            sources += [(group.workers, Origin.CONTACT), (group.recorded, Origin.DATABASE)]
+        for seeds, origin in sources:
+            if seeds:
+                self.dialer.add(seeds, self._live_nodes, origin)
 
     def _start_run(self, saved: Full | None, *, has_seeds: bool) -> None:
         config = self._kernel.config
@@ -216,6 +303,7 @@ class JoinedRing:
             await self._stop_seeking()
             await self._end_run(save=False)
             self._set_ring("")
+            self._refusal = f"was refused by ring {ring_id!r} ({error}). Correct that, and join again"
         raise error
 
     # -- other incarnations of this node
@@ -232,7 +320,7 @@ class JoinedRing:
             await self._renew(known)
             self._start_run(None, has_seeds=True)
             if met := [member.node.address for member in others if member.node.incarnation]:  # from the state file
-                self.dialer.add(met, lambda: self.nodes)
+                self.dialer.add(met, self._live_nodes, Origin.CONTACT)
             assert self.driver is not None
             for member in inserted:  # by the user, in the meantime
                 self.driver.step(Insert(member.node, member.weight))
@@ -245,9 +333,9 @@ class JoinedRing:
                 peer = link.peer
                 logger.info("node %s is invited by %s, and joins again", self._kernel.id.name, name)
                 await self._enter(self._kernel.links.me.ring, has_seeds=True)
-                self.dialer.add((str(peer),), lambda: self.nodes)
+                self.dialer.add((str(peer),), self._live_nodes, Origin.CONTACT)
 
-    async def _rejoin(self, seeds: Seeds, former: list[str]) -> None:
+    async def _rejoin(self, former: Sequence[str]) -> None:
         """Join the group again after an automatic removal: this node was only paused or cut off."""
         with self._while_joining():
             async with self._changing:
@@ -255,10 +343,9 @@ class JoinedRing:
                     return
                 logger.info("node %s was removed automatically, and rejoins its group", self._kernel.id.name)
                 await self._enter(self._kernel.links.me.ring, has_seeds=True)
-                for source in (seeds, former):
-                    self.dialer.add(source, lambda: self.nodes)
+                self.dialer.add(former, self._live_nodes, Origin.CONTACT)
             with suppress(JoinTimeout):  # it keeps dialling
-                await self.dialer.joined(_REJOIN_TIMEOUT, alone=True, wait=False)
+                await self.dialer.joined(_JOIN_TIMEOUT, alone=True, wait=False)
 
     # -- merge
 
@@ -285,6 +372,7 @@ class JoinedRing:
         """Leave the ring; see `GossipRing.leave`."""
         self._kernel.check_loop()
         async with self._changing:
+            self._is_preset, self._refusal = False, ""
             if self.driver is None:
                 return
             await self._stop_seeking()
@@ -308,8 +396,13 @@ class JoinedRing:
 
     async def _stop_seeking(self) -> None:
         """Dial no more seeds, and wake a `join` that waits for one."""
-        dialer, self.dialer = self.dialer, SeedDialer(self._kernel, self._outbid)
+        dialer, self.dialer = self.dialer, self._new_dialer()
         await dialer.aclose()
+
+    def _new_dialer(self) -> SeedDialer:
+        dialer = SeedDialer(self._kernel, self._outbid)
+        dialer.is_urgent = lambda: bool(self.isolation)
+        return dialer
 
     async def _announce_leave(self, deadline: float) -> None:
         """Announce the leave to all live members, and wait for their acknowledgements."""
@@ -342,8 +435,8 @@ class JoinedRing:
             case Stopped(verdict=verdict, is_automatic=is_automatic):
                 former = [link.peer.address for link in self._kernel.links if link.peer.port]
                 self._stopped(verdict)
-                if is_automatic and self.group_seeds is not None:
-                    self._tasks.spawn(self._rejoin(self.group_seeds, former), "rejoin")
+                if is_automatic and self.group is not None:
+                    self._tasks.spawn(self._rejoin(former), "rejoin")
             case JoinAgain(name=name):
                 self._tasks.spawn(self._join_again(name), "invited")
             case LeaveAcknowledged():

@@ -14,7 +14,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import NameConflict, UnknownNode, UsageError
 from clusterkit.gossip.discovery import NodeLike, Seeds, name_of, parse_node
 from clusterkit.gossip.events import Insert, Remove, SetMetadata, SetReady, SetWeight
-from clusterkit.gossip.join import LEAVE_TIMEOUT, JoinedRing
+from clusterkit.gossip.join import LEAVE_TIMEOUT, GroupContacts, JoinedRing
 from clusterkit.gossip.key_owners import KeyMoves, KeyOwners
 from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, RingChanged
 from clusterkit.gossip.metadata import Check, Presence, watch_health
@@ -223,14 +223,17 @@ class GossipRing:
         CLUSTERKIT_SEEDS. Returns when a member has accepted this node. Without seeds it returns immediately, and the
         ring consists of this node and any members recorded in the state directory.
 
-        With ``wait`` members may start in any order: `join` waits for seeds that are not up yet. With ``alone`` the
-        node starts a ring if no seed is up; nodes that do so at the same time end up in one ring.
+        `join` waits for seeds that are not up yet, so members may start in any order. If nothing listens at any seed
+        for a second, it logs a hint, unless ``wait`` says that this is expected. With ``alone`` it returns as a ring of
+        one if no seed is up; nodes that do so at the same time end up in one ring. Such a node has a store only once it
+        has evidence that none exists elsewhere (docs/design/formation.md).
 
-        Raises `JoinTimeout` if no member accepts this node within ``timeout`` seconds, or, without ``wait``, after
-        about one second if nothing listens at any seed: the node is then a ring of one, keeps dialling, and may
-        `join` again. Raises `NameConflict` immediately if another live member has this node's name. If every seed
+        Raises `JoinTimeout` if no member accepts this node within ``timeout`` seconds: the node is then a ring of one,
+        keeps dialling, and may `join` again.
+        Raises `NameConflict` immediately if another live member has this node's name. If every seed
         refuses permanently, raises `WrongRing`, `VersionMismatch` or `AuthFailed`, and the node is not in a ring.
-        Raises `AlreadyInRing` and `ConfigError` before anything has changed.
+        Raises `AlreadyInRing` and `ConfigError` before anything has changed. A node that joined CLUSTERKIT_RING when it
+        opened may still call this, for that ring or another one.
         """
         await self._joined.join(ring_id, seeds, timeout, alone=alone, wait=wait)
 
@@ -262,14 +265,38 @@ class GossipRing:
 
     # -- for the node's own services
 
-    def belong_to_group(self, seeds: Seeds) -> None:
-        """Rejoin through these seeds after an automatic removal."""
-        self._joined.group_seeds = seeds
+    def belong_to_group(self, contacts: GroupContacts | Seeds) -> None:
+        """Also dial these nodes when joining, and rejoin after an automatic removal."""
+        self._joined.group = contacts if isinstance(contacts, GroupContacts) else GroupContacts("", contacts)
+
+    async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
+        """Join the ring that the environment names. A later `join` of the program takes precedence."""
+        await self._joined.join_preset(ring_id, seeds)
 
     @property
     def is_group(self) -> bool:
         """Whether this node belongs to a group, as ``Node("shop")`` does."""
-        return self._joined.group_seeds is not None
+        return self._joined.group is not None
+
+    @property
+    def has_seeds(self) -> bool:
+        """Whether the program has given seeds for this ring."""
+        return self._joined.has_seeds
+
+    @property
+    def unformed(self) -> str:
+        """Why this node may not create its ring's store, as text that follows the node's name. Empty if it may."""
+        return self._joined.unformed
+
+    @property
+    def isolation(self) -> str:
+        """Why this node may be cut off from a cluster that it has never met, as a sentence. Empty if it is not."""
+        reason = self._joined.isolation
+        return reason and f"node {self._kernel.id.name} {reason}"
+
+    def trust_storage(self, is_reached: Callable[[], bool]) -> None:
+        """Take it as proof of having found the cluster while ``is_reached`` says that its storage is in reach."""
+        self._joined.reaches_storage = is_reached
 
     @property
     def exclusion(self) -> str:
@@ -291,6 +318,11 @@ class GossipRing:
     def awaits_seeds(self) -> bool:
         """Whether a slow seed may still add members. Nodes that join together can accept each other first."""
         return self._joined.dialer.expects_others(self.nodes)
+
+    @property
+    def awaits_callers(self) -> bool:
+        """Whether this node is a seed that has just started alone, which members of a running ring would soon dial."""
+        return self._joined.awaits_callers
 
     @property
     def has_just_joined(self) -> bool:

@@ -1,22 +1,23 @@
-"""Dials the seeds of a ring until a member accepts this node, and occasionally afterwards.
+"""Dials the seeds of a ring until a member accepts this node, and those that are missing afterwards.
 
-Each address is dialled by its own task with back-off, so that a seed that never
-answers delays no other. DNS names are resolved, and callables called, again in each
-round. Once this node has joined, seeds that are not members are still dialled every 30 s,
-so that two rings which started apart are merged.
+Each address is dialled by its own task with back-off, so that a seed that never answers delays no other. DNS names are
+resolved, and callables called, again in each round, for as long as the node is in its ring. A member also redials its
+missing seeds about once a second: a seed that returns with an empty disk must meet the ring before it starts its own.
 
-If all seeds have refused for about a second, `join` reports them, because the list may be wrong. It waits a
-second because members that start together begin to listen one after the other. Dialling continues in any case.
+If no seed has accepted the node after about a second, the reasons are logged, because the list may be wrong. The delay
+allows for members that start together, which begin to listen one after the other.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum
 from math import inf
 
 from clusterkit.core.backoff import Backoff
-from clusterkit.core.identity import NodeId
+from clusterkit.core.identity import NodeId, is_ipv6
 from clusterkit.errors import (
     AuthFailed,
     ClusterError,
@@ -31,20 +32,43 @@ from clusterkit.errors import (
     WrongDatabase,
     WrongNode,
 )
-from clusterkit.gossip.discovery import SeedAddress, Seeds, find_addresses
+from clusterkit.gossip.discovery import FoundSeeds, SeedAddress, Seeds, find_addresses
 from clusterkit.gossip.driver import why_unreached
+from clusterkit.gossip.formation import SeedReport, SeedState, machine_of
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng, until
 
 logger = logging.getLogger("clusterkit.ring")
 
+REVIEW_AFTER = 1.2
+"""Seconds in which nodes that start together meet, and in which running members find a seed that has started."""
 _REJECTIONS = 3  # failed authentications after which the seed is assumed to have a different cookie
-_AGAIN = 1.0  # minimum seconds between two rounds until this node has joined
-_REVIEW_AFTER = 1.2  # seconds after which `join` reports seeds that refuse: nodes that start together meet sooner
-_NOBODY_LISTENS = "Start a seed first, or join with wait=True to wait for one, or with alone=True to start the ring."
+_NOBODY_LISTENS = "Start a seed first, or join with alone=True to start the ring."
 _SAME_COOKIE = "All nodes of a ring need the same cookie and, with TLS, certificates that the others trust."
 _EXPECTED_FOR = 3.0  # seconds in which a slow seed may still bring further members
-_LATER = 30.0  # seconds between two rounds once this node has joined
+_FIRST_ROUND, _LAST_ROUND = 1.0, 30.0  # seconds between two rounds; the interval doubles
+_REDIAL = 0.8  # seconds between two dials of a seed that a member is missing
+_REDIALLED = 3  # the most seeds that are redialled each time
+_REFUSED_WITHIN = 1.0  # seconds; a dial that takes longer is no longer expected to be refused like the one before
+
+
+class Origin(Enum):
+    """Where some addresses come from."""
+
+    SEEDS = "seeds"
+    """The program's seeds. Only they are evidence that this node has found its cluster."""
+    CONTACT = "contact"
+    """Workers on this machine, former members, or a member that invites this node."""
+    DATABASE = "database"
+    """The records in a database. These members may be out of reach by design, so a refusal does not end the join."""
+
+
+@dataclass(eq=False)
+class _Source:
+    seeds: Seeds
+    origin: Origin
+    found: FoundSeeds = field(default_factory=FoundSeeds)
+    """The result of the last round. A round without any address does not replace one that had some."""
 
 
 class _CookieDoubt:
@@ -77,7 +101,9 @@ class SeedDialer:
         self._kernel = kernel
         self._outbid = outbid
         self._tasks = Tasks(f"seeds/{kernel.id.name}")
-        self._sources: list[Seeds] = []
+        self.is_urgent: Callable[[], bool] = lambda: False
+        """Whether rounds must stay frequent although a member has accepted this node."""
+        self._sources: list[_Source] = []
         self._dialling: dict[SeedAddress, None] = {}
         self._refused: dict[SeedAddress, JoinError] = {}
         self._incomplete = 0  # sources that have not returned a complete list yet
@@ -87,11 +113,15 @@ class SeedDialer:
         self._ended = False
         self._has_reported = False  # `joined` has returned, so no caller learns of later refusals
         self._own_addresses: set[SeedAddress] = set()
+        self._optional: set[SeedAddress] = set()  # of `Origin.DATABASE` alone
+        self._names: dict[SeedAddress, str] = {}  # the node that was last known to be at each address
+        self._refusing: dict[SeedAddress, float] = {}  # the last dial was refused; until when that is evidence
+        self._rng = rng(f"seeds:{kernel.id.name}")
 
     @property
     def searching(self) -> bool:
         """Whether a seed is being dialled, or further seeds may be found."""
-        return bool(self._incomplete or self._dialling or any(callable(source) for source in self._sources))
+        return bool(self._incomplete or self._dialling or any(callable(source.seeds) for source in self._sources))
 
     @property
     def answering(self) -> list[SeedAddress]:
@@ -104,8 +134,40 @@ class SeedDialer:
         return any(
             now() < deadline and name not in known and (address.host, address.port) not in known
             for address in self.answering
-            for name, deadline in [self._expected[address]]
+            for name, deadline in [self._expected.get(address, ("", 0.0))]
         )
+
+    def reports(self, members: Collection[NodeId], has_left: Callable[[str], object]) -> list[SeedReport] | None:
+        """Return what is known about the program's seeds, or None if it gave none.
+
+        ``members`` may be down. ``has_left`` says whether a name has left this ring or was removed from it.
+        """
+        sources = [source for source in self._sources if source.origin is Origin.SEEDS]
+        if not sources:
+            return None
+        names, places = {node.name for node in members}, {(node.host, node.port): node.name for node in members}
+        reports = []
+        for address in dict.fromkeys(address for source in sources for address in self._usable(source.found)):
+            name = places.get((address.host, address.port)) or self._names.get(address, "")
+            if address in self._own_addresses or name in names or has_left(name):
+                state = SeedState.MEMBER
+            else:
+                state = SeedState.REFUSES if now() < self._refusing.get(address, 0.0) else SeedState.UNKNOWN
+            problem = self.failures.get(address.shown, "no answer yet")
+            reports.append(SeedReport(address.shown, machine_of(address.host, address.port), state, problem))
+        failed = {seed: problem for source in sources for seed, problem in source.found.failed.items()}
+        return reports + [SeedReport(seed, seed, SeedState.UNKNOWN, problem) for seed, problem in failed.items()]
+
+    def _usable(self, found: FoundSeeds) -> Iterator[SeedAddress]:
+        """Yield the addresses that count. A name with both IPv4 and IPv6 addresses lists each machine twice."""
+        mine = is_ipv6(self._kernel.id.host)
+        matching = {address.text for address in found.addresses if is_ipv6(address.host) == mine}
+        return (one for one in found.addresses if is_ipv6(one.host) == mine or one.text not in matching)
+
+    @property
+    def is_seed(self) -> bool:
+        """Whether this node is among its own seeds."""
+        return bool(self._own_addresses)
 
     @property
     def refusal(self) -> JoinError | None:
@@ -123,18 +185,16 @@ class SeedDialer:
     async def joined(self, timeout: float, *, alone: bool, wait: bool) -> bool:
         """Wait until a member accepts this node, or with ``alone`` until it is clear that no seed is up.
 
-        Returns False if no seed is left that could accept it. Raises `JoinTimeout` after ``timeout`` seconds, or,
-        without ``wait``, when nothing has listened at any seed for a second.
+        Returns False if no seed is left that could accept it. Raises `JoinTimeout` after ``timeout`` seconds. With
+        ``wait`` the caller expects seeds that are not up yet, and gets no hint about them.
         """
         me, ring = self._kernel.id.name, self._kernel.links.me.ring
-        deadline = now() + timeout
         try:
-            await self._until_decided(deadline, alone=alone, wait=wait)
+            await self._until_decided(now() + timeout, alone=alone, wait=wait)
         except TimeoutError:
             if alone and not self._has_answer(but=NotInRing):
                 return True
-            within = f" within {timeout:g} s" if now() >= deadline else ""
-            text = f"no seed accepted {me} into ring {ring!r}{within} ({self.tried}); still dialling"
+            text = f"no seed accepted {me} into ring {ring!r} within {timeout:g} s ({self.tried}); still dialling"
             unjoined = JoinTimeout(text)
             if not wait and self._nobody_listens():
                 unjoined.add_note(_NOBODY_LISTENS)
@@ -144,21 +204,21 @@ class SeedDialer:
         return self.accepted.is_set()
 
     async def _until_decided(self, deadline: float, *, alone: bool, wait: bool) -> None:
-        review_at = now() + _REVIEW_AFTER
+        review_at = now() + REVIEW_AFTER
         while not (self.accepted.is_set() or self._ended or self.fatal is not None) and self.searching:
             all_failed = not self._unanswered and None not in self._outcomes.values()
             if all_failed and self._wrong_database() is not None:  # the ring was found: further seeds do not help
                 return
             if all_failed and alone and not self._has_answer():
                 raise TimeoutError
+            if all_failed and alone and self._outcomes.keys() <= self._refused.keys():
+                return
             is_due = now() >= review_at
-            if all_failed and is_due:
-                if not wait and self._nobody_listens():
-                    raise TimeoutError
-                if self.failures and review_at < inf:
-                    review_at = inf
-                    me = self._kernel.id.name
-                    logger.warning("node %s: no seed has accepted it yet (%s); still dialling", me, self.tried)
+            if all_failed and is_due and self.failures:
+                review_at = inf
+                hint = f". {_NOBODY_LISTENS}" if not wait and self._nobody_listens() else ""
+                me = self._kernel.id.name
+                logger.warning("node %s: no seed has accepted it yet (%s); still dialling%s", me, self.tried, hint)
             self.news.clear()
             try:
                 await until(min(deadline, review_at) if all_failed and not is_due else deadline, self.news.wait())
@@ -181,12 +241,20 @@ class SeedDialer:
             isinstance(outcome, JoinError) and not isinstance(outcome, but) for outcome in self._outcomes.values()
         )
 
-    def add(self, seeds: Seeds, members: Callable[[], Iterable[NodeId]]) -> None:
-        """Dial these seeds too, from now on."""
-        self._sources.append(seeds)
+    def add(self, seeds: Seeds, members: Callable[[], Iterable[NodeId]], origin: Origin = Origin.SEEDS) -> None:
+        """Dial these seeds too, from now on. ``members`` returns the members that are not down."""
+        self._sources.append(source := _Source(seeds, origin))
         self._incomplete += 1
         self._unanswered += 1
-        self._tasks.spawn(self._search(seeds, members), "search")
+        self._tasks.spawn(self._search(source, members), "search")
+        if origin is Origin.SEEDS:
+            self._tasks.spawn(self._redial(source, members), "redial")
+
+    def demote_seeds(self) -> None:
+        """Stop counting the seeds so far as the program's, because it has given others. They are still dialled."""
+        for source in self._sources:
+            if source.origin is Origin.SEEDS:
+                source.origin = Origin.CONTACT
 
     async def aclose(self) -> None:
         """Stop dialling, and wake `joined`."""
@@ -194,39 +262,82 @@ class SeedDialer:
         self._ended = True
         self.news.set()
 
-    async def _search(self, seeds: Seeds, members: Callable[[], Iterable[NodeId]]) -> None:
-        is_complete, first = False, True
+    async def _search(self, source: _Source, members: Callable[[], Iterable[NodeId]]) -> None:
+        is_complete, first, interval = False, True, _FIRST_ROUND
         try:
             while self.fatal is None:
-                found = await find_addresses(seeds)
+                found = await find_addresses(source.seeds)
                 self._unanswered -= first
                 first = False
                 self.failures.update(found.failed)
-                known = {(node.host, node.port) for node in members()} if self.accepted.is_set() else set()
-                for address in found.addresses:
-                    if (address.host, address.port) not in known:
-                        self._dial(address)
+                self._note_found(source, found)
+                for address in self._missing(found.addresses, members()):
+                    self._dial(address)
                 if not (is_complete or found.failed):
                     is_complete = True
                     self._incomplete -= 1
                 self.news.set()
-                await self._until_next_round()
+                await self._until_next_round(interval)
+                interval = min(2 * interval, _LAST_ROUND)
         finally:
             self._incomplete -= not is_complete
             self.news.set()
 
-    async def _until_next_round(self) -> None:
-        if self.accepted.is_set():
-            await asyncio.sleep(_LATER)
-        else:
+    def _note_found(self, source: _Source, found: FoundSeeds) -> None:
+        """Record the result of a round, and forget the addresses that no source lists any more."""
+        former = source.found.addresses
+        if found.addresses or not former or source.origin is not Origin.SEEDS:
+            source.found = found
+        listed = {address for other in self._sources for address in other.found.addresses}
+        required = (other.found.addresses for other in self._sources if other.origin is not Origin.DATABASE)
+        self._optional = listed.difference(*required)
+        for address in former:
+            if address not in listed and self.accepted.is_set():
+                self.failures.pop(address.shown, None)
+                for table in (self._outcomes, self._expected, self._names, self._refusing, self._refused):
+                    table.pop(address, None)
+
+    async def _until_next_round(self, interval: float) -> None:
+        began, soon = now(), max(self._kernel.config.redial_most, _FIRST_ROUND)
+        if not self.accepted.is_set():
             with suppress(TimeoutError):
-                await until(now() + max(self._kernel.config.redial_most, _AGAIN), self.accepted.wait())
+                await until(began + min(interval, soon), self.accepted.wait())
+            return
+        while True:
+            await asyncio.sleep(min(began + interval - now(), soon))
+            if now() >= began + interval - _REDIAL or self.is_urgent():
+                return
+
+    async def _redial(self, source: _Source, members: Callable[[], Iterable[NodeId]]) -> None:
+        """Dial the seeds that are down or have left. Those that have refused this node wait for the next round."""
+        await self.accepted.wait()
+        while self.fatal is None:
+            await asyncio.sleep(_REDIAL)
+            missing = [
+                address
+                for address in self._missing(source.found.addresses, members())
+                if address not in self._refused and self._outcomes.get(address, "unknown") is not None
+            ]
+            for address in self._rng.sample(missing, min(len(missing), _REDIALLED)):
+                self._dial(address)
+
+    def _missing(self, addresses: Iterable[SeedAddress], members: Iterable[NodeId]) -> list[SeedAddress]:
+        """Return the addresses of no live member, and remember who is at the others."""
+        me = self._kernel.id
+        places = {(node.host, node.port): node.name for node in members} if self.accepted.is_set() else {}
+        names, missing = set(places.values()), []
+        for address in addresses:
+            if (address.host, address.port) == (me.host, me.port) and address.name in (None, me.name):
+                self._own_addresses.add(address)
+            elif (name := places.get((address.host, address.port)) or self._names.get(address)) in names:
+                self._names[address] = name or ""
+                self._outcomes.pop(address, None)
+                self._refusing.pop(address, None)
+            elif address not in self._own_addresses:
+                missing.append(address)
+        return missing
 
     def _dial(self, address: SeedAddress) -> None:
-        me = self._kernel.id
-        is_me = (address.host, address.port) == (me.host, me.port) and address.name in (None, me.name)
-        if is_me or address in self._own_addresses:
-            return
         if address not in self._dialling and (self.accepted.is_set() or address not in self._refused):
             self._dialling[address] = None
             self._outcomes.setdefault(address, None)
@@ -236,7 +347,7 @@ class SeedDialer:
     async def _dial_until_accepted(self, address: SeedAddress) -> None:
         config = self._kernel.config
         backoff = Backoff(config.redial_first, config.redial_most, rng(f"seed:{address.shown}"))
-        once, cookie, review_at = self.accepted.is_set(), _CookieDoubt(), now() + _REVIEW_AFTER
+        once, cookie, review_at = self.accepted.is_set(), _CookieDoubt(), now() + REVIEW_AFTER
         try:
             while self.fatal is None and await self._dial_once(address, cookie):
                 if once or self.accepted.is_set():
@@ -246,35 +357,55 @@ class SeedDialer:
                     delay = min(delay, 2 * config.redial_first)
                 with suppress(TimeoutError):
                     await until(now() + delay, self.accepted.wait())
-                if self.accepted.is_set():
+                if self.accepted.is_set() or not self._is_listed(address):
                     return
         finally:
             self._dialling.pop(address, None)
             self.news.set()
 
+    def _is_listed(self, address: SeedAddress) -> bool:
+        """Return whether a source still lists an address, and forget its outcome if none does."""
+        if any(address in source.found.addresses for source in self._sources):
+            return True
+        self._outcomes.pop(address, None)
+        return False
+
     async def _dial_once(self, address: SeedAddress, cookie: _CookieDoubt) -> bool:
         """Dial a seed and record the outcome; return whether it may be dialled again."""
+        if address in self._refusing:
+            self._refusing[address] = now() + _REFUSED_WITHIN
         try:
             link = await self._kernel.links.dial_seed(address.host, address.port, address.name)
         except DialledSelf as error:
             self._own_addresses.add(address)
-            del self._outcomes[address]
+            self._outcomes.pop(address, None)
             if address.name is not None:
                 self._refused[address] = WrongNode(f"dialled {address.name!r}, and {error}")
             return False
         except (OSError, ClusterError) as error:
-            is_final = await self._failed(address, error)
-            if cookie.excuses(error):
-                return True
-            is_outbid = isinstance(error, OldIncarnation) and error.known
-            if not (is_outbid or isinstance(error, CrossedDials)):
-                self._outcomes[address] = error
-                self.news.set()
-            return not is_final
+            return await self._note_failure(address, error, cookie)
         cookie.accepted()
+        self._refusing.pop(address, None)
         self._outcomes[address] = None
+        self._names[address] = link.peer.name
         self._expected[address] = link.peer.name, now() + _EXPECTED_FOR
         return True
+
+    async def _note_failure(self, address: SeedAddress, error: OSError | ClusterError, cookie: _CookieDoubt) -> bool:
+        if isinstance(error, ConnectionRefusedError):
+            self._refusing[address] = inf
+        else:
+            self._refusing.pop(address, None)
+        if address in self._optional and not isinstance(error, WrongDatabase | OldIncarnation | CrossedDials):
+            error = ConnectionError(why_unreached(error))
+        is_final = await self._failed(address, error)
+        if cookie.excuses(error):
+            return True
+        is_outbid = isinstance(error, OldIncarnation) and error.known
+        if not (is_outbid or isinstance(error, CrossedDials)):
+            self._outcomes[address] = error
+            self.news.set()
+        return not is_final
 
     async def _failed(self, address: SeedAddress, error: OSError | ClusterError) -> bool:
         """Record a failure. Return True if this address must not be dialled again."""

@@ -50,6 +50,7 @@ logger = logging.getLogger("clusterkit.store")
 _GATHER = 1.0  # seconds to wait for the other members before a store may be created
 _MAX_GATHER = 10.0  # seconds to wait for them while more keep arriving
 _POLL = 0.01  # seconds
+_UNFORMED_POLL = 0.1  # seconds
 _SMALL_RING = 16  # members; in a larger ring the three durations above grow
 _PEEK_TIMEOUT = 1.0  # seconds
 OVERHEAD = 4_096  # bytes of a message besides one value
@@ -80,8 +81,42 @@ class RingBackend:
         self._prefix = b""  # of this node's write ids; chosen at the first write
         self._numbers = count(1)
         node.ring.presence.follow(self._member_changed)
+        node.ring.trust_storage(self._reaches_store)
         if has_file(self._directory):
             self._begin(partial(open_disk, self._directory, self._kernel.id.name))
+        if self._kernel.config.expected_machines is not None:
+            self._tasks.spawn(self._create_store(), "creation")
+
+    # -- readiness
+
+    @property
+    def obstacle(self) -> str:
+        """Why operations would fail now, as text that follows the node's name. Empty if they are expected to work."""
+        ring = self._node.ring
+        if self._server is not None and not self._has_service:
+            return "is opening its store"
+        if not self._has_service or not self.service.locator.knows_store:
+            unformed = self.service.locator.unformed if self._has_service else ring.unformed
+            return unformed or ("" if ring.quorum() else "cannot create the store while half of its ring is down")
+        if (failure := self._fatal_disk_failure()) is not None:
+            return f"cannot use its state directory: {failure}"
+        if self._reaches_store():
+            return ""
+        silent = ", ".join(self.service.locator.waiting_for(CATALOG)) or "other members"
+        return f"cannot reach a majority of the store's replicas, and is waiting for {silent}"
+
+    def _reaches_store(self) -> bool:
+        return self._has_service and self.service.member.view.reaches_quorum(self.service.locator.config(CATALOG))
+
+    async def _create_store(self) -> None:
+        """Create the store as soon as the expected machines have met, so that its first use does not need them all."""
+        ring = self._node.ring
+        while not (self._is_closing or (self._has_service and self.service.locator.knows_store)):
+            if ring.id and not (ring.exclusion or ring.unformed):
+                with suppress(ClusterError):
+                    await self._ready()
+                    await self.service.locator.call_catalog(StoreServer.partitions, "")
+            await asyncio.sleep(_UNFORMED_POLL)
 
     # -- taking part
 
@@ -139,23 +174,24 @@ class RingBackend:
             await self.service.member.switch(None)
 
     async def _ready(self, timeout: float | None = None) -> None:
-        """Take part, and wait while this node is outside its ring. Raises `NoQuorum` if that takes too long."""
+        """Take part, and wait until this node is in its ring and knows of a store or may create one. Raises `NoQuorum`."""
         deadline = now() + (self._kernel.config.call_timeout if timeout is None else timeout)
         await self._take_part()
-        while reason := self._node.ring.exclusion:
+        ring, locator = self._node.ring, self.service.locator
+        while reason := (ring.exclusion and f"{ring.exclusion}, and does not answer alone") or locator.unformed:
             if now() >= deadline or self._is_closed:
                 raise NoQuorum(
-                    f"node {self._kernel.id.name} {reason}, and does not answer alone; nothing was read or written",
-                    silent=self.service.locator.waiting_for(CATALOG),
+                    f"node {self._kernel.id.name} {reason}; nothing was read or written",
+                    silent=locator.waiting_for(CATALOG),
                 )
-            await asyncio.sleep(_POLL)
+            await asyncio.sleep(_POLL if ring.exclusion else min(_UNFORMED_POLL, max(_POLL, deadline - now())))
         await self._gathered(_GATHER)
         if len(self._node.ring) > _SMALL_RING and not await self._gathered(deadline - now()):
             raise NoQuorum(
                 f"node {self._kernel.id.name} is still connecting to the {len(self._node.ring)} members of its ring;"
                 " nothing was read or written"
             )
-        self._is_open = not (self._is_closed or self._node.ring.exclusion)
+        self._is_open = locator.knows_store and not (self._is_closed or ring.exclusion)
 
     async def _take_part(self) -> None:
         if self._is_closed:
@@ -240,9 +276,14 @@ class RingBackend:
 
     def _check_disk(self, *, is_sent: bool) -> None:
         """Raise the error of this node's disk, if no other member has replicas either."""
-        member = self.service.member
-        if (failure := member.failure) is not None and not any(map(member.view.is_candidate, member.view.peers)):
+        if (failure := self._fatal_disk_failure()) is not None:
             raise StoreError(str(failure), reason=failure.reason, executed="maybe" if is_sent else "no")
+
+    def _fatal_disk_failure(self) -> StoreError | None:
+        member = self.service.member
+        return (
+            None if member.failure is None or any(map(member.view.is_candidate, member.view.peers)) else member.failure
+        )
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
         """Start `do` on the node's loop. ``callback`` later gets the outcome or the error, and must not raise."""

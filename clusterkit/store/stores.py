@@ -125,6 +125,8 @@ class Stores(StoreFactory):
         database = database_of(node)
         backend: Backend = RingBackend(node, merges) if database is None else SqlBackend(node, database)
         super().__init__(node.kernel, backend, merges, has_database=database is not None)
+        if database is not None:
+            node.ring.trust_storage(lambda: True)
         self.backup_source = Source(cast("BackupHost", node), backend, merges)
         self.backup_target = NodeTarget(cast("BackupHost", node), backend)
 
@@ -136,7 +138,12 @@ class Stores(StoreFactory):
     @property
     def may_have_data(self) -> bool:
         """Whether a read could find anything: the stores are in use, or this node is cut off and cannot know."""
-        return self.is_used or bool(self._ring.exclusion) or self._ring.has_former_ring
+        return self.is_used or bool(self._ring.exclusion or self._ring.isolation) or self._ring.has_former_ring
+
+    @property
+    def obstacle(self) -> str:
+        """Why operations on the ring's store would fail now. For `Node.ready`; not part of the public interface."""
+        return self.backend.obstacle if isinstance(self.backend, RingBackend) else ""
 
     async def status(self) -> StoreStatus:
         """Return how well all stores are replicated, like `Store.status` but for every number of copies.

@@ -5,6 +5,7 @@ from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import ClusterError, NoQuorum
+from clusterkit.runtime import now
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.catalog import first_record, records_of, unpack_record
 from clusterkit.store.protocol.entries import ReplicaSets
@@ -16,6 +17,7 @@ from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.server import StoreServer
 
 _CATALOG_TIMEOUT = 3.5  # seconds, which allow for a census
+_CREATOR_TIMEOUT = 1.0  # seconds after which a node without seeds stops waiting for another member to create the store
 
 
 class Locator:
@@ -23,9 +25,23 @@ class Locator:
 
     def __init__(self, node: Host, member: StoreMember, router: StoreRouter) -> None:
         self._ring = node.ring
+        self._expected_machines = node.kernel.config.expected_machines
         self._member = member
         self._router = router
         self._catalog_silent: tuple[str, ...] = ()  # whom the catalog's leader was waiting for when it last failed
+        self._create_at: float | None = None
+
+    @property
+    def knows_store(self) -> bool:
+        """Whether this member knows that its ring has a store."""
+        return bool(self.config(CATALOG) or self._member.presence.hints())
+
+    @property
+    def unformed(self) -> str:
+        """Why there is no store, and this member may not create one. Empty if there is one, or it may."""
+        if self.knows_store or self._member.view.has_legacy:  # release 0.1 has stores without a catalog
+            return ""
+        return self._ring.unformed
 
     async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
         """Return for each partition the member that leads it or should be asked next; empty if there is none.
@@ -33,6 +49,7 @@ class Locator:
         With ``insist`` members have named each other in a circle, and this one campaigns even if it is not its turn.
         """
         member = self._member
+        insist = insist or (CATALOG in parts and self._must_create())
         leaders = {part: self._next(part, insist=insist) for part in parts}
         if own := [part for part, leader in leaders.items() if not leader]:
             seeds = await self._seeds(own)
@@ -43,6 +60,19 @@ class Locator:
                     del seeds[part]
             leaders |= await member.campaign(seeds)
         return [self._name(part, leaders[part]) for part in parts]
+
+    def _must_create(self) -> bool:
+        """Return whether this member should create the store out of turn.
+
+        The member whose turn it is may be waiting for its seeds, which a node without seeds or with a setting of its own
+        need not do.
+        """
+        ring = self._ring
+        is_special = self._expected_machines == 1 or not (ring.has_seeds or ring.is_group)
+        if not is_special or self.knows_store or ring.unformed:
+            return False
+        self._create_at = self._create_at or now() + _CREATOR_TIMEOUT
+        return now() >= self._create_at
 
     def _name(self, part: int, leader: str) -> str:
         member = self._member
@@ -86,13 +116,14 @@ class Locator:
     def _catalog_seed(self) -> Seed:
         """Return the first configuration of the catalog, if the store may be created now.
 
-        It has the proposed voters, and all members of the ring as a second set. So the creation is committed on a majority of
-        the ring before anything is written, and any later attempt meets a member that knows of it.
+        `clusterkit.gossip.formation` says when it may. The configuration has the proposed voters, and all members of the
+        ring as a second set. So the creation is committed on a majority of the ring before anything is written, and any
+        later attempt meets a member that knows of it.
         """
         member, ring = self._member, self._ring
-        if self.config(CATALOG) or member.presence.hints() or ring.exclusion or ring.has_former_ring:
+        if self.knows_store or ring.exclusion or ring.has_former_ring or self.unformed:
             return Seed()
-        if ring.awaits_seeds:  # they may have a store
+        if ring.awaits_seeds or ring.awaits_callers:  # they may have a store
             return Seed()
         everyone = tuple(peer.replica for peer in member.view.keepers if not peer.is_legacy)
         voters = member.machine.context.wanted(CATALOG, ())

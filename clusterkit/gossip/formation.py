@@ -1,0 +1,99 @@
+"""Decides whether a node has evidence that its ring is the whole cluster, and so may create the ring's store. Pure.
+
+Silence is never evidence. docs/design/formation.md explains the rules:
+
+1. Every other worker of the group on this machine has been met.
+2. With `Config.expected_machines`, the ring has that many machines. Nothing else counts.
+3. Otherwise the node has no seeds, or a majority of the seeds' machines are in the ring, or one is and all others refuse
+   the connection.
+
+The store itself checks that no member of the ring has a store already.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from clusterkit.core.identity import NodeId, format_host_port, is_loopback
+
+_SHOWN = 5  # seeds or workers that a message lists
+_FORCE = "If this is the first start of the cluster, set Config(expected_machines=1) or CLUSTERKIT_EXPECTED_MACHINES=1"
+
+
+class SeedState(Enum):
+    """What a node knows about one of its seeds."""
+
+    MEMBER = "member"
+    """It is a member of the ring, or was one. It may be this node."""
+    REFUSES = "refuses"
+    """Its machine answers that nothing listens there."""
+    UNKNOWN = "unknown"
+
+
+class SeedReport(NamedTuple):
+    """One address of a seed, or a seed that has no address."""
+
+    seed: str
+    machine: str
+    state: SeedState
+    problem: str = ""
+
+
+def machine_of(host: str, port: int) -> str:
+    """Return what counts as one machine. On loopback each port does, so that a laptop can imitate a cluster.
+
+    >>> machine_of("10.0.0.1", 7022), machine_of("127.0.0.1", 7022)
+    ('10.0.0.1', '127.0.0.1:7022')
+    """
+    return format_host_port(host, port) if is_loopback(host) else host
+
+
+def count_machines(members: Iterable[NodeId], *, is_group: bool) -> int:
+    """Return on how many machines some members run. The workers of a group never imitate machines."""
+    return len({node.host if is_group else machine_of(node.host, node.port) for node in members})
+
+
+def missing_workers(workers: Collection[str]) -> str:
+    """Apply the first rule to the workers that have not been met. Return the cause and the remedy, or "" if it holds."""
+    if not workers:
+        return ""
+    return (
+        f"is waiting for other workers on this machine, which are running but have not answered ({_listed(workers)})."
+        " They may have data. If they are stuck or have another cookie, stop them"
+    )
+
+
+def missing_machines(machines: int, expected: int, seeds: Sequence[SeedReport] | None) -> str:
+    """Apply the second rule. Return the cause and the remedy, or "" if it holds."""
+    if machines >= expected:
+        return ""
+    problems = _problems(seeds or ())
+    return (
+        f"has met {machines} of the {expected} machines that expected_machines asks for"
+        f"{f' ({problems})' if problems else ''}. Start the others and check the seeds, or lower that setting"
+    )
+
+
+def missing_seeds(seeds: Sequence[SeedReport] | None) -> str:
+    """Apply the third rule; None stands for a node without seeds. Return the cause and the remedy, or "" if it holds."""
+    if seeds is None:
+        return ""
+    machines = {seed.machine for seed in seeds}
+    unknown = {seed.machine for seed in seeds if seed.state is SeedState.UNKNOWN}
+    joined = {seed.machine for seed in seeds if seed.state is SeedState.MEMBER} - unknown
+    if 2 * len(joined) > len(machines) or (joined and not unknown):
+        return ""
+    problems = _problems(seeds) or "its discovery has returned no seeds"
+    return (
+        f"has not reached a majority of its seeds ({problems}), so a store may exist without its knowledge."
+        f" Start the seeds, or check their addresses, the firewall and the cookie. {_FORCE}"
+    )
+
+
+def _problems(seeds: Sequence[SeedReport]) -> str:
+    return _listed([f"{seed.seed}: {seed.problem}" for seed in seeds if seed.state is not SeedState.MEMBER])
+
+
+def _listed(texts: Collection[str]) -> str:
+    more = f"; and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else ""
+    return "; ".join([*texts][:_SHOWN]) + more
