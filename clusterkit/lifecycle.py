@@ -19,9 +19,10 @@ from typing import NamedTuple
 from clusterkit.actors.capability import Capability
 from clusterkit.actors.table import ActorTable
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.gossip.addresses import every_address, is_own_loopback_name
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
@@ -29,7 +30,6 @@ from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.gossip.takeover import Takeover
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
-from clusterkit.locks.places import is_on_this_machine
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
@@ -101,8 +101,13 @@ class Lifecycle:
         elif not ring.id:
             reason = ring.exclusion or ring.unformed or "has not joined a ring: call ring.join, or set CLUSTERKIT_RING"
         else:
-            reason = ring.exclusion or next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
+            reason = ring.exclusion or self._storage_obstacle()
         return reason and f"node {self.address.name} {reason}"
+
+    def _storage_obstacle(self) -> str:
+        if self.database is None:
+            return next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
+        return (failure := self.database.roster.failure) and f"cannot use its database: {failure}"
 
     # -- opening
 
@@ -123,28 +128,42 @@ class Lifecycle:
 
     async def _open(self) -> None:
         group = self._plan.group
-        if group is not None:
-            self.address = await group.enter()
         await self._open_database()
-        kernel, ring = await self._start()
-        if group is None:
-            port = await kernel.links.listen(*self._plan.listen)
-        else:
-            port = await group.listen(kernel.id.host, kernel.links.listen)
-        if not self.address.port:
-            kernel.set_port(port)
+        roster = self.database.roster if self.database is not None else None
         if group is not None:
-            await group.join(kernel.id, ring)
-        elif self._plan.ring is not None:
+            self.address = await group.enter(roster)
+        kernel, ring = await self._start()
+        await self._listen(kernel)
+        if roster is not None:
+            await roster.announce(group.name if group is not None else "", kernel.id)
+            if isinstance(self._plan.database, SqliteUrl) or kernel.config.discovery:
+                ring.discover_through(roster.addresses)
+        if group is not None:
+            await group.join(kernel, ring)
+        if roster is not None:
+            roster.follow(kernel, ring)
+        if self._plan.ring is not None:
             await ring.join_preset(self._plan.ring, self._plan.seeds)
         if self.state_directory.shared is not None:
             self._takeover = Takeover(ring, kernel.id.name, self._tasks)
         if self.database is not None and self._plan.state_dir is not None:
             await note_database(Path(self._plan.state_dir), self.database)
 
+    async def _listen(self, kernel: Kernel) -> None:
+        host, port = self._plan.listen
+        if (group := self._plan.group) is not None:
+            port = await group.listen(kernel.id.host, kernel.links.listen)
+        else:
+            is_hidden = host == self.address.host and await is_own_loopback_name(host)
+            port = await kernel.links.listen(every_address(host) if is_hidden else host, port)
+        if not self.address.port:
+            kernel.set_port(port)
+
     async def _open_database(self) -> None:
-        url, directory = self._plan.database, self._plan.state_dir
-        if isinstance(url, SqliteUrl) and self._plan.group is not None and not is_on_this_machine(self.address.host):
+        url, directory, group = self._plan.database, self._plan.state_dir, self._plan.group
+        if url is None and self._plan.config.discovery:
+            raise ConfigError("discovery is 'database', but there is no database: set database= or CLUSTERKIT_DATABASE")
+        if isinstance(url, SqliteUrl) and group is not None and not is_loopback(await group.addresses.find_host()):
             raise ConfigError(
                 f"{url} can serve the workers of only one machine, but this group has seeds for several machines."
                 " Remove the seeds, or use database='postgresql://...', or use state_dir= without a database"
@@ -208,6 +227,8 @@ class Lifecycle:
     def _steps(self, reason: Reason, timeout: float) -> Iterable[_Step]:
         """Yield the steps of closing in their order. Each reads the deadline when it runs."""
         kernel, ring = self.kernel, self.ring
+        if self._plan.group is not None:
+            yield _Step(self._plan.group.stop)
         if kernel is not None and ring is not None:
             for capability in reversed(self._capabilities):
                 yield _Step(capability.aclose)

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, get_origin, overload
@@ -20,10 +20,10 @@ from clusterkit.actors.table import ActorTable
 from clusterkit.admin.server import Commands
 from clusterkit.client.gateway import Gateway
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId, check_dialable, parse_host_port
-from clusterkit.errors import ConfigError, ServerDown, UsageError
-from clusterkit.gossip.discovery import Seeds, read_environment
-from clusterkit.gossip.group import FORGET_AFTER, Group
+from clusterkit.core.identity import NodeId, parse_host_port
+from clusterkit.errors import NameConflict, ServerDown, UsageError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.kernel.address import Address
@@ -37,13 +37,13 @@ from clusterkit.locks.locks import Locks
 from clusterkit.moved import former_arguments
 from clusterkit.registry.services import Services
 from clusterkit.runtime import Tasks, now
+from clusterkit.settings.node import Cookie, resolve_settings
+from clusterkit.settings.reloading import Reloader
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.url import find_url
+from clusterkit.store.sql.url import SqliteUrl
 from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
-from clusterkit.transport.secret_files import find_cookies, has_cookies
-from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 from clusterkit.wire.proof import Party, prepare_cookies
 
@@ -82,12 +82,13 @@ class Node:
       With a group name such as ``"chat"``, the node picks a free port and a name (chat-1, chat-2, ...), and joins the
       ring of that group while it opens. It finds the group's nodes on this machine by itself, and nodes on other
       machines through ``seeds`` or CLUSTERKIT_SEEDS (docs/deployment.md).
-      Without an address, the node reads the environment variables CLUSTERKIT_ADDRESS, CLUSTERKIT_LISTEN and
-      CLUSTERKIT_STATE_DIR.
-    - ``listen``: the ``"host:port"`` to bind if it differs from the address, for example in a container.
+      The default is CLUSTERKIT_ADDRESS, or else CLUSTERKIT_GROUP.
+    - ``listen``: the ``"host:port"`` to bind if it differs from the address, for example in a container. For a group it
+      is ``"host"`` or ``"host:port"``, and the workers of a machine take consecutive ports from that one.
+    - ``advertise``: for a group only, the host and first port that other machines dial, if they differ from ``listen``.
     - ``cookie``: the shared secret of the cluster, at least 16 bytes long. You may pass a list of up to four: the node
-      connects with the first and accepts all of them. Without a cookie, it reads CLUSTERKIT_COOKIE or the files named
-      by CLUSTERKIT_COOKIE_FILE.
+      connects with the first and accepts all of them. A `pathlib.Path` names a file with the cookie, which is reloaded
+      when it changes. The default is CLUSTERKIT_COOKIE, or the files named by CLUSTERKIT_COOKIE_FILE.
     - ``tls``: encrypts all connections, with certificates on both sides.
     - ``config``: limits and timeouts.
     - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts. The
@@ -96,6 +97,8 @@ class Node:
       stores, actors by key and locks (docs/storage.md). The default is CLUSTERKIT_DATABASE; ``""`` means no database.
     - ``seeds``: for a group only. A node with an address passes its seeds to ``node.ring.join``.
     - ``network``: a replacement for TCP, for tests. It cannot be combined with ``tls``.
+    - ``environ``: the variables to read instead of `os.environ`; ``{}`` for none. Each argument that you omit, and each
+      field that ``config`` does not set, comes from its CLUSTERKIT_* variable (docs/configuration.md).
 
     Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
     ring, all within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and
@@ -109,43 +112,62 @@ class Node:
         address: str | None = None,
         *,
         listen: str | None = None,
-        cookie: str | bytes | Sequence[str | bytes] | None = None,
+        advertise: str | None = None,
+        cookie: Cookie | None = None,
         tls: TLS | None = None,
         config: Config | None = None,
         state_dir: str | os.PathLike[str] | None = None,
         network: Network | None = None,
         seeds: Seeds = (),
         database: str | None = None,
+        environ: Mapping[str, str] | None = None,
     ) -> None:
-        if tls is not None and network is not None:
-            raise ConfigError("tls and network exclude each other: pass the TLS settings to the network instead")
-        if address is None:
-            settings = read_environment(os.environ)
-            address = settings.address
-            listen = settings.listen if listen is None else listen
-            state_dir = settings.state_dir if state_dir is None else state_dir
-        if address is None:
-            raise ConfigError("no address: use Node('name@host:port') or set CLUSTERKIT_ADDRESS")
-        group = self._group = Group.of(address, seeds, os.environ)
-        self._config = config or Config()
-        if group is not None:
-            if listen is not None:
-                raise ConfigError(
-                    f"listen works only with Node('name@host:port'); a node of group {address!r} picks a free port"
-                )
-            address = group.provisional
-            self._config = self._config.with_defaults(auto_remove_after=FORGET_AFTER)
-        given = NodeId.parse(address)
-        bind = parse_host_port(listen) if listen is not None else (given.host, given.port)
-        check_dialable(given)
-        if cookie is None and (group is None or has_cookies(os.environ)):
-            cookie = find_cookies(os.environ)
-        self._keys = prepare_cookies(cookie) if cookie is not None else ()
-        self._network = network or TcpNetwork(tls)
+        settings = self._settings = resolve_settings(
+            address,
+            listen=listen,
+            advertise=advertise,
+            cookie=cookie,
+            tls=tls,
+            config=config,
+            state_dir=state_dir,
+            network=network,
+            seeds=seeds,
+            database=database,
+            environ=environ,
+        )
+        self._config = settings.config
+        self._keys = prepare_cookies(settings.cookie) if settings.cookie is not None else ()
+        self._prepare(is_tagged=False)
+
+    def _prepare(self, *, is_tagged: bool) -> None:
+        """Create the parts that exist before the node opens."""
+        settings, group = self._settings, None
+        if settings.is_group:
+            group = Group(
+                settings.address,
+                settings.seeds,
+                listen=settings.listen,
+                advertise=settings.advertise,
+                is_networked=bool(settings.config.discovery) and not isinstance(settings.database, SqliteUrl),
+                is_tagged=is_tagged,
+            )
+        self._group = group
+        given = NodeId.parse(settings.address if group is None else group.provisional)
+        bind = (given.host, given.port) if group or settings.listen is None else parse_host_port(settings.listen)
         self._tasks = Tasks(f"node/{given.name}")
         self._actors = ActorTable(self, self._tasks)
-        url = find_url(database, os.environ)
-        plan = NodePlan(given, bind, group, state_dir, self._make_kernel, self._make_capabilities, url, self._config)
+        plan = NodePlan(
+            given,
+            bind,
+            group,
+            settings.state_dir,
+            self._make_kernel,
+            self._make_capabilities,
+            settings.database,
+            self._config,
+            settings.ring,
+            settings.seeds,
+        )
         self._life = Lifecycle(plan, self._actors, self._tasks)
         self._kernel: Kernel | None = None
 
@@ -195,18 +217,25 @@ class Node:
         return await self.__aenter__()
 
     async def __aenter__(self) -> Self:
-        await self._life.open()
+        try:
+            await self._life.open()
+        except NameConflict:
+            if self._group is None or not self._group.addresses.is_networked:
+                raise
+            self._prepare(is_tagged=True)  # another machine has the same host name
+            await self._life.open()
         return self
 
     def _make_kernel(self, me: NodeId) -> Kernel:
         if not self._keys and self._group is not None:
             self._keys = prepare_cookies(self._group.cookie)
         party = Party(me.name, me.incarnation, database=self.database.identity if self.database else "")
-        self._kernel = Kernel(me, party, self._keys, self._network, self._config)
+        self._kernel = Kernel(me, party, self._keys, self._settings.network, self._config)
         return self._kernel
 
     def _make_capabilities(self) -> Iterator[Capability]:
-        return (provided.open(self) for provided in vars(Node).values() if isinstance(provided, Provided))
+        yield from (provided.open(self) for provided in vars(Node).values() if isinstance(provided, Provided))
+        yield Reloader(self._settings, self.kernel, self.set_cookies)
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.aclose(drain=kind is None)

@@ -5,15 +5,18 @@ The folder of a group has mode 0700 and contains:
 ==========  ===========================================================================
 ``lock``    locked briefly by any process that reads or changes the folder
 ``cookie``  the secret of the group, created by its first node
+``port``    the port of the group's first node, which other machines dial as a seed
 ``1``, ...  one file for each node, with its address; locked while the node is running
 ==========  ===========================================================================
 
 The operating system releases the locks of a killed process, so the next node takes over the dead node's file, and with
-it the dead node's name. All nodes also hold a shared lock on the folder itself, which makes /tmp cleaners skip it.
+it the dead node's name. All nodes also hold a shared lock on the folder itself, which makes /tmp cleaners skip it. If
+one removes it anyway, the running nodes restore it (`LocalGroup.repair`), and a new node waits for that.
 
-All functions block for a few milliseconds.
+All functions block for a few milliseconds, except for that wait.
 """
 
+import logging
 import os
 import stat
 import tempfile
@@ -25,11 +28,20 @@ from pathlib import Path
 from typing import Self
 
 from clusterkit.core.identity import check_name
+from clusterkit.disk.slot_markers import mark, marked
 from clusterkit.errors import ConfigError, StateError
 from clusterkit.forks import keep_from_children, no_fork
 from clusterkit.runtime import machine_time
 
+logger = logging.getLogger("clusterkit.ring")
+
 _LOCK_TIMEOUT = 5.0  # seconds
+_REPAIR_TIMEOUT = 5.0  # seconds for running nodes to restore a folder that was removed
+_HIDDEN = (
+    "other nodes of group %s are running on this machine, but %s does not list them, so this node will not share their"
+    " data. They may have their own /tmp: give all nodes the same CLUSTERKIT_LOCAL_DIR or the same SQLite database"
+)
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PAUSE = threading.Event()  # never set: threads sleep on it between two attempts
 
 
@@ -57,6 +69,12 @@ class LockedFile:
         os.truncate(self._descriptor, 0)
         os.pwrite(self._descriptor, text.encode(), 0)
 
+    def is_at(self, path: Path) -> bool:
+        """Return whether a path still leads to this file."""
+        with suppress(OSError):
+            return os.path.samestat(os.fstat(self._descriptor), path.stat())
+        return False
+
     def close(self) -> None:
         """Close it, which releases the lock. May be called twice."""
         if not self.closed:
@@ -72,47 +90,126 @@ class LocalGroup:
         self.number = number
         """1 for the first node, then the lowest number that no running node has."""
         self.cookie = cookie
-        self._file = file
-        self._held = held
+        self.earlier = _held_slots(folder, but=number)
+        """The nodes that were running or starting when this one took its slot, as `slots` returns them."""
+        self.key = _key_of(folder, number)
+        """A text that is equal only for the successive holders of this slot."""
+        self._address = ""
+        self._port = 0
+        self._hold(file, held)
+
+    def _hold(self, file: LockedFile, held: LockedFile) -> None:
+        self._file, self._held, self._marker = file, held, mark(self.folder, self.number)
         for locked in (file, held):
             keep_from_children(locked)
 
     @classmethod
-    def open(cls, name: str, cookie: str, environ: Mapping[str, str] = os.environ) -> Self:
+    def open(cls, name: str, cookie: str, environ: Mapping[str, str] = os.environ, *, wait: bool = True) -> Self:
         """Take a slot in a group. If this is its first node, ``cookie`` becomes the group's secret.
 
-        Raises `StateError` if the folder cannot be used, or if other users have access to it.
+        With ``wait``, running nodes that the folder does not show get a few seconds to restore it. Raises `StateError`
+        if the folder cannot be used, or if other users have access to it.
         """
         check_name(name, "group")
         if os.name != "posix":
             raise StateError(f"Node({name!r}) needs POSIX file locks: on this system, use Node('name@host:port')")
-        base = _base(environ)
-        with _reported(base):
-            folder = own_folder(own_folder(base) / name)
-            with _locked(folder):
-                secret = _cookie(folder / "cookie", cookie)  # first, so that no slot is taken if this fails
-                number, file = _free_place(folder)
-                return cls(folder, number, file, LockedFile(folder, shared=True), secret)
+        base, deadline = _base(environ), machine_time() + _REPAIR_TIMEOUT
+        while True:
+            with _reported(base), _locked(folder := own_folder(own_folder(base) / name)):
+                is_damaged = wait and _hides_nodes(folder)
+                if not is_damaged or machine_time() > deadline:
+                    if is_damaged:
+                        logger.warning(_HIDDEN, name, folder)
+                    secret = _cookie(folder / "cookie", cookie)  # first, so that no slot is taken if this fails
+                    number, file = _free_place(folder)
+                    return cls(folder, number, file, LockedFile(folder, shared=True), secret)
+            _PAUSE.wait(0.05)
 
     def announce(self, address: str) -> None:
         """Let the other nodes find this one at an address. Raises `StateError`."""
         with _reported(self.folder), _locked(self.folder):
+            self._address = address
             self._file.write(address)
+
+    def slots(self) -> dict[int, str]:
+        """Return the addresses of the other nodes by number; empty for one that is starting. Raises `StateError`."""
+        with _reported(self.folder), _locked(self.folder):
+            return _held_slots(self.folder, but=self.number)
 
     def others(self) -> list[str]:
         """Return the addresses of all other running nodes of the group. Raises `StateError`."""
+        return [address for address in self.slots().values() if address]
+
+    # -- the port for other machines
+
+    def offer_port(self, port: int) -> None:
+        """Make the lowest port that the group has had since its first node started the `seed_port`."""
         with _reported(self.folder), _locked(self.folder):
-            return [
-                address for path in _places(self.folder) if path.name != str(self.number) and (address := _seen(path))
-            ]
+            others = _held_slots(self.folder, but=self.number).values()
+            ports = [int(other) for address in others if (other := address.rpartition(":")[2]).isdecimal()]
+            self._port = min(port, *ports, self.seed_port or port) if ports else port
+            (self.folder / "port").write_text(str(self._port))
+
+    @property
+    def seed_port(self) -> int:
+        """The port at which other machines expect a node of this one; 0 if there is none. Takes no lock."""
+        with suppress(OSError, ValueError):
+            self._port = int((self.folder / "port").read_text())
+        return self._port
+
+    # -- repair
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the folder still has this node's slot and a cookie. Takes no lock."""
+        return self._file.is_at(self.folder / str(self.number)) and (self.folder / "cookie").exists()
+
+    def repair(self) -> bool:
+        """Restore this node's files. Return False if other nodes have begun a new group there. Raises `StateError`."""
+        with _reported(self.folder), _locked(own_folder(own_folder(self.folder.parent) / self.folder.name)):
+            if self._file.closed:
+                return True
+            is_same = _cookie(self.folder / "cookie", self.cookie.decode(errors="replace")) == self.cookie
+            if self._port and not (self.folder / "port").exists():
+                (self.folder / "port").write_text(str(self._port))
+            if not self._file.is_at(self.folder / str(self.number)):
+                try:
+                    file = LockedFile(self.folder / str(self.number))
+                except BlockingIOError:
+                    (self.number, file), is_same = _free_place(self.folder), False
+                self._release()
+                self._hold(file, LockedFile(self.folder, shared=True))
+                file.write(self._address)
+            return is_same
 
     def close(self) -> None:
         """Release the slot."""
         if not self._file.closed:
             with suppress(OSError, StateError), _locked(self.folder):
-                (self.folder / str(self.number)).unlink()
-            self._file.close()
-            self._held.close()
+                if self._file.is_at(path := self.folder / str(self.number)):
+                    path.unlink()
+                self._release()
+            self._release()
+
+    def _release(self) -> None:
+        for held in (self._marker, self._file, self._held):
+            if held is not None:
+                held.close()
+
+
+def held_slots(name: str, environ: Mapping[str, str] = os.environ) -> int:
+    """Return how many nodes of a group are running or starting on this machine. Raises as `running_nodes` does.
+
+    It includes nodes that have yet to restore a folder that was removed.
+    """
+    check_name(name, "group")
+    if os.name != "posix":
+        return 0
+    base = _base(environ)
+    numbers = set(marked(base / name))
+    with _reported(base), suppress(FileNotFoundError), _locked(folder := _checked(_checked(base) / name)):
+        numbers.update(_held_slots(folder))
+    return len(numbers)
 
 
 def running_nodes(name: str, environ: Mapping[str, str] = os.environ) -> tuple[list[str], bytes]:
@@ -128,7 +225,7 @@ def running_nodes(name: str, environ: Mapping[str, str] = os.environ) -> tuple[l
     with _reported(base), suppress(FileNotFoundError):
         folder = _checked(_checked(base) / name)
         with _locked(folder):
-            found = [address for path in _places(folder) if (address := _seen(path))]
+            found = [address for address in _held_slots(folder).values() if address]
             return found, (folder / "cookie").read_bytes() if found else b""
     return [], b""
 
@@ -231,13 +328,30 @@ def _free_place(folder: Path) -> tuple[int, LockedFile]:
     return found
 
 
-def _seen(path: Path) -> str:
-    """Return the address of a running node, or "" if the node is dead or is not listening yet."""
-    try:
-        LockedFile(path).close()
-    except BlockingIOError:
-        return path.read_text()
-    return ""
+def _held_slots(folder: Path, *, but: int = 0) -> dict[int, str]:
+    """Return the addresses of the running nodes by number; empty for a node that is not listening yet."""
+    slots = {}
+    for path in _places(folder):
+        if int(path.name) != but:
+            try:
+                LockedFile(path).close()
+            except BlockingIOError:
+                slots[int(path.name)] = path.read_text()
+    return slots
+
+
+def _hides_nodes(folder: Path) -> bool:
+    """Return whether nodes are running whose slots or cookie are missing from the folder."""
+    numbers = marked(folder)
+    return bool(numbers) and not ((folder / "cookie").exists() and _held_slots(folder).keys() >= set(numbers))
+
+
+def _key_of(folder: Path, number: int) -> str:
+    """Identify a slot. Containers from one image may have equal paths and inodes, but not equal times."""
+    status, boot = (folder / "lock").stat(), ""
+    with suppress(OSError):
+        boot = _BOOT_ID.read_text().strip()
+    return f"{boot or os.uname().nodename}:{status.st_dev}:{status.st_ino}:{status.st_ctime_ns}:{number}"
 
 
 def _cookie(path: Path, first: str) -> bytes:

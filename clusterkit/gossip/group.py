@@ -1,29 +1,33 @@
 """Nodes that know only the name of their group: ``Node("chat")``.
 
 Such a node takes a free port and a free name (chat-1, chat-2, ...). It finds the other nodes on this machine through
-the files of `clusterkit.disk.local_group`, and nodes on other machines through seeds. With seeds, its name includes
-the machine's name, and the first node of each machine listens on port 7022, so a seed needs no port.
+the files of `clusterkit.disk.local_group`, and others through seeds or a database. If there may be several machines, its
+name includes the machine's name, and one node of each machine listens on port 7022, so a seed needs no port.
 """
 
 import os
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
-from ipaddress import ip_address
-from typing import Self
+from functools import partial
+from itertools import chain, count
+from typing import Protocol, Self
 
-from clusterkit.core.identity import NodeId, check_name, format_host_port
+from clusterkit.core.identity import NodeId, check_name
+from clusterkit.core.worker_names import node_name, short_digest, whole_prefix
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.shared_directory import SharedDirectory
-from clusterkit.errors import ConfigError, JoinTimeout, ListenError
-from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
+from clusterkit.errors import ConfigError, ListenError
+from clusterkit.gossip.addresses import FIRST_PORT, LOOPBACK, Addresses
+from clusterkit.gossip.discovery import Seeds, check_seeds
 from clusterkit.gossip.join import GroupContacts
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
-from clusterkit.transport.own_address import address_towards, host_name
+from clusterkit.gossip.workers import Workers
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import entropy, in_thread, uninterrupted
+from clusterkit.transport.own_address import host_name
 
-FIRST_PORT = 7022
-_PORTS = 100  # the number of consecutive ports that a node with seeds tries
+__all__ = ["FIRST_PORT", "FORGET_AFTER", "Group", "Records", "node_name", "with_port"]
+
 FORGET_AFTER = 60.0
 """Seconds after which a group's node that is down is removed from the ring, since another node has replaced it."""
 
@@ -42,26 +46,40 @@ def with_port(seed: str) -> str:
     return f"{seed}:{FIRST_PORT}" if _ADDRESS.fullmatch(seed) else f"dns+tcp://{seed}:{FIRST_PORT}"
 
 
-def node_name(group: str, number: int, machine: str = "") -> str:
-    """Name a node of a group. ``machine`` is the name of its machine, if there may be several.
+class Records(Protocol):
+    """The records of the members in a database: `clusterkit.store.sql.roster.Roster`, which this layer cannot import."""
 
-    >>> node_name("chat", 2), node_name("chat", 2, "web 7.example")
-    ('chat-2', 'chat-web-7-2')
-    """
-    host = re.sub("[^A-Za-z0-9_-]+", "-", machine.partition(".")[0])
-    end = f"-{number}"
-    return (f"{group}-{host}" if host else group)[: 64 - len(end)] + end
+    async def claim(self, ring: str, names: Iterable[str], slot: str) -> str:
+        """Reserve the first of some names that no other node of a ring has, and return it."""
+
+    async def own_host(self) -> str:
+        """Return this machine's address on the route to the database; empty if that is not known."""
 
 
 class Group:
-    """The group of one node. `enter` it before the node listens, and `leave` it when the node has closed."""
+    """The group of one node. `enter` it before the node listens, `stop` it when it begins to close, and then `leave` it.
 
-    def __init__(self, name: str, seeds: Seeds = ()) -> None:
+    ``is_networked`` opts in to other machines without seeds. ``is_tagged`` is for a machine whose name another one has too.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        seeds: Seeds = (),
+        *,
+        listen: str | None = None,
+        advertise: str | None = None,
+        is_networked: bool = False,
+        is_tagged: bool = False,
+    ) -> None:
         self.name = check_name(name, "group")
         if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
             seeds = [with_port(seed) for seed in seeds]
         self.seeds = check_seeds(seeds)
+        self.addresses = Addresses(self.seeds, listen, advertise, is_networked=is_networked)
+        self._is_tagged = is_tagged
         self._place: LocalGroup | None = None
+        self._workers: Workers | None = None
 
     @classmethod
     def of(cls, address: str, seeds: Seeds, environ: Mapping[str, str]) -> Self | None:
@@ -80,52 +98,42 @@ class Group:
     @property
     def provisional(self) -> str:
         """The address of the node until it has entered the group."""
-        return f"{self.name}@127.0.0.1:0"
+        return f"{self.name}@{LOOPBACK}:0"
 
-    async def enter(self) -> NodeId:
+    async def enter(self, records: Records | None = None) -> NodeId:
         """Take a place in the group; return a name, and the host that others dial, with port 0.
 
-        Raises `StateError` if the folder of the group cannot be used, and `JoinTimeout` if no seed can be resolved.
+        Raises `StateError` if the folder of the group cannot be used, and `JoinTimeout` if the machine has no address.
         """
-        host = await self._host()
-        number = await self._take_place(entropy(32).hex())
-        machine = host_name() if self.seeds else ""
-        return NodeId(node_name(self.name, number, machine), host, 0)
+        host = await self.addresses.find_host(records.own_host if records else None)
+        place = await self._take_place(entropy(32).hex(), wait=records is None)
+        machine = host_name() if self.addresses.is_networked else ""
+        tag = short_digest(f"{machine} {host}") if self._is_tagged else ""
+        # Nodes of earlier releases have no records, and are named by their slots.
+        numbers = chain([place.number], (n for n in count(1) if n != place.number and n not in place.earlier))
+        names = (node_name(self.name, number, machine, tag) for number in numbers)
+        return NodeId(next(names) if records is None else await records.claim(self.name, names, place.key), host, 0)
 
     @uninterrupted  # the thread takes the place even if the caller is cancelled, so `leave` must know about it
-    async def _take_place(self, secret: str) -> int:
-        self._place = await in_thread(lambda: LocalGroup.open(self.name, secret))
-        return self._place.number
-
-    async def _host(self) -> str:
-        """Return this machine's address on the route to the seeds, or failing that, the address of its host name."""
-        if not self.seeds:
-            return "127.0.0.1"
-        found = await find_addresses(self.seeds)
-        for place in found.addresses:
-            with suppress(OSError):
-                return address_towards(place.host, place.port)
-        with suppress(OSError):
-            for host, _ in await resolve(host_name(), FIRST_PORT):
-                if not ip_address(host).is_loopback:
-                    return host
-        reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "no route to any of them"
-        raise JoinTimeout(
-            f"group {self.name!r} cannot determine which address of this machine its seeds can reach: {reasons}"
-        )
+    async def _take_place(self, secret: str, *, wait: bool) -> LocalGroup:
+        self._place = await in_thread(partial(LocalGroup.open, self.name, secret, wait=wait))
+        return self._place
 
     async def listen(self, host: str, listen: Callable[[str, int], Awaitable[int]]) -> int:
-        """Listen on a free port and return it. With seeds, prefer the first free port from 7022 upwards."""
-        if self.seeds:
-            for port in range(FIRST_PORT, FIRST_PORT + _PORTS):
-                with suppress(ListenError):
-                    return await listen(host, port)
-        return await listen(host, 0)
+        """Listen on the first free port, and return the port that others dial. Raises `ListenError`."""
+        *preferred, last = self.addresses.ports()
+        host = self.addresses.listen_host or host
+        for port in preferred:
+            try:
+                return await listen(host, port) + self.addresses.port_offset
+            except ListenError:
+                continue
+        return await listen(host, last) + self.addresses.port_offset
 
     @property
     def cookie(self) -> bytes:
         """The secret that all nodes of the group on this machine share."""
-        if self.seeds:
+        if self.addresses.is_networked:
             raise ConfigError(
                 f"no cookie: the nodes of {self.name!r} on several machines need the same one."
                 " Pass Node(..., cookie=...), or set CLUSTERKIT_COOKIE"
@@ -141,31 +149,25 @@ class Group:
     def machine_names(self, host: str) -> tuple[str, ...]:
         """Return the names by which a setting may refer to this machine, whose address is ``host``.
 
-        Without seeds there is only one machine, and the result is empty.
+        If there is only one machine, the result is empty.
         """
         machine = host_name()
-        prefix = node_name(self.name, 1, machine).removesuffix("-1")
-        return (machine, machine.partition(".")[0], prefix, host) if self.seeds else ()
+        prefixes = node_name(self.name, 1, machine).removesuffix("-1"), whole_prefix(self.name, machine)[:62]
+        return (machine, machine.partition(".")[0], *prefixes, host) if self.addresses.is_networked else ()
 
-    async def join(self, node: NodeId, ring: GossipRing) -> None:
+    async def join(self, kernel: Kernel, ring: GossipRing) -> None:
         """Announce the node on this machine and join the running nodes. The first node starts the ring."""
-        place = self._place
-        assert place is not None
-        await uninterrupted(in_thread)(lambda: place.announce(str(node)))  # `leave` closes the file that it writes
-        ring.belong_to_group(
-            GroupContacts(self.name, lambda: in_thread(place.others), has_others=bool(await self.find()))
-        )
+        assert self._place is not None
+        workers = self._workers = Workers(self._place, self.addresses, kernel, ring)
+        has_others = any(self._place.earlier.values())
+        ring.belong_to_group(GroupContacts(self.name, workers.find, workers.unmet, has_others))
         await ring.join(self.name, self.seeds, alone=True)
+        await workers.start()
 
-    async def find(self) -> list[str]:
-        """Return the addresses of all other nodes that are known now."""
-        place = self._place
-        assert place is not None
-        here = await in_thread(place.others)
-        if not self.seeds:
-            return here
-        found = await find_addresses(self.seeds)
-        return [*here, *(format_host_port(address.host, address.port) for address in found.addresses)]
+    async def stop(self) -> None:
+        """Stop following the other workers."""
+        if self._workers is not None:
+            await self._workers.aclose()
 
     async def leave(self) -> None:
         """Release this node's place in the group."""

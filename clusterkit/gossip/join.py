@@ -51,14 +51,17 @@ _JOIN_TIMEOUT = 10.0  # seconds
 _MAX_SETTLE = 1.0  # seconds
 
 
+def _read_ring() -> tuple[str | None, Seeds]:
+    settings = read_environment({name: os.environ.get(name, "") for name in ("CLUSTERKIT_RING", "CLUSTERKIT_SEEDS")})
+    return settings.ring, settings.seeds
+
+
 class GroupContacts(NamedTuple):
     """How the node of a group finds the other nodes, besides its seeds."""
 
     name: str
     workers: Seeds
     """The other workers on this machine."""
-    recorded: Seeds = ()
-    """The members that the database lists."""
     unmet: Callable[[], Collection[str]] = tuple
     """Returns the workers that were running before this one, and that it has not met."""
     has_others: bool = False
@@ -99,6 +102,9 @@ class JoinedRing:
         """Until when members that joined at the same moment may be unknown here: as long again as the join took."""
         self.group: GroupContacts | None = None
         """None outside a group. The node of a group rejoins after an automatic removal."""
+        self.recorded: Seeds = ()
+        """The members that a database lists."""
+        self._preset: tuple[str, Seeds] | None = None  # the ring and the seeds that the node's settings name
         self._seeds: list[Seeds] = []  # those that the program has given for this ring
         self._is_preset = False  # the environment chose this ring, not a call of the program
         self._refusal = ""  # why the last join left this node outside a ring
@@ -183,8 +189,8 @@ class JoinedRing:
     async def join(self, ring_id: str | None, seeds: Seeds, timeout: float, *, alone: bool, wait: bool) -> None:
         """Join a ring; see `GossipRing.join`."""
         if ring_id is None:
-            settings = read_environment(os.environ)
-            ring_id, seeds = settings.ring, seeds or settings.seeds
+            ring_id, preset_seeds = self._preset or _read_ring()
+            seeds = seeds or preset_seeds
         if ring_id is None:
             raise ConfigError("no ring id: call join('my-ring') or set CLUSTERKIT_RING")
         seeds = self._check_join(ring_id, seeds, timeout)
@@ -208,6 +214,7 @@ class JoinedRing:
 
     async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
         """Join the ring that the environment names. The program may still join it, or another one."""
+        self._preset = ring_id, seeds
         try:
             self._state_directory.check(ring_id)
         except WrongRing as error:
@@ -261,8 +268,7 @@ class JoinedRing:
         has_others = (saved is not None and len(saved.entries) > 1) or (group is not None and group.has_others)
         self._start_run(saved, has_seeds=has_seeds or has_others)
         sources = [(seeds, Origin.SEEDS) for seeds in self._seeds]
-        if group is not None:
-            sources += [(group.workers, Origin.CONTACT), (group.recorded, Origin.DATABASE)]
+        sources += [(group.workers if group else (), Origin.CONTACT), (self.recorded, Origin.DATABASE)]
         for seeds, origin in sources:
             if seeds:
                 self.dialer.add(seeds, self._live_nodes, origin)

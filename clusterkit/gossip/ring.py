@@ -269,6 +269,14 @@ class GossipRing:
         """Also dial these nodes when joining, and rejoin after an automatic removal."""
         self._joined.group = contacts if isinstance(contacts, GroupContacts) else GroupContacts("", contacts)
 
+    def discover_through(self, recorded: Seeds) -> None:
+        """Also dial the members that a database lists, in any ring that this node joins."""
+        self._joined.recorded = recorded
+
+    def is_outside(self, seed: str) -> bool:
+        """Return whether the node at a seed has answered that it is not in this ring."""
+        return self._joined.dialer.is_outside(seed)
+
     async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
         """Join the ring that the environment names. A later `join` of the program takes precedence."""
         await self._joined.join_preset(ring_id, seeds)

@@ -31,6 +31,7 @@ from clusterkit.errors import (
     OldIncarnation,
     WrongDatabase,
     WrongNode,
+    WrongRing,
 )
 from clusterkit.gossip.discovery import FoundSeeds, SeedAddress, Seeds, find_addresses
 from clusterkit.gossip.driver import why_unreached
@@ -163,6 +164,12 @@ class SeedDialer:
         mine = is_ipv6(self._kernel.id.host)
         matching = {address.text for address in found.addresses if is_ipv6(address.host) == mine}
         return (one for one in found.addresses if is_ipv6(one.host) == mine or one.text not in matching)
+
+    def is_outside(self, seed: str) -> bool:
+        """Return whether the node at a seed has answered that it is in no ring, or in another one."""
+        return any(
+            one.text == seed and isinstance(error, NotInRing | WrongRing) for one, error in self._outcomes.items()
+        )
 
     @property
     def is_seed(self) -> bool:

@@ -3,14 +3,13 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache, partial
-from ipaddress import ip_address
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.host import Host
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
@@ -69,7 +68,7 @@ class LockPlace:
                 " or await node.ring.join('chat')"
             )
         for member in sorted(ring.members, key=lambda member: member.name != me.name):
-            if not (config.voters or config.etcd or self.default or is_on_this_machine(member.node.host)):
+            if not (config.voters or config.etcd or self.default or is_loopback(member.node.host)):
                 raise ConfigError(
                     "without a lock backend, locks need all members on one machine, at 127.0.0.1, but"
                     f" {member.node} can be reached from other machines{_REMEDY}"
@@ -165,12 +164,3 @@ def _open_etcd(config: Config) -> "EtcdRegisters":
     except ModuleNotFoundError as error:
         raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
     return EtcdRegisters(config)
-
-
-@lru_cache(1_024)
-def is_on_this_machine(host: str) -> bool:
-    """Return whether an address can only refer to this machine."""
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

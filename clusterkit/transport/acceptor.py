@@ -54,17 +54,31 @@ class Acceptor:
     def __init__(self, owner: AcceptorOwner, network: Network) -> None:
         self.listener: Listener | None = None
         self.unproven = Unproven()
+        self._others: list[Listener] = []
         self._owner = owner
         self._network = network
         self._proofs = TokenBuckets(owner.config.proof_rate, owner.config.proof_burst)
 
     async def listen(self, host: str, port: int) -> int:
         """Start accepting connections, and return the port. Raises `ListenError`."""
+        self.listener = await self._bind(host, port)
+        return self.listener.port
+
+    async def listen_also(self, host: str, port: int) -> None:
+        """Accept connections on a further port. Raises `ListenError`."""
+        self._others.append(await self._bind(host, port))
+
+    async def _bind(self, host: str, port: int) -> Listener:
         try:
-            self.listener = await self._network.listen(host, port, self._accepted)
+            return await self._network.listen(host, port, self._accepted)
         except OSError as error:
             raise ListenError(f"cannot listen on {host}:{port}: {_why_not_bound(error)}") from error
-        return self.listener.port
+
+    async def stop_listening(self) -> None:
+        """Close all listening sockets. Accepted connections stay open."""
+        for listener in (*self._others, self.listener):
+            if listener is not None:
+                await listener.aclose()
 
     def _accepted(self, stream: Stream) -> None:
         self._owner.counters["accepted"] += 1

@@ -343,8 +343,7 @@ class Links:
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Stop accepting, say goodbye to all peers, and cancel every task."""
         self.leaving = True
-        if self.acceptor.listener is not None:
-            await self.acceptor.listener.aclose()
+        await self.acceptor.stop_listening()
         await self.part_all(reason, deadline)
         clients = list(self._clients.values())
         await asyncio.gather(*(link.part(reason, deadline) for link in clients))

@@ -1,0 +1,150 @@
+"""Chooses the address that the node of a group announces, and the one that it listens on.
+
+A group listens on loopback unless the program opts in to more, with seeds, ``listen``, ``advertise`` or discovery through
+the database. Its workers then take consecutive ports from a first one, so that a firewall rule or a range of published
+ports covers them all.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from clusterkit.core.identity import is_ipv6, is_loopback, is_wildcard, parse_host_port
+from clusterkit.errors import AddressError, JoinTimeout
+from clusterkit.gossip.discovery import SeedAddress, Seeds, find_addresses, parse_seed
+from clusterkit.runtime import resolve
+from clusterkit.transport.own_address import address_towards, host_name, outward_address
+
+logger = logging.getLogger("clusterkit.ring")
+
+FIRST_PORT = 7022
+LOOPBACK = "127.0.0.1"
+_PORTS = 100  # the number of consecutive ports that a node tries
+_DEBIAN_OWN_ADDRESS = "127.0.1.1"  # of the machine's own names in /etc/hosts
+_MAX_PORT = 65_535
+
+
+class Place(NamedTuple):
+    """A host and the first of some ports. The host is empty and the port None if the program gave none."""
+
+    host: str = ""
+    port: int | None = None
+
+    @classmethod
+    def parse(cls, text: str | None, setting: str) -> "Place":
+        """Read ``host`` or ``host:port``. Raises `AddressError`.
+
+        >>> Place.parse("10.0.0.1", "listen"), Place.parse("[::]:7100", "listen")
+        (Place(host='10.0.0.1', port=None), Place(host='::', port=7100))
+        """
+        if text is None:
+            return cls()
+        if not isinstance(text, str):
+            raise AddressError(f"{setting} is {text!r}: it must be 'host' or 'host:port'")
+        if ":" in text.rpartition("]")[2]:
+            return cls(*parse_host_port(text))
+        return cls(parse_host_port(f"{text}:0", whole=text)[0])
+
+
+class Addresses:
+    """The addresses of one node of a group. Raises `AddressError` for settings that other machines could not dial."""
+
+    def __init__(self, seeds: Seeds, listen: str | None, advertise: str | None, *, is_networked: bool) -> None:
+        self._seeds = seeds
+        self._listen, self._advertised = Place.parse(listen, "listen"), Place.parse(advertise, "advertise")
+        if advertise is not None and (is_wildcard(self._advertised.host) or self._advertised.port == 0):
+            raise AddressError(f"advertise is {advertise!r}: it must be an address that other machines can dial")
+        if self._advertised.port and self._listen.port == 0:
+            raise AddressError(f"listen is {listen!r}: with advertise={advertise!r}, it needs a fixed first port")
+        self.is_networked = is_networked or bool(seeds) or listen is not None or advertise is not None
+        """Whether there may be other machines."""
+        self.host = ""
+        """The host that others dial, after `find_host`."""
+        self._listens_everywhere = advertise is not None
+
+    @property
+    def listen_host(self) -> str:
+        """The host to bind, after `find_host`."""
+        return self._listen.host or (every_address(self.host) if self._listens_everywhere else self.host)
+
+    @property
+    def port_offset(self) -> int:
+        """The difference between the port that others dial and the one that is bound."""
+        return self._advertised.port - self._listen.port if self._advertised.port and self._listen.port else 0
+
+    def ports(self) -> Iterator[int]:
+        """Yield the ports to try binding, in order. 0 stands for any free one."""
+        if self.is_networked and self._listen.port != 0:
+            first = self._listen.port or self._advertised.port or FIRST_PORT
+            yield from range(first, min(first + _PORTS, _MAX_PORT + 1 - max(0, self.port_offset)))
+        if not (self._advertised.port or self._listen.port):
+            yield 0
+
+    async def find_host(self, towards_database: Callable[[], Awaitable[str]] | None = None) -> str:
+        """Set `host` and return it. Raises `JoinTimeout` if this machine has no address that others could reach."""
+        if not self.host:
+            own = "" if is_wildcard(self._listen.host or "0.0.0.0") else self._listen.host  # noqa: S104
+            given = self._advertised.host or own or ("" if self.is_networked else LOOPBACK)
+            self.host = given or await self._discover_host(towards_database)
+        return self.host
+
+    async def _discover_host(self, towards_database: Callable[[], Awaitable[str]] | None) -> str:
+        """Return this machine's address on the route to the seeds or the database, or else its usual one."""
+        found, routes = await find_addresses(self._seeds), []
+        for seed in found.addresses:
+            if await _is_own_loopback(seed):
+                self._listens_everywhere = True  # so that the workers of this machine reach that seed too
+            elif not routes:
+                routes = await _routes_to(seed)
+        if routes:
+            return routes[0]
+        if towards_database is not None and (host := await towards_database()):
+            return host
+        with suppress(OSError):
+            for host, _ in await resolve(host_name(), FIRST_PORT):
+                if not is_loopback(host):
+                    return host
+        if host := outward_address():
+            logger.info("this node announces %s; if other machines reach it elsewhere, set advertise=", host)
+            return host
+        if self._listens_everywhere or not self._seeds:
+            return LOOPBACK
+        reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "no route to any of them"
+        raise JoinTimeout(
+            f"cannot determine which address of this machine its seeds can reach: {reasons}. Set advertise= or"
+            " CLUSTERKIT_ADVERTISE"
+        )
+
+
+def every_address(host: str) -> str:
+    """Return the wildcard of a host's address family."""
+    return "::" if is_ipv6(host) else "0.0.0.0"  # noqa: S104 - only where the program has opted in
+
+
+async def is_own_loopback_name(host: str) -> bool:
+    """Return whether a host is this machine's name, which resolves to loopback here but not on other machines."""
+    if is_loopback(host) or _first_label(host) != _first_label(host_name()):
+        return False
+    with suppress(OSError):
+        return all(is_loopback(address) for address, _ in await resolve(host, FIRST_PORT))
+    return False
+
+
+async def _is_own_loopback(seed: SeedAddress) -> bool:
+    written = parse_seed(seed.text).host
+    return (seed.host == _DEBIAN_OWN_ADDRESS and not is_loopback(written)) or await is_own_loopback_name(written)
+
+
+async def _routes_to(seed: SeedAddress) -> list[str]:
+    """Return this machine's addresses on the routes to a seed, with IPv4 first."""
+    routes = []
+    with suppress(OSError):
+        for host, port in await resolve(seed.host, seed.port):
+            with suppress(OSError):
+                routes.append(address_towards(host, port))
+    return sorted(routes, key=is_ipv6)
+
+
+def _first_label(host: str) -> str:
+    return host.lower().partition(".")[0]

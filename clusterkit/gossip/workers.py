@@ -1,0 +1,119 @@
+"""Follows the other workers of a group on this machine, through the group's folder.
+
+- A worker that took its slot before this one is alive while it holds the slot, and may have data. It is *unmet* until it
+  is a member, has answered from outside the ring, or has ended. A later worker waits for this one in the same way.
+- The folder is restored if something removes it.
+- When the worker with the machine's seed port has gone, another one listens there as well as on its own port.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from clusterkit.disk.local_group import LocalGroup
+from clusterkit.errors import ListenError, StateError
+from clusterkit.gossip.addresses import Addresses
+from clusterkit.gossip.discovery import name_of
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.events import LinkDown
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, in_thread, now, uninterrupted, until
+
+logger = logging.getLogger("clusterkit.ring")
+
+_SOON, _INTERVAL = 0.05, 1.0  # seconds between two looks: after a change, and otherwise
+
+
+class Workers:
+    """The view of one worker that listens, until `aclose`."""
+
+    def __init__(self, place: LocalGroup, addresses: Addresses, kernel: Kernel, ring: GossipRing) -> None:
+        self._place = place
+        self._addresses = addresses
+        self._kernel = kernel
+        self._ring = ring
+        self._unmet = dict(place.earlier)
+        self._is_announced = False
+        self._ports: set[int] = set()  # at which this worker answers
+        self._failure = ""
+        self._has_changed = asyncio.Event()
+        self._tasks = Tasks(f"workers/{kernel.id.name}")
+        self._unfollow = ring.on(LinkDown, lambda _: self._has_changed.set())
+
+    async def find(self) -> list[str]:
+        """Return the addresses of the other workers. Raises `StateError`.
+
+        The first call announces this worker, which is in its ring by then and so never answers that it is in none.
+        """
+        await self._announce()
+        slots = await in_thread(self._place.slots)
+        self._unmet = {number: slots[number] for number in self._unmet if number in slots}
+        return [address for address in slots.values() if address]
+
+    @uninterrupted  # the slot's file must stay open while the thread writes it
+    async def _announce(self) -> None:
+        if not self._is_announced:
+            me = self._kernel.id
+            if self._addresses.is_networked:
+                await in_thread(lambda: self._place.offer_port(me.port))
+            await in_thread(lambda: self._place.announce(str(me)))
+            self._is_announced = True
+
+    def unmet(self) -> list[str]:
+        """Return the earlier workers that may have data and are not members."""
+        for number, address in list(self._unmet.items()):
+            node = self._ring.get(name_of(address)) if address else None
+            if (node is not None and node.incarnation and str(node) == address) or self._ring.is_outside(address):
+                del self._unmet[number]
+        return [address or f"number {number}, which is starting" for number, address in self._unmet.items()]
+
+    async def start(self) -> None:
+        """Keep following the workers, once this one has joined. Raises `StateError` if it cannot be announced."""
+        await self._announce()
+        self._ports.add(self._kernel.id.port)
+        self._tasks.spawn(self._run(), "workers")
+
+    async def _run(self) -> None:
+        delay = _SOON
+        while True:
+            self._has_changed.clear()
+            try:
+                await self._look()
+                self._failure = ""
+            except StateError as error:
+                if str(error) != self._failure:
+                    logger.error("new workers may not find node %s: %s", self._kernel.id.name, error)
+                self._failure = str(error)
+            await asyncio.sleep(_SOON)
+            with suppress(TimeoutError):
+                await until(now() + delay, self._has_changed.wait())
+            delay = _SOON if self._has_changed.is_set() else min(2 * delay, _INTERVAL)
+
+    async def _look(self) -> None:
+        if not self._place.is_intact:  # a few microseconds, so not worth a thread
+            await self._repair()
+        if self.unmet():
+            await self.find()
+        if self._addresses.is_networked and (port := self._place.seed_port) and port not in self._ports:
+            with suppress(ListenError):  # as long as another worker has it
+                host, own_port = self._addresses.listen_host, port - self._addresses.port_offset
+                await self._kernel.links.acceptor.listen_also(host, own_port)
+                self._ports.add(port)
+
+    @uninterrupted
+    async def _repair(self) -> None:
+        name, folder = self._kernel.id.name, self._place.folder
+        if await in_thread(self._place.repair):
+            logger.warning("node %s has restored its entry in %s, which something had removed", name, folder)
+        else:
+            logger.error(
+                "%s was removed while node %s was running, and later workers have started a separate group there."
+                " Restart all workers, and set CLUSTERKIT_LOCAL_DIR to a folder that nothing cleans",
+                folder,
+                name,
+            )
+
+    async def aclose(self) -> None:
+        """Stop."""
+        self._unfollow()
+        await self._tasks.aclose()
