@@ -30,9 +30,10 @@ from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.gossip.takeover import Takeover
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
-from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
+from clusterkit.runtime import Tasks, Uninterrupted, entropy, in_thread, now, uninterrupted
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
+from clusterkit.store.sql.secret import read_secret
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
 from clusterkit.store.stores import Stores
 from clusterkit.wire.channel import Reason
@@ -58,6 +59,7 @@ class NodePlan:
     ring: str | None = None
     """The ring that a node with an address joins through ``seeds`` while it opens."""
     seeds: Seeds = ()
+    has_cookie: bool = True
 
 
 class _Step(NamedTuple):
@@ -78,6 +80,8 @@ class Lifecycle:
         self.watchdog: Watchdog | None = None
         self.state_directory = StateDirectory(None)
         self.database: Database | None = None
+        self.database_secret: bytes | None = None
+        """The secret next to the SQLite database, if the node has no cookie of its own."""
         self.deadline = 0.0
         """The loop time by which a closing node must be closed."""
         self._plan = plan
@@ -100,14 +104,16 @@ class Lifecycle:
             reason = "is not open yet"
         elif not ring.id:
             reason = ring.exclusion or ring.unformed or "has not joined a ring: call ring.join, or set CLUSTERKIT_RING"
-        else:
-            reason = ring.exclusion or self._storage_obstacle()
-        return reason and f"node {self.address.name} {reason}"
+        elif not (reason := ring.exclusion):
+            return self._storage_obstacle()
+        return f"node {self.address.name} {reason}"
 
     def _storage_obstacle(self) -> str:
         if self.database is None:
             return next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
-        return (failure := self.database.roster.failure) and f"cannot use its database: {failure}"
+        return (
+            failure := self.database.roster.failure
+        ) and f"node {self.address.name} cannot use its database: {failure}"
 
     # -- opening
 
@@ -170,6 +176,8 @@ class Lifecycle:
             )
         if url is not None:
             self.database = await open_database(url, self._plan.config)
+        if isinstance(url, SqliteUrl) and not self._plan.has_cookie:
+            self.database_secret = await in_thread(partial(read_secret, url, entropy(32).hex().encode()))
         if directory is not None:
             await check_state_directory(Path(directory), self.database)
 

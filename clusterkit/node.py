@@ -16,6 +16,7 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import Down
 from clusterkit.actors.stopping import signal_of_main
+from clusterkit.actors.subclasses import host_of, separate
 from clusterkit.actors.table import ActorTable
 from clusterkit.admin.server import Commands
 from clusterkit.client.gateway import Gateway
@@ -45,6 +46,7 @@ from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
 from clusterkit.transport.tls import TLS
+from clusterkit.wire.cookies import Keys
 from clusterkit.wire.proof import Party, prepare_cookies
 
 if TYPE_CHECKING:
@@ -122,6 +124,7 @@ class Node:
         database: str | None = None,
         environ: Mapping[str, str] | None = None,
     ) -> None:
+        self = host_of(self)  # noqa: PLW0642 - an instance of a subclass keeps the library's state in a plain node
         settings = self._settings = resolve_settings(
             address,
             listen=listen,
@@ -167,9 +170,14 @@ class Node:
             self._config,
             settings.ring,
             settings.seeds,
+            has_cookie=bool(self._keys),
         )
         self._life = Lifecycle(plan, self._actors, self._tasks)
         self._kernel: Kernel | None = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        separate(cls, Node)
 
     def __repr__(self) -> str:
         kernel = self._kernel
@@ -228,7 +236,9 @@ class Node:
 
     def _make_kernel(self, me: NodeId) -> Kernel:
         if not self._keys and self._group is not None:
-            self._keys = prepare_cookies(self._group.cookie)
+            # Nodes of earlier releases and commands know only the group's cookie, so a dial tries that second.
+            cookies = filter(None, (self._life.database_secret, self._group.cookie))
+            self._keys = Keys.of([[key for cookie in cookies for key in prepare_cookies(cookie)]])
         party = Party(me.name, me.incarnation, database=self.database.identity if self.database else "")
         self._kernel = Kernel(me, party, self._keys, self._settings.network, self._config)
         return self._kernel

@@ -20,6 +20,9 @@ from tests.support.nodes import COOKIE, QUICK, eventually
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # whoever runs the tests may have a current context
+for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # and settings, which each node reads
+    if not _variable.startswith("CLUSTERKIT_TEST_"):
+        del os.environ[_variable]
 
 # Tests start hundreds of Python processes: without bytecode each of them compiles the package again.
 sys.dont_write_bytecode = False

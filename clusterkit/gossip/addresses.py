@@ -91,7 +91,8 @@ class Addresses:
 
     async def _discover_host(self, towards_database: Callable[[], Awaitable[str]] | None) -> str:
         """Return this machine's address on the route to the seeds or the database, or else its usual one."""
-        found, routes = await find_addresses(self._seeds), []
+        found = await find_addresses(self._seeds)
+        routes: list[str] = []
         for seed in found.addresses:
             if await _is_own_loopback(seed):
                 self._listens_everywhere = True  # so that the workers of this machine reach that seed too

@@ -42,6 +42,7 @@ from clusterkit.gossip.events import (
     SignOfLife,
     Tick,
 )
+from clusterkit.gossip.members import REPLACED
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.messages import Closed, Hello, RingMessage, pack, unpack
 from clusterkit.gossip.state_directory import StateDirectory
@@ -228,7 +229,8 @@ class Driver:
         if isinstance(error, NameConflict):
             self.step(NameTaken())
         refused = isinstance(error, _NOT_THERE) and not isinstance(error, AuthFailed)
-        self.step(ConnectFailed(dialled, why_unreached(error), refused))
+        why = f"{REPLACED}: {error}" if isinstance(error, WrongNode) else why_unreached(error)
+        self.step(ConnectFailed(dialled, why, refused))
 
     def link_parted(self, link: Link, reason: Reason) -> None:
         """Handle a goodbye. ``DROP`` only means that the peer no longer counts this node as a member."""

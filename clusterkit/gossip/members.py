@@ -16,6 +16,8 @@ from clusterkit.core.event_queue import Lagged as Lagged  # noqa: PLC0414 - all 
 from clusterkit.core.identity import NodeId
 
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
+REPLACED = "another node has its address"
+"""The beginning of `Member.why` for a member whose port another process has taken."""
 
 
 class State(StrEnum):

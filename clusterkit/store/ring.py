@@ -28,7 +28,7 @@ from clusterkit.store.client.watch import Source
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.store.protocol.catalog import losses_of
 from clusterkit.store.protocol.entries import StoreEntry
-from clusterkit.store.protocol.events import Conflicted
+from clusterkit.store.protocol.events import Conflicted, ViewChanged
 from clusterkit.store.protocol.fencing import MARK, NamedToken, count_keys
 from clusterkit.store.protocol.messages import Peek
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome, outcome_of
@@ -91,7 +91,12 @@ class RingBackend:
 
     @property
     def obstacle(self) -> str:
-        """Why operations would fail now, as text that follows the node's name. Empty if they are expected to work."""
+        """Why operations would fail now. Empty if they are expected to work."""
+        if self._has_service and (refusal := self.service.member.refusal):
+            return refusal
+        return (problem := self._problem()) and f"node {self._kernel.id.name} {problem}"
+
+    def _problem(self) -> str:
         ring = self._node.ring
         if self._server is not None and not self._has_service:
             return "is opening its store"
@@ -133,6 +138,9 @@ class RingBackend:
             if member is not None and META_KEY in member.meta:
                 self._begin(self._try_disk)
 
+    def _view_changed(self, _: ViewChanged) -> None:
+        self._is_open = self._is_open and not self.service.member.refusal
+
     def _begin(self, open_disk: OpenDisk) -> Process:
         """Take part from now on. The actor first opens the disk."""
         if self._server is None:
@@ -144,6 +152,7 @@ class RingBackend:
             self.service = service = RingService(self._node, await open_disk(), self._end)
             self._directory.users.append(self)
         service.member.on(Conflicted, self._conflicted)
+        service.member.on(ViewChanged, self._view_changed)
         self._readers = Readers(self._node, service)
         self._views = Views(service.member, self._kernel.config.message_limit // 2)
         self._node.spawn(self._views, VIEWS)
@@ -173,17 +182,14 @@ class RingBackend:
         if not self._is_closed:
             await self.service.member.switch(None)
 
-    async def _ready(self, timeout: float | None = None) -> None:
+    async def _ready(self, timeout: float | None = None, *, even_if_refused: bool = False) -> None:
         """Take part, and wait until this node is in its ring and knows of a store or may create one. Raises `NoQuorum`."""
         deadline = now() + (self._kernel.config.call_timeout if timeout is None else timeout)
         await self._take_part()
         ring, locator = self._node.ring, self.service.locator
-        while reason := (ring.exclusion and f"{ring.exclusion}, and does not answer alone") or locator.unformed:
+        while reason := self._hindrance() or ("" if even_if_refused else self.service.member.refusal):
             if now() >= deadline or self._is_closed:
-                raise NoQuorum(
-                    f"node {self._kernel.id.name} {reason}; nothing was read or written",
-                    silent=locator.waiting_for(CATALOG),
-                )
+                raise NoQuorum(f"{reason}; nothing was read or written", silent=locator.waiting_for(CATALOG))
             await asyncio.sleep(_POLL if ring.exclusion else min(_UNFORMED_POLL, max(_POLL, deadline - now())))
         await self._gathered(_GATHER)
         if len(self._node.ring) > _SMALL_RING and not await self._gathered(deadline - now()):
@@ -191,7 +197,12 @@ class RingBackend:
                 f"node {self._kernel.id.name} is still connecting to the {len(self._node.ring)} members of its ring;"
                 " nothing was read or written"
             )
-        self._is_open = locator.knows_store and not (self._is_closed or ring.exclusion)
+        self._is_open = locator.knows_store and not (self._is_closed or ring.exclusion or self.service.member.refusal)
+
+    def _hindrance(self) -> str:
+        exclusion = self._node.ring.exclusion
+        reason = f"{exclusion}, and does not answer alone" if exclusion else self.service.locator.unformed
+        return reason and f"node {self._kernel.id.name} {reason}"
 
     async def _take_part(self) -> None:
         if self._is_closed:
@@ -366,17 +377,17 @@ class RingBackend:
 
     async def recovery_plan(self) -> RecoveryPlan:
         """Return the replicas that `recover` would give up."""
-        await self._ready()
+        await self._ready(even_if_refused=True)
         return await self.service.recovery.plan()
 
     async def recover(self, plan: RecoveryPlan, timeout: float) -> None:
         """Give up the replicas of a plan."""
-        await self._ready()
+        await self._ready(even_if_refused=True)
         await self.service.recovery.recover(plan, timeout)
 
     async def acknowledge_losses(self) -> None:
         """Remove the recorded losses from the status."""
-        await self._ready()
+        await self._ready(even_if_refused=True)
         unrecorded = self.service.bookkeeper.unrecorded
         keys = [*losses_of(self.service.member.catalog), *unrecorded]
         unrecorded.clear()
