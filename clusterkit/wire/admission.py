@@ -71,8 +71,6 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
             return VersionMismatch(f"{who} speaks wire version {responder.version}, this node version {me.version}")
         case Status.SELF:
             return DialledSelf(f"the address belongs to {me.name!r} itself")
-        case Status.RING if not responder.ring:
-            return NotInRing(f"{who} is not in a ring yet")
         case Status.RING:
             return _wrong_ring(responder, me)
         case Status.OLD_BOOT:
@@ -87,8 +85,16 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
             return PeerFull(f"{who} accepts no more links")
 
 
-def _wrong_ring(responder: Party, me: Party) -> WrongRing:
+def _wrong_ring(responder: Party, me: Party) -> JoinError:
     who = f"node {responder.name!r}"
+    if me.role is Role.CLIENT and not me.ring:  # of these, only a probe is refused
+        return WrongDatabase(
+            f"{who} does not see what this node writes to its database, so one of them uses a copy, such as a restored"
+            " snapshot: give all members the same database= or CLUSTERKIT_DATABASE. To move to a copy, stop the whole"
+            " ring first"
+        )
+    if not responder.ring:
+        return NotInRing(f"{who} is not in a ring yet")
     if responder.ring != me.ring or responder.database == me.database:
         return WrongRing(f"{who} is in ring {responder.ring!r}, not in {me.ring!r}")
     theirs, mine = responder.database.split("-"), me.database.split("-")

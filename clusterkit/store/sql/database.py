@@ -8,9 +8,13 @@ from itertools import count
 from typing import Any, TypeVar
 
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, entropy, now, until
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 from clusterkit.store.sql import dialect as sql
+from clusterkit.store.sql.attendance import Attendance
+from clusterkit.store.sql.copies import Probes
 from clusterkit.store.sql.dialect import Attempt, Dialect, Unavailable
 from clusterkit.store.sql.dialect import key_range as key_range  # noqa: PLC0414 - imported from here
 from clusterkit.store.sql.lane import MAX_BATCH, Job, Lane, retry_delays
@@ -31,9 +35,12 @@ class Database:
     def __init__(self, url: DatabaseUrl, dialect: Dialect, timeout: float) -> None:
         self.url = url
         self.identity = dialect.identity
+        self.device = dialect.device
         self.timeout = timeout
         self.on_commit: Callable[[Sequence[RowChange]], object] = lambda _: None
         self.roster = Roster(self)
+        self.probes = Probes(self, self.roster)
+        self.attendance: Attendance | None = None
         self._dialect = dialect
         self._tasks = Tasks("database")
         self._prefix = entropy(8)
@@ -55,6 +62,10 @@ class Database:
     def local_host(self) -> str:
         """This machine's address in its last TCP connection to the server; empty if there is none."""
         return self._dialect.local_host
+
+    def attend(self, kernel: Kernel, ring: GossipRing) -> None:
+        """Follow the ring of a node that has announced itself in `roster`, and has looked for the other members."""
+        self.attendance = Attendance(kernel, ring, self.roster)
 
     def new_request(self) -> bytes:
         """Return an id that no other write has."""
@@ -207,7 +218,9 @@ class Database:
 
     async def aclose(self) -> None:
         """Fail the operations that are left, and close the connections."""
-        await self.roster.aclose()
+        if self.attendance is not None:
+            await self.attendance.aclose()
+        await asyncio.gather(self.roster.aclose(), self.probes.aclose())
         self._is_closed = True
         await self._tasks.aclose()
         for lane in (self._reads, self._writes, self._locks):

@@ -60,6 +60,8 @@ class Dialect(Protocol):
 
     identity: str
     """Equal for the members that use the same database; see `clusterkit.wire.proof.Party.database`."""
+    device: int
+    """The device of a SQLite file, which tells it from a snapshot of its file system; 0 for a server."""
     local_host: str
     """This machine's address in its last TCP connection to the server; empty if there is none."""
 

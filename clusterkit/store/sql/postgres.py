@@ -116,6 +116,7 @@ class PostgresDialect:
 
     def __init__(self, url: PostgresUrl, connect_timeout: float) -> None:
         self.identity = ""
+        self.device = 0
         self.local_host = ""
         self._url = url
         self._connect_timeout = connect_timeout

@@ -45,6 +45,8 @@ WRITE = f"""
 
 REMOVE = "DELETE FROM clusterkit_entry WHERE key = $1 AND version = $2"
 
+REMOVE_OWNERS = "DELETE FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND version = ANY($3)"
+
 REMOVE_ABANDONED = f"DELETE FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND expires < NOW + {KEPT - RESERVED}"
 
 
@@ -65,16 +67,18 @@ class Record:
     pid: int = 0
     database: str = ""
     """The lasting part of its database's identity. A record with another one was copied here with the data."""
+    device: int = 0
+    """The device on which it has opened a SQLite database."""
     is_joining: bool = False
     """Whether the node has yet to look for the members of its ring, or was removed from it."""
 
     @classmethod
-    def of_this_process(cls, ring: str, name: str, slot: str, database: str = "") -> Self:
+    def of_this_process(cls, ring: str, name: str, slot: str) -> Self:
         """Return the record of a node that does not listen yet."""
         boot, processes = boot_id(), _namespace("pid")
         network = _digest(boot or host_name(), _namespace("net"))
         system = _digest(boot, processes, host_name()) if boot and processes else ""
-        return cls(ring, name, slot=slot, network=network, system=system, pid=os.getpid(), database=database)
+        return cls(ring, name, slot=slot, network=network, system=system, pid=os.getpid())
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self | None:

@@ -30,6 +30,7 @@ from clusterkit.store.sql.records import (
     READ,
     REMOVE,
     REMOVE_ABANDONED,
+    REMOVE_OWNERS,
     RESERVED,
     WRITE,
     Record,
@@ -52,6 +53,7 @@ class Statements(Protocol):
     """The part of `clusterkit.store.sql.database.Database` that its roster uses."""
 
     identity: str
+    device: int
 
     @property
     def local_host(self) -> str:
@@ -108,7 +110,7 @@ class Roster:
         Raises `NoQuorum` and `StoreError` if the records cannot be read, and `ConfigError` if all names are taken.
         """
         candidates = list(islice(names, _MAX_NAMES))
-        self.me = Record.of_this_process(ring, candidates[0], slot, self._identity)
+        self.me = self._new_record(ring, candidates[0], slot)
         await self.refresh()
         while True:
             others = [row for row in self._rows if row.owner != self._owner]
@@ -142,13 +144,16 @@ class Roster:
         def look(name: str) -> None:
             if name == kernel.id.name:  # the node of a group keeps its name while it waits to join again
                 ring_id = kernel.links.me.ring if ring.is_group else ring.id
-                self._describe(ring_id, kernel.id, is_joining=bool(ring.exclusion))
+                self._describe(ring_id, kernel.id, is_joining=ring_id != ring.id or bool(ring.exclusion))
 
         ring.presence.follow(look)
         look(kernel.id.name)
 
+    def _new_record(self, ring: str, name: str, slot: str) -> Record:
+        return replace(Record.of_this_process(ring, name, slot), database=self._identity, device=self._database.device)
+
     def _describe(self, ring: str, node: NodeId, *, is_joining: bool) -> None:
-        before = self.me or Record.of_this_process(ring, node.name, "", self._identity)
+        before = self.me or self._new_record(ring, node.name, "")
         self.me = replace(
             before, ring=ring, name=node.name, incarnation=node.incarnation, address=node.address, is_joining=is_joining
         )
@@ -186,18 +191,20 @@ class Roster:
         if key != self._claimed:
             key += b"\0" + self._owner.hex().encode()
         self._keys = [*(former for former in self._keys if former != key), key]
-        await self._database.execute(WRITE, key, self._owner, me.pack())
+        await self._execute(WRITE, key, self._owner, me.pack())
         while len(self._keys) > 1:
-            await self._database.execute(REMOVE, self._keys[0], self._owner)
+            await self._execute(REMOVE, self._keys[0], self._owner)
             del self._keys[0]
 
     async def _remove_abandoned(self) -> None:
         rows = self._rows
         if any(row.age > RESERVED for row in rows):  # the statement checks the age again: the owner may have returned
-            await self._database.execute(REMOVE_ABANDONED, *key_range(MEMBER))
-        for row in rows:
-            if row.age <= RESERVED and self._is_abandoned(row):
-                await self._database.execute(REMOVE, row.key, row.owner)
+            await self._execute(REMOVE_ABANDONED, *key_range(MEMBER))
+        if owners := [row.owner for row in rows if row.age <= RESERVED and self._is_abandoned(row)]:
+            await self._execute(REMOVE_OWNERS, *key_range(MEMBER), owners)
+
+    async def _execute(self, statement: str, *arguments: Any) -> None:
+        await self._database.execute(statement, *arguments, timeout=RENEW)
 
     def _is_predecessor(self, record: Record) -> bool:
         return self.me is not None and bool(record.slot) and (record.ring, record.slot) == (self.me.ring, self.me.slot)

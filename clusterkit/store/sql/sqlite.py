@@ -79,6 +79,7 @@ class SqliteDialect:
 
     def __init__(self, path: Path) -> None:
         self.identity = ""
+        self.device = 0
         self.local_host = ""
         self._path = path
         self._wall_time = environment().wall_time
@@ -129,7 +130,8 @@ class SqliteDialect:
             self._quick = self._connect()
             self._quick.execute("PRAGMA busy_timeout = 0")
         check_schema(version, path)
-        self._inode = path.stat().st_ino  # a copy of the file is another database
+        status = path.stat()
+        self.device, self._inode = status.st_dev, status.st_ino  # a copy of the file is another database
         self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(boot_id())[:4]}"
 
     def _connect(self) -> sqlite3.Connection:

@@ -19,7 +19,7 @@ from clusterkit.store.sql.url import parse_url
 SAMPLE = (
     b'{"ring":"shop","name":"shop-1","incarnation":7,"address":"10.0.0.5:7022","slot":"folder/1",'
     b'"network":"0123456789abcdef","system":"fedcba9876543210","pid":41,'
-    b'"database":"postgresql-0123456789ab","is_joining":false}'
+    b'"database":"postgresql-0123456789ab","device":0,"is_joining":false}'
 )
 
 
@@ -50,7 +50,7 @@ async def plant(connection, record, *, age=0.0):
     """Write the record of a process that does not renew it."""
     key = f"{MEMBER}{record.ring}\0{record.name}".encode()
     record = replace(record, database=record.database or sql.lasting_part(connection.identity))
-    await connection.execute(WRITE, key, b"another process", record.pack())
+    await connection.execute(WRITE, key, key, record.pack())
     await connection.execute("UPDATE clusterkit_entry SET expires = expires - $1 WHERE key = $2", age, key)
 
 

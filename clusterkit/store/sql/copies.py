@@ -1,0 +1,76 @@
+"""Tells a database from a physical copy of it, which has the same identity.
+
+Before a node dials another one, it writes a new number to its database and sends that number in a handshake, as the
+name of a client: a *probe*. The other node refuses the probe if its own database lacks the number. After a failover that
+both have followed, they use one server and so agree. A node that cannot use its database has no evidence and refuses
+nobody, and so does a release that knows no probes. `clusterkit.store.sql.attendance` asks such members again later.
+"""
+
+import asyncio
+import re
+from contextlib import suppress
+
+from clusterkit.core.identity import format_host_port
+from clusterkit.errors import NoQuorum, StoreError
+from clusterkit.runtime import entropy
+from clusterkit.store.sql.dialect import LOAD, key_range
+from clusterkit.store.sql.records import PROBE, REMOVE, REMOVE_ABANDONED, WRITE
+from clusterkit.store.sql.roster import Roster, Statements
+
+_NAME = re.compile(r"probe\.([0-9a-z-]+)\.([0-9a-f]{16})\.([0-9]+)")  # the identity, the writer and the number
+_CLOSE = 0.5  # seconds to remove the row
+
+
+class Probes:
+    """The probes of one node, which share one row; see `clusterkit.transport.links.DatabaseCheck`."""
+
+    def __init__(self, database: Statements, roster: Roster) -> None:
+        self._roster = roster
+        self._database = database
+        self._writer = entropy(8).hex().encode()
+        self._key = PROBE.encode() + self._writer
+        self._begun = self._written = 0  # the numbers of the last write that has begun, and that has succeeded
+        self._writing = asyncio.Lock()
+
+    def is_needed(self, host: str, port: int) -> bool:
+        """Return False if a process at that address is known to have opened the very same SQLite file."""
+        me, address = self._roster.me, format_host_port(host, port)
+        if me is None or not me.device or not me.system:
+            return True
+        return not any(
+            (record.address, record.device, record.system, record.network)
+            == (address, me.device, me.system, me.network)
+            and not me.has_seen_exit(record)
+            for record in self._roster.records
+        )
+
+    async def write(self, timeout: float) -> str:
+        """Return the name for a probe whose number was written after this call; one without a number if that fails."""
+        wanted = self._begun + 1
+        with suppress(NoQuorum, StoreError, TimeoutError):
+            async with asyncio.timeout(timeout), self._writing:
+                if not self._begun:
+                    await self._database.execute(REMOVE_ABANDONED, *key_range(PROBE))
+                if self._written < wanted:  # dials that begin together share one write
+                    self._begun += 1
+                    await self._database.execute(WRITE, self._key, self._writer, b"%d" % self._begun)
+                    self._written = self._begun
+            return f"probe.{self._database.identity}.{self._writer.decode()}.{self._written}"
+        return "probe"
+
+    async def is_missing(self, name: str, timeout: float) -> bool:
+        """Return whether a name is that of a probe for a database with this identity, and this one lacks its number."""
+        if (match := _NAME.fullmatch(name)) is None or match[1] != self._database.identity:
+            return False
+        try:
+            rows = await self._database.query(LOAD, [(PROBE + match[2]).encode()], [], timeout=timeout)
+        except (NoQuorum, StoreError):
+            return False
+        return not any(key and value.isdigit() and int(value) >= int(match[3]) for key, value, _, _ in rows)
+
+    async def aclose(self) -> None:
+        """Remove the row, if the database answers quickly."""
+        if self._written:
+            self._written = 0
+            with suppress(NoQuorum, StoreError):
+                await self._database.execute(REMOVE, self._key, self._writer, timeout=_CLOSE)
