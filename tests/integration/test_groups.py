@@ -96,8 +96,10 @@ async def test_groups_do_not_meet() -> None:
 
 
 async def test_bad_settings_are_named(folder: Path) -> None:
-    with pytest.raises(ConfigError, match="listen"):
-        Node("chat", listen="127.0.0.1:0")
+    with pytest.raises(ConfigError, match="advertise"):
+        Node("chat", advertise="0.0.0.0")
+    with pytest.raises(ConfigError, match="CLUSTERKIT_COOKIE"):
+        await Node("chat", listen="127.0.0.1:0").open()
     with pytest.raises(ConfigError, match="CLUSTERKIT_COOKIE"):
         await Node("chat", seeds=["127.0.0.1"]).open()
     folder.mkdir(mode=0o700, exist_ok=True)

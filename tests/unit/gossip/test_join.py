@@ -51,7 +51,7 @@ async def test_a_seed_that_starts_within_a_second_is_no_error() -> None:
         assert a.ring.nodes == b.ring.nodes
 
 
-async def test_seeds_that_refuse_are_an_error_after_a_second_and_dialling_goes_on() -> None:
+async def test_seeds_that_refuse_are_an_error_after_the_timeout_and_dialling_goes_on() -> None:
     async with Floors() as floors:
         a, began = await floors.node("a", ring=None), now()
         seeds = [floors.address("b"), floors.address("c")]
@@ -59,9 +59,21 @@ async def test_seeds_that_refuse_are_an_error_after_a_second_and_dialling_goes_o
             JoinTimeout, match=r"10\.0\.0\.\d:7022: .*refused.*; 10\.0\.0\.\d:7022: .*refused.*dialling"
         ):
             await a.ring.join("test", seeds)
-        assert now() - began == pytest.approx(1.2, abs=0.2)
+        assert now() - began == pytest.approx(10.0, abs=0.2)
         await floors.node("b")
         await eventually(lambda: len(a.ring) == 2, timeout=20)
+
+
+async def test_join_logs_a_hint_after_a_second_and_waits_for_a_late_seed(caplog: pytest.LogCaptureFixture) -> None:
+    async with Floors() as floors:
+        a = await floors.node("a", ring=None)
+        joining = asyncio.create_task(a.ring.join("test", [floors.address("b")], timeout=20))
+        await asyncio.sleep(2)
+        assert "alone=True" in caplog.text
+        await asyncio.sleep(6)
+        b = await floors.node("b")
+        await joining
+        assert a.ring.nodes == b.ring.nodes
 
 
 async def test_a_seed_that_may_answer_yet_is_waited_for() -> None:

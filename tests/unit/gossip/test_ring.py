@@ -140,13 +140,13 @@ async def test_join_waits_again_after_its_timeout_and_no_other_ring_is_joined_me
             await a.ring.join("test")
 
 
-async def test_the_traceback_of_a_join_without_seeds_says_how_members_start_in_any_order() -> None:
+async def test_the_traceback_of_a_join_without_seeds_says_how_to_start_the_ring() -> None:
     async with Floors() as floors:
         a = await floors.node("a", ring=None)
         floors.world.crash("b", reset=True)  # its machine refuses dials
         with pytest.raises(JoinTimeout) as caught:
             await a.ring.join("test", [floors.address("b")])
-        assert "wait=True" in "".join(caught.value.__notes__)
+        assert "alone=True" in "".join(caught.value.__notes__)
 
 
 async def test_who_leaves_while_it_joins_has_not_joined() -> None:

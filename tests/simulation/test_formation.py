@@ -1,0 +1,249 @@
+"""A node that cannot see its cluster waits for it, and first starts need no thought. All of it in virtual time."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from itertools import permutations
+
+import pytest
+
+from clusterkit import AuthFailed, Config, Node, NoQuorum
+from clusterkit.testing import Conditions, World, simulate
+from tests.support.nodes import COOKIE, eventually
+
+
+class Machines(AsyncExitStack):
+    """Nodes with one machine each. The machine of a node that is not running refuses connections."""
+
+    def __init__(self):
+        super().__init__()
+        self.world = World(Conditions(latency=0.001, jitter=0))
+
+    def address(self, name):
+        return f"{self.world.network(name).host}:7000"
+
+    def seeds(self, names):
+        return [self.address(name) for name in names]
+
+    async def open(self, name, *, cookie=COOKIE, environ=None, **settings):
+        network, config = self.world.network(name), Config(**settings)
+        node = Node(
+            f"{name}@{self.address(name)}", cookie=cookie, network=network, config=config, environ=environ or {}
+        )
+        return await self.enter_async_context(node)
+
+    async def start(self, name, seeds, **settings):
+        node = await self.open(name, **settings)
+        await node.ring.join("shop", self.seeds(seeds) if isinstance(seeds, str) else seeds, alone=True)
+        return node
+
+    async def shop(self):
+        nodes = [await self.start(name, "abc") for name in "abc"]
+        await nodes[0].store("stock").put("pears", 7)
+        await asyncio.sleep(3)
+        return nodes
+
+
+def run(story):
+    async def main():
+        async with Machines() as machines:
+            await story(machines)
+
+    simulate(main, seed=0)
+
+
+async def assert_waits(node, cause):
+    assert not node.ready
+    assert cause in node.why_not_ready
+    store = node.store("stock")
+    for operation in (lambda: store.get("pears", default=None), lambda: store.put("pears", 0), node.store.names):
+        with pytest.raises(NoQuorum) as caught:
+            await operation()
+        assert cause in str(caught.value)
+        assert caught.value.executed == "no"
+
+
+async def assert_has_stock(node):
+    await eventually(lambda: node.ready, timeout=20)
+    assert await node.store("stock").get("pears") == 7
+    assert not (await node.store.status()).losses
+
+
+@pytest.mark.parametrize("seeds", ["abc", "abcd", "ad", "a"])
+def test_a_node_behind_a_firewall_waits_for_its_cluster(seeds):
+    async def story(machines):
+        await machines.shop()
+        machines.world.partition(["d"], ["a", "b", "c"])
+        late = await machines.start("d", seeds)
+        await assert_waits(late, machines.address("a"))
+        assert late.ring.isolation
+        machines.world.heal()
+        await assert_has_stock(late)
+        assert not late.ring.isolation
+
+    run(story)
+
+
+def test_two_newcomers_do_not_take_each_other_for_the_cluster():
+    async def story(machines):
+        await machines.shop()
+        machines.world.partition(["d", "e"], ["a", "b", "c"])
+        await machines.start("d", "abcde")
+        late = await machines.start("e", "abcde")
+        assert len(late.ring) == 2
+        await assert_waits(late, "majority of its seeds")
+        machines.world.heal()
+        await assert_has_stock(late)
+
+    run(story)
+
+
+def test_a_node_that_is_no_seed_waits_although_its_seeds_refuse():
+    async def story(machines):
+        await assert_waits(await machines.start("d", "abc"), "connection refused")
+
+    run(story)
+
+
+@pytest.mark.parametrize(("answer", "cause"), [([], "no seeds"), (OSError("registry is down"), "registry is down")])
+def test_empty_or_failing_discovery_is_asked_again(answer, cause):
+    answers = [answer]
+
+    def discover():
+        if isinstance(answers[-1], Exception):
+            raise answers[-1]
+        return answers[-1]
+
+    async def story(machines):
+        await machines.shop()
+        late = await machines.start("d", discover)
+        await assert_waits(late, cause)
+        await asyncio.sleep(70)
+        answers.append(machines.seeds("abc"))
+        await assert_has_stock(late)
+
+    run(story)
+
+
+def test_a_refused_cookie_is_no_evidence_even_if_the_program_carries_on():
+    async def story(machines):
+        await machines.shop()
+        node = await machines.open("d", cookie="the cookie of last month")
+        with pytest.raises(AuthFailed):
+            await node.ring.join("shop", machines.seeds("ad"), alone=True)
+        await assert_waits(node, "was refused")
+
+    run(story)
+
+
+def test_a_sole_seed_that_returns_empty_is_found_before_it_creates_a_store():
+    async def story(machines):
+        seed, *_ = [await machines.start(name, "a") for name in "abc"]
+        await seed.store("stock").put("pears", 7)
+        await seed.aclose()
+        await asyncio.sleep(100)
+        again = await machines.start("a", "a")
+        assert await again.store("stock").get("pears") == 7
+
+    run(story)
+
+
+@pytest.mark.parametrize("order", ["".join(order) for order in permutations("abc")])
+def test_three_machines_start_in_any_order(order):
+    async def story(machines):
+        for count, name in enumerate(order, 1):
+            node = await machines.start(name, "abc")
+            assert await node.store("starts").increment("all") == count
+            assert node.ready
+
+    run(story)
+
+
+def test_two_nodes_that_name_only_each_other_start():
+    async def story(machines):
+        first = await machines.start("a", "b")
+        writing = asyncio.ensure_future(first.store("stock").put("pears", 7))
+        await asyncio.sleep(1)
+        second = await machines.start("b", "a")
+        await writing
+        await assert_has_stock(second)
+
+    run(story)
+
+
+@pytest.mark.parametrize("first", ["a", "b"])
+def test_a_node_without_seeds_creates_the_store_whoever_else_is_waiting(first):
+    async def story(machines):
+        other = "b" if first == "a" else "a"
+        machines.world.partition(["x", "y"], ["a", "b"])
+        node = await machines.start(first, "")
+        waiting = await machines.start(other, first + "xy")
+        await node.store("stock").put("pears", 7)
+        await assert_has_stock(waiting)
+
+    run(story)
+
+
+def test_a_seed_that_has_left_still_counts():
+    async def story(machines):
+        seed, node = await machines.start("a", ""), await machines.start("b", "a")
+        await seed.aclose()
+        await asyncio.sleep(60)
+        assert await node.store("starts").increment("all") == 1
+
+    run(story)
+
+
+def test_expected_machines_govern_only_the_creation():
+    async def story(machines):
+        nodes = []
+        for count, name in enumerate("ab", 1):
+            nodes.append(await machines.start(name, "abc", expected_machines=3))
+            await assert_waits(nodes[0], f"{count} of the 3")
+        nodes.append(await machines.start("c", "abc", expected_machines=3))
+        await asyncio.sleep(5)  # the store is created although nobody uses it
+        for node in nodes[1:]:
+            await node.aclose()
+        assert nodes[0].ready
+        assert await nodes[0].store("starts").increment("all") == 1
+
+    run(story)
+
+
+def test_expecting_one_machine_forces_a_first_start():
+    async def story(machines):
+        machines.world.partition(["a"], ["b", "c"])
+        node = await machines.start("a", "bc", expected_machines=1)
+        assert await node.store("starts").increment("all") == 1
+
+    run(story)
+
+
+def test_a_member_is_ready_only_while_it_can_use_the_store():
+    async def story(machines):
+        outside = await machines.open("d")
+        assert "has not joined" in outside.why_not_ready
+        a, b, _ = await machines.shop()
+        machines.world.partition(["a"], ["b", "c"])
+        await eventually(lambda: not a.ready, timeout=20)
+        assert b.ready
+        machines.world.heal()
+        await assert_has_stock(a)
+        await a.aclose()
+        assert not a.ready
+
+    run(story)
+
+
+def test_a_ring_from_the_variables_may_be_joined_again_or_overridden():
+    async def story(machines):
+        await machines.shop()
+        environ = {"CLUSTERKIT_RING": "shop", "CLUSTERKIT_SEEDS": ",".join(machines.seeds("abc"))}
+        node = await machines.open("d", environ=environ)
+        await assert_has_stock(node)
+        await node.ring.join()
+        await node.ring.join("shop", machines.seeds("b"))
+        assert len(node.ring) == 4
+        await node.ring.join("chat")
+        assert (node.ring.id, len(node.ring)) == ("chat", 1)
+
+    run(story)

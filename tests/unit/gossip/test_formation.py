@@ -1,0 +1,65 @@
+"""The pure rules for creating a store."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from clusterkit import NodeId
+from clusterkit.core.worker_names import is_worker_name, node_name
+from clusterkit.gossip.formation import SeedReport, SeedState, count_machines, missing_machines, missing_seeds
+
+STATES = {"m": SeedState.MEMBER, "r": SeedState.REFUSES, "?": SeedState.UNKNOWN}
+
+
+def seeds(states):
+    return [SeedReport(f"seed{number}", f"host{number}", STATES[state], "why") for number, state in enumerate(states)]
+
+
+@pytest.mark.parametrize("states", ["m", "mm?", "mrr", "mr", "mmm??", "mmrr"])
+def test_a_majority_or_a_seed_whose_peers_all_refuse_is_evidence(states):
+    assert missing_seeds(seeds(states)) == ""
+
+
+@pytest.mark.parametrize("states", ["", "r", "rrr", "?", "m?", "mr?", "m??", "mm??", "mmrr?"])
+def test_anything_else_is_not_and_names_the_remedy(states):
+    assert "expected_machines=1" in missing_seeds(seeds(states))
+
+
+def test_a_node_without_seeds_needs_no_evidence():
+    assert missing_seeds(None) == ""
+
+
+def test_the_workers_of_one_machine_count_once():
+    reports = [SeedReport(f"port {port}", "web1", SeedState.MEMBER) for port in range(3)]
+    assert "web2" in missing_seeds([*reports, SeedReport("web2", "web2", SeedState.UNKNOWN)])
+
+
+def test_a_machine_with_a_silent_seed_does_not_count():
+    assert missing_seeds([SeedReport("a", "web1", SeedState.MEMBER), SeedReport("b", "web1", SeedState.UNKNOWN)])
+
+
+@given(st.lists(st.booleans(), min_size=1, max_size=9))
+def test_two_sides_of_a_split_never_both_have_evidence(sides):
+    views = ["".join("m" if side is own else "?" for side in sides) for own in (True, False)]
+    assert any(missing_seeds(seeds(view)) for view in views)
+
+
+def test_only_named_nodes_on_loopback_imitate_machines():
+    local = [NodeId(f"n{port}", "127.0.0.1", port) for port in (1, 2, 3)]
+    remote = [NodeId(f"n{port}", "10.0.0.1", port) for port in (1, 2, 3)]
+    assert count_machines(local, is_group=False) == 3
+    assert count_machines(local, is_group=True) == count_machines(remote, is_group=False) == 1
+
+
+def test_expected_machines_ignore_the_seeds():
+    assert "2 of the 3" in missing_machines(2, 3, seeds("mmr"))
+    assert missing_machines(1, 1, seeds("???")) == ""
+
+
+@given(st.text("abc", min_size=1, max_size=64), st.text("abc-", max_size=58), st.integers(1, 300))
+def test_machines_that_differ_in_their_last_letter_get_different_names(group, stem, number):
+    one, other = (node_name(group, number, f"{stem}{last}") for last in "xy")
+    assert one != other
+    assert NodeId.parse(f"{one}@host:1").name == one
+    assert is_worker_name(one, group, f"{stem}x.example")
+    assert not is_worker_name(one, group, f"{stem}y")
