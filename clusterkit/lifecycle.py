@@ -146,8 +146,8 @@ class Lifecycle:
                 ring.discover_through(roster.addresses)
         if group is not None:
             await group.join(kernel, ring)
-        if roster is not None:
-            roster.follow(kernel, ring)
+        if self.database is not None:
+            self.database.attend(kernel, ring)
         if self._plan.ring is not None:
             await ring.join_preset(self._plan.ring, self._plan.seeds)
         if self.state_directory.shared is not None:
@@ -186,6 +186,7 @@ class Lifecycle:
         if (directory := self._plan.state_dir) is not None:
             self.state_directory = await self._open_state_directory(directory)
         kernel = self.kernel = self._plan.make_kernel(self.address.with_incarnation(await self.state_directory.draw()))
+        kernel.links.probes = None if self.database is None else self.database.probes
         ring = self.ring = GossipRing(kernel, self.state_directory)
         if (limit := kernel.config.watchdog) is not None:
             self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)

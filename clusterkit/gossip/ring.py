@@ -5,7 +5,7 @@ Joining and leaving are in `clusterkit.gossip.join`, decisions about members in
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from clusterkit.core.checks import check_seconds
@@ -52,6 +52,8 @@ class GossipRing:
         """This node's metadata and readiness, and the services that follow the members."""
         self.state_directory = state_directory
         """The directory in which this node keeps state between restarts."""
+        self.unreached: Callable[[], Sequence[str]] = tuple
+        """Returns the names of the members that only the database knows, for a message that they miss."""
         self._joined = JoinedRing(kernel, state_directory, self.presence, self._notify, self._refresh)
         self._followed: Member | None = None
         self._keys = KeyOwners(self.member)

@@ -11,10 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from itertools import count
+from typing import Protocol
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import AuthFailed, ClusterError, CrossedDials, WrongCertificate
+from clusterkit.errors import AuthFailed, ClusterError, CrossedDials, JoinError, WrongCertificate, WrongDatabase
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.transport.acceptor import Acceptor, source_of  # noqa: F401 - programs may import it from here
 from clusterkit.transport.base import Network, Stream
@@ -30,6 +31,7 @@ from clusterkit.wire.proof import NONCE_SIZE, Party, Role, Status
 from clusterkit.wire.session import Outbox, Session
 
 _PROBE_TIMEOUT = 2.0  # seconds in which another incarnation of the same name must answer a PING
+_DATABASE_TIMEOUT = 2.0  # seconds at most that a handshake waits for the database
 _BEFORE_NAME_TAKEN = (Status.VERSION, Status.SELF, Status.RING, Status.OLD_BOOT)
 COUNTERS = (
     "accepted",  # connections
@@ -40,6 +42,19 @@ COUNTERS = (
     "proofs_delayed",  # proofs that waited because of their source's limit
     "sessions_evicted",  # sessions without a connection that were ended to make room
 )
+
+
+class DatabaseCheck(Protocol):
+    """Tells a node's database from a copy; see `clusterkit.store.sql.copies`."""
+
+    def is_needed(self, host: str, port: int) -> bool:
+        """Return whether the node at an address has to be asked."""
+
+    async def write(self, timeout: float) -> str:
+        """Write a new value, and return the name of a client that asks for it."""
+
+    async def is_missing(self, name: str, timeout: float) -> bool:
+        """Return whether a client's name asks for a value that this node's database lacks."""
 
 
 class Links:
@@ -56,6 +71,7 @@ class Links:
         self.config = config
         self.observer = observer
         self.leaving = False
+        self.probes: DatabaseCheck | None = None
         self.health = Health(
             ping_after=config.ping_after,
             cut_after=config.cut_after,
@@ -176,7 +192,17 @@ class Links:
             status = judge(caller, here)
         if status is Status.ACCEPT and caller.role is Role.NODE:
             self.learn_boot(caller.name, caller.boot)
+        elif (
+            status is Status.ACCEPT
+            and self.probes
+            and await self.probes.is_missing(caller.name, self._database_timeout)
+        ):
+            status = Status.RING
         return Judged(status, here.known_boot if status is Status.OLD_BOOT else self.me.boot)
+
+    @property
+    def _database_timeout(self) -> float:
+        return min(_DATABASE_TIMEOUT, self.config.proof_timeout / 2)
 
     def _here(self, caller: Party) -> Here:
         node = caller.role is Role.NODE
@@ -246,9 +272,32 @@ class Links:
         self, host: str, port: int, expected: str | None, challenged: Callable[[], None] = lambda: None
     ) -> tuple[Stream, Proven]:
         """Open and authenticate a connection. Raises `OSError`, or a `JoinError` that says why it was refused."""
+        await self.check_database(host, port)
+        return await self._dial(host, port, expected, challenged, None)
+
+    async def check_database(self, host: str, port: int) -> None:
+        """Raise `WrongDatabase` if the node at an address uses a copy of this node's database, and errors of a dial."""
+        if self.probes is not None and self.probes.is_needed(host, port):
+            try:
+                await self._probe(host, port)
+            except WrongDatabase:  # a failover may have lost the first value
+                await self._probe(host, port)
+
+    async def _probe(self, host: str, port: int) -> None:
+        try:
+            stream, _ = await self._dial(host, port, None, lambda: None, self.probes)
+        except JoinError as error:
+            if isinstance(error, AuthFailed | WrongDatabase):  # the dial itself gets any other refusal too
+                raise
+        else:
+            stream.abort()
+
+    async def _dial(
+        self, host: str, port: int, expected: str | None, challenged: Callable[[], None], probes: DatabaseCheck | None
+    ) -> tuple[Stream, Proven]:
         for key in keys_to_dial_with(self.keys):  # at least one
             try:
-                return await self._dial_with(key, host, port, expected, challenged)
+                return await self._dial_with(key, host, port, expected, challenged, probes)
             except AuthFailed as error:
                 if type(error) is not AuthFailed:
                     raise
@@ -257,7 +306,13 @@ class Links:
         raise refused
 
     async def _dial_with(
-        self, key: bytes, host: str, port: int, expected: str | None, challenged: Callable[[], None]
+        self,
+        key: bytes,
+        host: str,
+        port: int,
+        expected: str | None,
+        challenged: Callable[[], None],
+        probes: DatabaseCheck | None,
     ) -> tuple[Stream, Proven]:
         began = now()
         try:
@@ -266,6 +321,12 @@ class Links:
         except TimeoutError:
             raise TimeoutError(f"no answer within {self.config.connect_timeout:g} s") from None
         me = self.me
+        if probes is not None:  # only now, so that an address at which nothing listens costs no write
+            try:
+                me = Party(await probes.write(self._database_timeout), me.boot, role=Role.CLIENT)
+            except BaseException:
+                stream.abort()
+                raise
         machine = Initiator(
             me,
             key,
@@ -289,7 +350,8 @@ class Links:
         except BaseException:
             stream.abort()
             raise
-        self.learn_boot(proven.peer.name, proven.peer.boot)
+        if probes is None:
+            self.learn_boot(proven.peer.name, proven.peer.boot)
         return stream, proven
 
     async def dial_seed(self, host: str, port: int, name: str | None = None) -> Link:
