@@ -32,9 +32,10 @@ class Reloader:
 
     def __init__(self, settings: NodeSettings, kernel: Kernel, set_cookies: Callable[[Sequence[bytes]], None]) -> None:
         self._kernel = kernel
+        self._group = settings.address if settings.is_group else ""
         self._tasks = Tasks(f"node/{kernel.id.name}/reloading")
         if (files := settings.cookie_files) is not None and files.are_regular:
-            self._lengths = [version.size for version in files.versions if version is not None]
+            self._lengths = [version.size - len(b"\r\n") for version in files.versions if version is not None]
             self._tasks.spawn(
                 self._follow("cookies", files, partial(self._read_cookies, files), set_cookies), "cookies"
             )
@@ -72,16 +73,17 @@ class Reloader:
         """Read the cookies. Any 16 bytes are a valid cookie, so a file that was cut off is recognised by its end."""
         cookies = [read_private_cookie(path, "cookie") for path in files.paths]
         for path, cookie, length in zip(files.paths, cookies, self._lengths, strict=True):
-            if len(cookie) < length - len(b"\r\n") and Path(path).stat().st_size == len(cookie):
+            if len(cookie) < length and Path(path).stat().st_size == len(cookie):
                 raise ConfigError(
                     f"{path} seems half-written, because it has become shorter and does not end with a newline."
                     " If it is complete, add one"
                 )
-        cookies = list(dict.fromkeys(cookies))
-        prepare_cookies(cookies)
-        return cookies
+        distinct = list(dict.fromkeys(cookies))
+        prepare_cookies(distinct)
+        self._lengths = [len(cookie) for cookie in cookies]
+        return distinct
 
     def _read_tls(self, former: TLS, files: FileVersions) -> TLS:
         tls = TLS.from_files(*files.paths, verify_names=former.verify_names)
-        tls.check_own(self._kernel.id.name)
+        tls.check_own(self._kernel.id.name, self._group or self._kernel.links.me.ring)
         return tls

@@ -13,12 +13,14 @@ import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError
 from clusterkit.transport.base import Stream
+from clusterkit.transport.certificates import covers
 from clusterkit.transport.secret_files import FileVersions, exposed_mode
 
 _CHUNK = 64 << 10  # bytes of ciphertext in one read
@@ -32,8 +34,9 @@ class TLS:
 
     Both must require a certificate (``verify_mode = CERT_REQUIRED``) and at least TLS 1.2. `from_files` creates
     suitable contexts for TLS 1.3. With ``verify_names``, the DNS names in the subjectAltName of a node's certificate
-    must include the node's exact name; a client that is not a node needs no name. Host names are checked only if
-    ``client.check_hostname`` is on. Raises `ConfigError` for an unsuitable context.
+    must include the node's exact name or, for a worker of a group, the host name of its machine. A client that is not
+    a node needs no name. The dialled host is checked only if ``client.check_hostname`` is on. Raises
+    `ConfigError` for an unsuitable context.
     """
 
     server: ssl.SSLContext
@@ -65,14 +68,21 @@ class TLS:
         )
         return cls(server, client, verify_names, files)
 
-    def check_own(self, name: str) -> None:
+    @cached_property
+    def names(self) -> frozenset[str]:
+        """The DNS names of this side's certificate; empty if its own authorities do not accept it."""
+        with suppress(ssl.SSLError, ValueError):  # ValueError: the client context wants a host name
+            return _dns_names(accepted_certificate(self.server, self.client))
+        return frozenset()
+
+    def check_own(self, name: str, ring: str) -> None:
         """Raise `ConfigError` unless a peer with the same settings would accept the certificate for this node."""
         try:
             names = _dns_names(accepted_certificate(self.server, self.client))
         except ssl.SSLError as error:
             reason = getattr(error, "verify_message", None) or error.reason or error
             raise ConfigError(f"TLS: this node's own certificate is not accepted ({reason})") from None
-        if self.verify_names and name not in names:
+        if self.verify_names and not covers(names, name, ring, names):
             raise ConfigError(f"TLS: the certificate is for {', '.join(sorted(names)) or 'no name'}, not for {name!r}")
 
 
