@@ -21,6 +21,7 @@ from clusterkit.actors.handlers import call
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import TimerFired
+from clusterkit.actors.subclasses import host_of
 from clusterkit.admin import caches as command_caches
 from clusterkit.admin import ring as command_ring
 from clusterkit.admin.arguments import (
@@ -167,6 +168,12 @@ class CommandServer(GenServer):
     async def ping(self) -> Answer:
         """Describe this node."""
         return self._describe_self()
+
+    @call
+    async def why_not_ready(self) -> str:
+        """Return `Node.why_not_ready`, which is empty if this node is ready."""
+        reason: str = host_of(self.node).why_not_ready
+        return reason
 
     def _describe_self(self) -> Answer:
         known = {"ring": self._ring.id, "version": package_version()}

@@ -42,6 +42,7 @@ TABLE: Mapping[str, Line] = {
     "shell": Line(RUN, "prompt.prompt:shell", "Open an interactive prompt for these commands."),
     "status": Line(WATCH, "commands.status:status", "Show the health of the cluster on one screen."),
     "ping": Line(WATCH, "commands.ring:ping", "Check that a node responds."),
+    "ready": Line(WATCH, "commands.ready:ready", "Check that a node has joined and can use its storage."),
     "members": Line(WATCH, "commands.ring:members", "List the members with their addresses and states."),
     "check": Line(WATCH, "commands.check:check", "Check that all members agree on the ring."),
     "ring": Line(WATCH, "commands.check:ring", "Find the owners of a key, and compare shares and views."),

@@ -5,6 +5,7 @@ For any ASGI framework and server; this package needs none of them. docs/web.md 
 
 from clusterkit.web.application import NodeMiddleware as NodeMiddleware
 from clusterkit.web.application import lifespan as lifespan
+from clusterkit.web.application import ready as ready
 from clusterkit.web.sse import SSE_HEADERS as SSE_HEADERS
 from clusterkit.web.sse import event_stream as event_stream
 from clusterkit.web.websocket import until_one_ends as until_one_ends

@@ -10,7 +10,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from typing import Any
 
 from clusterkit.actors.parameters import signature_of
-from clusterkit.errors import UsageError
+from clusterkit.actors.subclasses import host_of
+from clusterkit.errors import ConfigError, UsageError
 from clusterkit.node import Node
 from clusterkit.signals import also_at_signal
 
@@ -20,6 +21,15 @@ Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 Application = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+_NO_NODE = (
+    "no node: the application needs clusterkit.web.lifespan or NodeMiddleware, and a server that runs its lifespan"
+)
+_PLAIN_TEXT = (
+    (b"content-type", b"text/plain; charset=utf-8"),
+    (b"x-content-type-options", b"nosniff"),
+    (b"cache-control", b"no-store"),
+)
 
 
 def lifespan(
@@ -53,14 +63,38 @@ def _end_streams(node: Node) -> None:
     node.services.end_streams()
 
 
+class _Ready:
+    """An ASGI application for readiness probes: ``app.add_route("/ready", clusterkit.web.ready)``.
+
+    It answers 200 if the worker's node is ready, and otherwise 503 with `Node.why_not_ready` as plain text.
+    """
+
+    # This is not a function, because Starlette would call a function with a request.
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: ARG002
+        node = scope.get("state", {}).get("node") or getattr(getattr(scope.get("app"), "state", None), "node", None)
+        reason = _NO_NODE if node is None else host_of(node).why_not_ready
+        body = f"{reason or 'ready'}\n".encode(errors="replace")
+        headers = [*_PLAIN_TEXT, (b"content-length", b"%d" % len(body))]
+        await send({"type": "http.response.start", "status": 503 if reason else 200, "headers": headers})
+        await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
+
+
+ready = _Ready()
+
+
 class NodeMiddleware:
     """Gives a `Node` to any ASGI application: ``application = NodeMiddleware(get_asgi_application(), "chat")``.
 
     The node is ``scope["state"]["node"]``. Takes the arguments of `Node`. The application need not support the lifespan
-    protocol, but the server must.
+    protocol, but the server must. With ``ready_path="/ready"``, the middleware answers that path itself, as `ready` does.
     """
 
-    def __init__(self, app: Application, address: str | None = None, **settings: Any) -> None:
+    def __init__(
+        self, app: Application, address: str | None = None, *, ready_path: str | None = None, **settings: Any
+    ) -> None:
+        if ready_path is not None and not (isinstance(ready_path, str) and ready_path.startswith("/")):
+            raise ConfigError(f"ready_path is {ready_path!r}: it must be a path such as '/ready'")
+        self._ready_path = ready_path
         self._app = app
         self._lifespan = lifespan(address, **settings)
         self._state: dict[str, Any] = {}
@@ -70,12 +104,20 @@ class NodeMiddleware:
         if scope["type"] == "lifespan":
             await self._live(scope, receive, send)
             return
+        if scope["type"] == "http" and self._is_probe(scope):
+            await ready({**scope, "state": self._state}, receive, send)
+            return
         if not self._state:
             raise UsageError(
                 "no node: the server did not start the lifespan of the application (uvicorn --lifespan on)"
             )
         scope["state"] = {**self._state, **scope.get("state", {})}  # some servers do not pass the state on
         await self._app(scope, receive, send)
+
+    def _is_probe(self, scope: Scope) -> bool:
+        """Return whether a request is for ``ready_path``. Some servers put the root path before it."""
+        path = self._ready_path
+        return path is not None and scope["path"] in (path, scope.get("root_path", "") + path)
 
     async def _live(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Open the node before the application starts, and close it after the application has shut down."""

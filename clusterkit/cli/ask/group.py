@@ -22,11 +22,11 @@ _MAX_NAMED = 12
 async def find_node(group: str, given: Mapping[str, Any], other: bytes | None, timeout: float) -> dict[str, Any]:
     """Return the `Client` arguments ``given``, completed with the address, name and cookie of a node of the group.
 
-    If ``given`` has no cookie, try the group's cookie and then ``other``, because the nodes may have been started with
-    their own. Raises `Failure`.
+    If ``given`` has no cookie, try ``other`` and then the group's cookie. The nodes probably share this environment,
+    and they log each refused cookie. Raises `Failure`.
     """
     nodes, own = _running(group, given["expect"])
-    cookies = [given["cookie"]] if "cookie" in given else [own] if other is None else [own, other]
+    cookies = [given["cookie"]] if "cookie" in given else [own] if other is None else [other, own]
     tries = [(node, cookie) for node in nodes for cookie in cookies]
     end, failure = now() + timeout, None
     for left, (node, cookie) in zip(range(len(tries), 0, -1), tries, strict=True):

@@ -1,0 +1,70 @@
+"""``clusterkit ready``: a readiness probe for a node or a group."""
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clusterkit.cli.ask.context import effective
+from clusterkit.cli.ask.failure import ExitCode
+from clusterkit.cli.ask.session import answer
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError, ConfigError
+
+if TYPE_CHECKING:
+    from clusterkit.cli.ask.request import NodeSession
+
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing listens here
+
+
+@click.command()
+@click.pass_obj
+def ready(settings: Settings) -> int:
+    """Check that a node has joined its ring and can use its storage. If not, print why and exit with 1.
+
+    Unless you select a node or a group, this asks the node that CLUSTERKIT_LISTEN or CLUSTERKIT_ADDRESS describes, so
+    it needs no options in that node's container.
+    """
+    _select_own_node(settings)
+    return ExitCode.OK if answer(settings, ask_ready, show_ready)["ready"] else ExitCode.REFUSED
+
+
+def _select_own_node(settings: Settings) -> None:
+    """Select the node that these variables would start, unless the user has selected another one."""
+    from clusterkit.core.identity import parse_host_port
+
+    found = effective(settings, os.environ)
+    if any(found[name].origin != "default" for name in ("host", "port", "group")):
+        return
+    for variable in ("CLUSTERKIT_LISTEN", "CLUSTERKIT_ADDRESS"):
+        with suppress(ConfigError):  # not set, or the host of a group
+            host, port = parse_host_port(os.environ.get(variable, "").strip().rpartition("@")[2])
+            if port:
+                settings.put("host", _LOOPBACK.get(host, host), variable)
+                settings.put("port", port, variable)
+                return
+
+
+async def ask_ready(session: "NodeSession") -> dict[str, Any]:
+    """Ask whether the node is ready. A node of an earlier release counts as ready once it is in a ring."""
+    from clusterkit.admin.client import is_unknown_request
+
+    try:
+        reason = await session.call("why_not_ready")
+    except ClusterError as error:
+        if not is_unknown_request(error):
+            raise
+        reason = "" if (await session.call("ping"))["ring"] else "it is not in a ring"
+    return {"name": session.name, "ready": not reason, "reason": reason}
+
+
+def show_ready(data: Mapping[str, Any]) -> str:
+    """Format the answer.
+
+    >>> show_ready({"name": "a", "ready": False, "reason": "it is not in a ring"})
+    'a is not ready: it is not in a ring'
+    """
+    return one_line(f"{data['name']} is ready" if data["ready"] else f"{data['name']} is not ready: {data['reason']}")
