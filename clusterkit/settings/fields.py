@@ -19,6 +19,7 @@ from clusterkit.core.units import parse_duration, parse_size
 from clusterkit.errors import ConfigError
 
 _MAX_SIZE = 1 << 20  # of the file, in bytes
+REMEDY = "; hint: "  # precedes the remedy in an error message; the command line prints it on a line of its own
 _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 _NONE = ("none", "never", "off")
 
@@ -39,7 +40,7 @@ def read_file(path: str | Path, source: str) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"cannot read {source} {path}: {error.strerror or error}") from None
     except ValueError as error:
-        raise ConfigError(f'{source} {path} is not TOML: {error}; write entries such as ring = "demo"') from None
+        raise ConfigError(f'{source} {path} is not TOML: {error}{REMEDY}for example: ring = "demo"') from None
 
 
 def _fields_of(cls: Any) -> dict[str, tuple[Any, ...]]:
@@ -108,7 +109,7 @@ def read_config(
         return base.with_values(values, defaults) if values or defaults else base
     except ConfigError as error:
         origins = [origin for name, (_, origin) in given.items() if name.rpartition(".")[2] in str(error)]
-        raise ConfigError(f"{error}; check {' and '.join(origins)}" if origins else str(error)) from None
+        raise ConfigError(f"{error}{REMEDY}check {' and '.join(origins)}" if origins else str(error)) from None
 
 
 def _is_overridden(name: str, base: Config) -> bool:

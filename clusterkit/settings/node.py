@@ -11,11 +11,13 @@ Rules:
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeAlias
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
 from clusterkit.errors import ConfigError
+from clusterkit.gossip.addresses import Place
 from clusterkit.gossip.discovery import Seeds, parse_seed
 from clusterkit.gossip.group import FORGET_AFTER, with_port
 from clusterkit.settings.fields import read_config
@@ -91,15 +93,18 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
         ring, seeds = None, _find_group_seeds(address, seeds, variables)
     else:
         ring, seeds = _find_ring(address, seeds, advertise, variables)
-    if listen is None:
-        listen = variables.get("LISTEN", _check_group_place if is_group else parse_host_port)
-    advertise = variables.get("ADVERTISE", _check_group_place) if advertise is None else advertise
+    if advertise is None:
+        advertise = variables.get("ADVERTISE", partial(Place.parse, setting="advertise"))
     cookies, cookie_files = find_cookies(cookie, variables)
     if cookies is None and not is_group:
         raise ConfigError(NO_COOKIE)
     url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
     defaults = {"auto_remove_after": FORGET_AFTER} if is_group else {}
     config = read_config(variables.file, environ, {}, base=config or Config(), defaults=defaults)
+    if is_group and not (seeds or advertise or config.discovery):
+        variables.reject("LISTEN", "without seeds, advertise or discovery, a group listens only on loopback")
+    if listen is None:
+        listen = variables.get("LISTEN", partial(Place.parse, setting="listen") if is_group else parse_host_port)
     if url is not None and config.expected_machines and environ.get("CLUSTERKIT_EXPECTED_MACHINES", "").strip():
         warn_once("CLUSTERKIT_EXPECTED_MACHINES is not used: with a database, nothing waits for other machines")
     if variables.get("ROLE") == "client":
@@ -120,8 +125,8 @@ def _find_address(address: str | None, variables: Variables, wanted: list[str]) 
             raise ConfigError(
                 "no address: use Node('group') or Node('name@host:port'), or set CLUSTERKIT_GROUP or CLUSTERKIT_ADDRESS"
             )
-        if source == "ADDRESS":
-            variables.reject("GROUP", f"{variables.origin(source)} makes this a node with an address")
+    if address == variables.get("ADDRESS"):
+        variables.reject("GROUP", f"{variables.origin(source)} makes this a node with an address")
     name = _check_group(address) if is_group_name(address) else _check_address(address)
     owner = (variables.get(source) or "").partition("@")[0]
     if owner and owner != name and address != variables.get("GROUP"):
@@ -146,11 +151,6 @@ def _check_address(address: str) -> str:
 
 def _check_group(name: str) -> str:
     return check_name(name, "group")
-
-
-def _check_group_place(text: str) -> None:
-    """Check ``host`` or ``host:port``."""
-    parse_host_port(text if ":" in text.rpartition("]")[2] else f"{text}:0")
 
 
 def _split(seeds: str | None) -> tuple[str, ...]:

@@ -30,6 +30,7 @@ from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.locks.one_machine import find_folder
 from clusterkit.node import Node
+from clusterkit.settings.variables import KNOWN
 from clusterkit.testing import ports
 from clusterkit.testing.processes import ChildProcess, Processes
 from clusterkit.testing.sim_cluster import names
@@ -38,7 +39,7 @@ _COOKIE_SIZE = 32
 _MEETING = 30.0  # seconds in which an observer must know every node
 _POLL = 0.01
 # These variables would point to the user's real cluster.
-_NOT_INHERITED = {"CLUSTERKIT_STATE_DIR": "", "CLUSTERKIT_SEEDS": "", "CLUSTERKIT_DATABASE": ""}
+_NOT_INHERITED = dict.fromkeys(KNOWN, "")
 
 
 class ProcessCluster:
@@ -105,7 +106,7 @@ class ProcessCluster:
     @contextlib.asynccontextmanager
     async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
         """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
-        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, database="") as node:
+        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, environ={}) as node:
             node.locks.place.default = partial(node.locks.place.open_file, find_folder(self._environment))
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):

@@ -208,7 +208,7 @@ class SimCluster:
 
     async def _live(self, life: _Incarnation, seeds: list[str], ready: "asyncio.Future[Node]") -> None:
         address = f"{life.name}@{life.network.host}:{PORT}"
-        async with Node(address, cookie=COOKIE, config=self._config, network=life.network, database="") as node:
+        async with Node(address, cookie=COOKIE, config=self._config, network=life.network, environ={}) as node:
             look_remote(node)
             self._locks.attach(node, partial(self._is_with_majority, life))
             if self._app is not None:

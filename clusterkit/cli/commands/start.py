@@ -5,7 +5,7 @@ options and of the fields of `Config`, and an unknown name is an error.
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -14,8 +14,9 @@ import click
 from click.core import ParameterSource
 
 from clusterkit.cli.ask.duration import Duration
-from clusterkit.cli.ask.failure import usage
+from clusterkit.cli.ask.failure import Failure, usage
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -28,6 +29,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 _COOKIE_VARIABLES = ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE")
 SETTINGS_OF_FILE = "clusterkit.settings"  # the key in click's `Context.meta` for the fields of `Config` in the file
 _TLS = ("tls_cert", "tls_key", "tls_ca")
+_BY_FILE, _BY_VARIABLE, _BY_OPTION = 1, 2, 3
+_RANKS: Mapping[ParameterSource | None, int] = {
+    ParameterSource.DEFAULT_MAP: _BY_FILE,
+    ParameterSource.ENVIRONMENT: _BY_VARIABLE,
+    ParameterSource.COMMANDLINE: _BY_OPTION,
+}
 
 
 # -- the config file
@@ -43,7 +50,7 @@ def _read_options(context: click.Context, _: click.Parameter, file: Path | None)
     try:
         given = read_file(file, "--config")
     except ConfigError as error:
-        raise usage(str(error)) from None
+        raise _usage_of(error) from None
     settings = {
         name: given.pop(name) for name in list(given) if name not in options and name.replace("-", "_") in FIELDS
     }
@@ -57,6 +64,13 @@ def _read_options(context: click.Context, _: click.Parameter, file: Path | None)
         _check_value(file, name, options[name], value)
         found[str(options[name].name)] = value
     context.default_map = found
+
+
+def _usage_of(error: ConfigError) -> Failure:
+    from clusterkit.settings.fields import REMEDY
+
+    message, _, hint = str(error).partition(REMEDY)
+    return usage(message, hint)
 
 
 def _names(option: click.Parameter) -> list[str]:
@@ -125,15 +139,35 @@ MEMBER_OPTIONS = (
         multiple=True,
         metavar="FILE",
         help="File with the cookie. Give up to four: the node connects with the first and accepts all of them. "
-        "SIGHUP reloads the files.",
+        "It reloads them when they change, and at SIGHUP.",
     ),
     click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate, which must be issued for NAME."),
     click.option("--tls-key", metavar="FILE", help="Private key of the certificate."),
     click.option("--tls-ca", metavar="FILE", help="CA certificate that other certificates must be signed by."),
 )
-_NODE_OPTIONS = (
+_ADDRESS_OPTIONS = (
     click.argument("address", metavar="NAME@HOST:PORT", envvar="CLUSTERKIT_ADDRESS"),
     click.option("--ring", required=True, envvar="CLUSTERKIT_RING", metavar="ID", help="ID of the ring to join."),
+)
+_ADDRESS_OR_GROUP_OPTIONS = (
+    click.argument("address", metavar="[NAME@HOST:PORT]", required=False, envvar="CLUSTERKIT_ADDRESS"),
+    click.option(
+        "--ring", envvar="CLUSTERKIT_RING", metavar="ID", help="ID of the ring to join; required with an address."
+    ),
+    click.option(
+        "--group",
+        envvar="CLUSTERKIT_GROUP",
+        metavar="NAME",
+        help="Run a node of this group, which chooses its own name and port.",
+    ),
+    click.option(
+        "--advertise",
+        envvar="CLUSTERKIT_ADVERTISE",
+        metavar="HOST[:PORT]",
+        help="The host, and the first port, at which other machines reach the nodes of the group.",
+    ),
+)
+_NODE_OPTIONS = (
     CONFIG_OPTION,
     click.option(
         "--listen",
@@ -168,7 +202,7 @@ LAST_OPTIONS = (
 
 def node_options(*more: Callable[[Any], Any]) -> Callable[[F], F]:
     """Add the options of a node to a command, and ``more`` before the last ones."""
-    return with_options(*_NODE_OPTIONS, *more, *LAST_OPTIONS)
+    return with_options(*_ADDRESS_OPTIONS, *_NODE_OPTIONS, *more, *LAST_OPTIONS)
 
 
 def with_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
@@ -187,11 +221,51 @@ def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
     """Make the plan of a node from its options; raises `Failure`."""
     from clusterkit.cli.run.node import StartPlan, read_metrics
 
-    cookies, tls = _find_cookies(settings, options.pop("cookie_file")), tls_of(settings, options)
-    options["seeds"] = _find_seeds(options["seeds"])
+    is_group = _choose_group(settings, options)
+    cookies = _find_cookies(settings, options.pop("cookie_file"), is_required=not is_group)
+    tls = tls_of(settings, options)
+    if is_group:  # the node reads these variables itself, and reports those that do not apply
+        options |= {name: None for name in ("listen", "advertise", "state_dir") if _rank(name) == _BY_VARIABLE}
+        if _is_from_file("seeds") and os.environ.get("CLUSTERKIT_SEEDS", "").strip():
+            options["seeds"] = ()
+    else:
+        options["seeds"] = _find_seeds(options["seeds"])
+        if _rank("advertise") == _BY_VARIABLE:
+            options["advertise"] = None
     options["metrics"] = read_metrics(options["metrics"])
     config = _config_of(options)
-    return StartPlan(**options, cookies=cookies, tls=tls, config=config, debug=settings.debug)
+    return StartPlan(**options, is_group=is_group, cookies=cookies, tls=tls, config=config, debug=settings.debug)
+
+
+def _choose_group(settings: Settings, options: dict[str, Any]) -> bool:
+    """Decide between the address and the group. A group takes the place of the address and the ring in ``options``."""
+    if "group" not in options:
+        return False
+    group, rank = options.pop("group"), _rank("group")
+    if settings.origins.get("group") == "--group" and _BY_OPTION not in (rank, _rank("address")):
+        group, rank = settings.group, _BY_OPTION  # it was typed before the command
+    if group is None or (options["address"] is not None and _rank("address") >= rank):
+        if rank == _BY_OPTION:
+            raise usage(
+                "cannot combine an address and --group", "the nodes of a group choose their own names and ports"
+            )
+        if options["address"] is None:
+            raise usage("Missing argument 'NAME@HOST:PORT'.", "give an address and --ring ID, or --group NAME")
+        if options["ring"] is None:
+            raise usage("Missing option '--ring'.", "a node with an address needs the ID of its ring")
+        return False
+    if options["ring"] != group and _rank("ring") != _BY_VARIABLE and _rank("ring") >= rank:
+        raise usage("cannot combine --ring and a group", f"the ring of a group has the group's name, {group!r}")
+    try:
+        options["address"] = options["ring"] = check_name(group, "group")
+    except ConfigError as error:
+        raise _usage_of(error) from None
+    return True
+
+
+def _rank(name: str) -> int:
+    """Return the precedence of the place that an option came from; 0 if it was not given."""
+    return _RANKS.get(click.get_current_context().get_parameter_source(name), 0)
 
 
 def _config_of(options: dict[str, Any]) -> "Config":
@@ -206,12 +280,12 @@ def _config_of(options: dict[str, Any]) -> "Config":
     try:
         return read_config(file, os.environ, given, base=Config(), defaults={})
     except ConfigError as error:
-        raise usage(str(error)) from None
+        raise _usage_of(error) from None
 
 
 def _is_from_file(name: str) -> bool:
     """Check whether an option came only from ``--config``, in which case its variable overrides it."""
-    return click.get_current_context().get_parameter_source(name) is ParameterSource.DEFAULT_MAP
+    return _rank(name) == _BY_FILE
 
 
 def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
@@ -222,13 +296,15 @@ def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
     return seeds_of(os.environ) or given
 
 
-def _find_cookies(settings: Settings, given: tuple[str, ...]) -> "Cookies":
+def _find_cookies(settings: Settings, given: tuple[str, ...], *, is_required: bool) -> "Cookies | None":
     from clusterkit.cli.ask.cookie import find_cookies
 
     of_file = given if _is_from_file("cookie_file") else ()
     typed = settings.cookie_file if of_file else given or settings.cookie_file
-    if of_file and not typed and not any(map(os.environ.get, _COOKIE_VARIABLES)):
+    if not typed and not any(map(os.environ.get, _COOKIE_VARIABLES)):
         typed = of_file
+        if not typed and not is_required:
+            return None
     return find_cookies(typed, os.environ)
 
 
@@ -251,18 +327,22 @@ def _tls_file(settings: Settings, name: str, given: str | None) -> str | None:
 
 
 @click.command()
-@node_options(
+@with_options(
+    *_ADDRESS_OR_GROUP_OPTIONS,
+    *_NODE_OPTIONS,
     click.option(
         "--app",
         metavar="MODULE:FUNCTION",
         help="Async function to run on the node once it has joined; its argument is the Node.",
-    )
+    ),
+    *LAST_OPTIONS,
 )
 @click.pass_obj
 def start(settings: Settings, /, app: str | None, **options: Any) -> int:
     """Run a node until Ctrl-C or SIGTERM, then leave the ring.
 
-    NAME@HOST:PORT is the node's name and the address that other nodes connect to. Port 0 chooses a free one.
+    NAME@HOST:PORT is the node's name and the address that other nodes connect to. Port 0 chooses a free one. With
+    --group instead, the node joins that group as Node("NAME") does in a program.
     """
     from clusterkit.cli.run.node import load_app, run_node
 

@@ -41,10 +41,12 @@ _APP_GRACE = 2.0  # seconds for a cancelled app to finish
 class StartPlan:
     """The options of a node to start."""
 
-    address: str
+    address: str  # or the name of a group, which is also its ring
     ring: str
-    cookies: Cookies
+    cookies: Cookies | None  # None only for a group
     listen: str | None = None
+    advertise: str | None = None
+    is_group: bool = False
     seeds: tuple[str, ...] = ()
     app: App | None = None
     app_name: str = ""
@@ -80,11 +82,12 @@ def read_metrics(text: str | None) -> tuple[str, int] | None:
 
 def run_node(plan: StartPlan) -> int:
     """Run a node until it stops; raises `Failure`."""
-    _check_dialable(plan.address)
+    if not plan.is_group:
+        _check_dialable(plan.address)
     if not plan.debug:
         log_warnings()
     try:
-        asyncio.run(_run(plan, plan.cookies.read()))
+        asyncio.run(_run(plan, plan.cookies.read() if plan.cookies else []))
     except ClusterError as error:
         raise of_start(error) from error
     return ExitCode.OK
@@ -181,23 +184,32 @@ async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
 
 
 def _node(plan: StartPlan, cookies: list[bytes]) -> Node:
+    """Make the node. It reads the variables that the options have not settled, and reports those that cannot apply."""
+    settled = ["CONFIG"] if plan.is_group else ["CONFIG", "RING", "SEEDS"]  # `_join` joins, and reports its progress
+    if not plan.is_group and plan.address != os.environ.get("CLUSTERKIT_ADDRESS"):
+        settled += ["ADDRESS", "GROUP"]  # this process has no other node that the variables could belong to
+    environ = dict(os.environ) | {f"CLUSTERKIT_{name}": "" for name in settled}
+    files = [Path(file) for file in plan.cookies.files] if plan.cookies else []
     return Node(
         plan.address,
         listen=plan.listen,
-        cookie=cookies,
+        advertise=plan.advertise,
+        cookie=None if not files else files if all(map(Path.is_file, files)) else cookies,  # a pipe is read only once
         tls=plan.tls,
         config=plan.config,
         state_dir=plan.state_dir,
+        seeds=plan.seeds if plan.is_group else (),
         database=plan.database,
+        environ=environ,
     )
 
 
 @contextmanager
-def _reloading_cookies(node: Node, cookies: Cookies) -> Iterator[None]:
+def _reloading_cookies(node: Node, cookies: Cookies | None) -> Iterator[None]:
     """Reload the cookie files at each SIGHUP, if there are any."""
-    hangup = getattr(signal, "SIGHUP", None) if cookies.files else None
+    hangup = getattr(signal, "SIGHUP", None) if cookies and cookies.files else None
     loop = asyncio.get_running_loop()
-    if hangup is not None:
+    if hangup is not None and cookies is not None:
         loop.add_signal_handler(hangup, _reload_cookies, node, cookies)
     try:
         yield
@@ -287,6 +299,10 @@ async def _guarded(work: Awaitable[None], failed: "asyncio.Future[Failure | Clus
 
 
 async def _join(node: Node, plan: StartPlan) -> None:
+    if plan.is_group:  # it has joined while it opened
+        say(f"is in group {plan.ring}, with {', '.join(member.name for member in node.ring.nodes)}")
+        say(f"  look: clusterkit --group {plan.ring} members")
+        return
     if plan.seeds:
         say(f"joining ring {plan.ring} through {', '.join(plan.seeds)}")
     try:

@@ -5,6 +5,7 @@ yields the line to print once it is serving. All servers close before the store 
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -106,7 +107,9 @@ def run_with_database(database: str, servers: Sequence[Server], *, debug: bool) 
     @asynccontextmanager
     async def open_store() -> AsyncIterator[Store]:
         group = f"portal-{crc32(str(find_url(database, {})).encode()):08x}"
-        async with Node(group, database=database) as node:
+        # The other variables describe the members of a ring, which a standalone Portal is not.
+        environ = {name: value for name, value in os.environ.items() if name.startswith("CLUSTERKIT_COOKIE")}
+        async with Node(group, database=database, environ=environ) as node:
             yield node.store(STORE)
 
     return _run_store(open_store, servers, debug=debug)
