@@ -209,7 +209,7 @@ class JoinedRing:
                 self._seeds.append(seeds)
                 self.dialer.add(seeds, self._live_nodes)
             if self.dialer.searching:
-                await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
+                await self._until_accepted(ring_id, timeout, alone=alone or not self._seeds, wait=wait)
                 self.settles_at = now() + min(now() - began, _MAX_SETTLE)
 
     async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
@@ -246,7 +246,8 @@ class JoinedRing:
         check_seconds("timeout", timeout, allow_infinite=True)
         if self._is_preset:
             return seeds
-        if self.id and (self.id != ring_id or self.dialer.accepted.is_set() or not self.dialer.searching):
+        is_searching = self._seeds and self.dialer.searching and not self.dialer.accepted.is_set()
+        if self.id and (self.id != ring_id or not is_searching):
             raise AlreadyInRing(
                 f"node {self._kernel.id.name} is in ring {self.id!r}: call `await node.ring.leave()` first"
             )

@@ -19,10 +19,12 @@ from clusterkit.errors import AuthFailed, ClusterError, CrossedDials, JoinError,
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.transport.acceptor import Acceptor, source_of  # noqa: F401 - programs may import it from here
 from clusterkit.transport.base import Network, Stream
+from clusterkit.transport.certificates import covers
 from clusterkit.transport.handshaking import close_refused, initiate
 from clusterkit.transport.link import Link
 from clusterkit.transport.link_interfaces import LinkObserver
 from clusterkit.transport.openings import CROSSING
+from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.cookies import keys_to_dial_with
@@ -181,10 +183,20 @@ class Links:
         """Start accepting connections, and return the port. Raises `ListenError`."""
         return await self.acceptor.listen(host, port)
 
+    def _check_certificate(self, stream: Stream, peer: Party) -> None:
+        """Raise `WrongCertificate` if TLS is on and the peer's certificate does not cover its authenticated name."""
+        if (names := stream.names) is None or peer.name in names:
+            return
+        tls = self._network.tls if isinstance(self._network, TcpNetwork) else None
+        if not covers(names, peer.name, self.me.ring or peer.ring, tls.names if tls else frozenset()):
+            raise WrongCertificate(
+                f"the certificate of {peer.name!r} is for {', '.join(sorted(names)) or 'no DNS name'}, not for that name"
+            )
+
     async def judge(self, stream: Stream, caller: Party) -> Judged:
         """Decide whether an authenticated caller is accepted."""
         if caller.role is Role.NODE:
-            _check_certificate(stream.names, caller.name)
+            self._check_certificate(stream, caller)
         here = self._here(caller)
         status = judge(caller, here)
         if status not in _BEFORE_NAME_TAKEN and await self._other_boot_alive(caller):
@@ -338,7 +350,7 @@ class Links:
         )
         try:
             proven = await initiate(stream, machine, me, challenged)
-            _check_certificate(stream.names, proven.peer.name)
+            self._check_certificate(stream, proven.peer)
             self.check_incarnation(me.boot, proven.peer)
         except ClusterError as error:
             duration = now() - began
@@ -414,11 +426,3 @@ class Links:
         await self.tasks.aclose()
         for timer in self._lingering.values():  # after `tasks`, which start these timers
             timer.cancel()
-
-
-def _check_certificate(names: frozenset[str] | None, name: str) -> None:
-    """Raise `WrongCertificate` if TLS is on and the peer's certificate does not contain its authenticated name."""
-    if names is not None and name not in names:
-        raise WrongCertificate(
-            f"the certificate of {name!r} is for {', '.join(sorted(names)) or 'no DNS name'}, not for that name"
-        )

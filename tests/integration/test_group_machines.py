@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from clusterkit import Config, Node, NoQuorum
+from clusterkit import AlreadyInRing, Config, Node, NoQuorum
 from clusterkit.disk.local_group import LocalGroup, running_nodes
 from clusterkit.gossip import addresses, group
 from clusterkit.runtime import resolve
@@ -141,3 +141,13 @@ async def test_a_seed_that_names_this_machine_as_loopback_is_not_announced(on_ma
 async def test_a_group_stays_on_loopback_without_an_opt_in():
     chosen = addresses.Addresses((), None, None, is_networked=False)
     assert (await chosen.find_host(), chosen.listen_host, list(chosen.ports())) == ("127.0.0.1", "127.0.0.1", [0])
+
+
+async def test_nodes_with_addresses_meet_through_their_sqlite_file(tmp_path):
+    settings = {"cookie": COOKIE, "database": f"sqlite:///{tmp_path}/shop.db"}
+    async with Node("a@127.0.0.1:0", **settings) as a, Node("b@127.0.0.1:0", **settings) as b:
+        await a.ring.join("shop")
+        with pytest.raises(AlreadyInRing):
+            await a.ring.join("shop")
+        await b.ring.join("shop")
+        await eventually(lambda: len(a.ring) == len(b.ring) == 2, timeout=30)
