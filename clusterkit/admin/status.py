@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from clusterkit.admin.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
 from clusterkit.admin.problems import Thresholds
+from clusterkit.admin.status_cluster import DatabaseMembers, Isolation
 from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters
 from clusterkit.admin.status_warnings import HeldLocks, SlowSubscribers, StatusNode, StuckHandlers, UnsavedState
 from clusterkit.runtime import now
@@ -27,7 +28,7 @@ class Row(Protocol):
     """The first column, in one or two words."""
 
     fine: str
-    """The text to print if no member has a problem."""
+    """The text to print if no member has a problem. If it is empty, the row is left out then."""
 
     def __init__(self, node: StatusNode) -> None: ...
 
@@ -36,6 +37,8 @@ class Row(Protocol):
 
 
 ROWS: tuple[type[Row], ...] = (
+    Isolation,
+    DatabaseMembers,
     Crashes,
     StuckHandlers,
     DeadLetters,
@@ -55,7 +58,8 @@ class StatusRows:
 
     def report(self, period: float, thresholds: Thresholds) -> list[dict[str, Any]]:
         """Return all rows as plain types, with the problems of the last ``period`` seconds."""
-        return [_report_row(row, now() - period, thresholds) for row in self._rows]
+        rows = (_report_row(row, now() - period, thresholds) for row in self._rows)
+        return [row for row in rows if row["fine"] or row["problems"]]
 
 
 def _report_row(row: Row, since: float, thresholds: Thresholds) -> dict[str, Any]:

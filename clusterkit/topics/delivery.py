@@ -5,6 +5,9 @@ from dataclasses import dataclass
 
 from clusterkit.kernel.deadlines import Deadlines
 
+CLUSTER = "(cluster)"
+"""Stands in `Sent.missed` for the members that a node has not found yet. No node can have this name."""
+
 
 @dataclass(frozen=True, slots=True)
 class Sent:
@@ -12,6 +15,9 @@ class Sent:
 
     ``reached``: a subscriber on that node has the message in its queue. ``missed``: the node has subscribers, but did
     not answer in time. It gets the message when it can be reached again, or else its subscribers get a `Lagged`.
+
+    ``missed`` also has the members that share the node's database but cannot be reached, and ``"(cluster)"`` while the
+    node has not found its cluster. The message is not kept for those.
     """
 
     reached: tuple[str, ...]
@@ -51,7 +57,7 @@ class PendingAnswers:
     @property
     def sent(self) -> Sent:
         """The result so far. Nodes that have not answered count as missed."""
-        return Sent(tuple(sorted(self.reached)), tuple(sorted((*self.missed, *self.waiting))))
+        return Sent(tuple(sorted(self.reached)), tuple(sorted({*self.missed, *self.waiting})))
 
     async def wait(self, deadlines: Deadlines["PendingAnswers"], deadline: float) -> Sent:
         """Wait until all nodes have answered, or until ``deadline``."""

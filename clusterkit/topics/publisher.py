@@ -8,12 +8,13 @@ from clusterkit import forks
 from clusterkit.actors.handlers import check_timeout
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.errors import MessageTooLarge, UsageError
+from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import environment
 from clusterkit.topics.batch import HEAD, pack_message
-from clusterkit.topics.delivery import PendingAnswers, Sent
+from clusterkit.topics.delivery import CLUSTER, PendingAnswers, Sent
 from clusterkit.topics.history import TopicHistories
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.outbox import OutgoingMessage
@@ -23,6 +24,8 @@ from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.wire.payload import encode
 from clusterkit.wire.signatures import UNTYPED
 
+_TRUSTED_FOR = 0.1  # seconds until the ring is asked again whether it is isolated, which takes longer than publishing
+
 
 class MessagePublisher:
     """Publishes the messages of one node."""
@@ -30,6 +33,7 @@ class MessagePublisher:
     def __init__(
         self,
         kernel: Kernel,
+        ring: GossipRing,
         peers: Peers,
         interest: Interest,
         subscriptions: Subscriptions,
@@ -39,6 +43,8 @@ class MessagePublisher:
     ) -> None:
         self._kernel = kernel
         self._loop = kernel.loop
+        self._ring = ring
+        self._trusted_until = 0.0
         self._peers = peers
         self._interest = interest
         self._subscriptions = subscriptions
@@ -84,15 +90,23 @@ class MessagePublisher:
     def publish_nowait(self, topic: str, value: Any, exclude: Subscription | None = None) -> None:
         """Publish a value."""
         self._publish(topic, value, None, exclude)
+        self._ring.unreached()  # only the log can tell this publisher
 
     async def publish(self, topic: str, value: Any, timeout: float | None, exclude: Subscription | None = None) -> Sent:
         """Publish a value, and wait for the nodes that have subscribers."""
         seconds = self._kernel.config.call_timeout if timeout is None else check_timeout(timeout)
         answers = PendingAnswers()
         self._publish(topic, value, answers, exclude)
+        answers.missed += self._ring.unreached()
+        time = self._loop.time()
+        if time >= self._trusted_until:
+            if self._ring.isolation:
+                answers.missed.append(CLUSTER)
+            else:
+                self._trusted_until = time + _TRUSTED_FOR
         if not answers.waiting:
             return answers.sent
-        return await answers.wait(self._deadlines, inherited(self._loop.time() + seconds)[0])
+        return await answers.wait(self._deadlines, inherited(time + seconds)[0])
 
     def _publish(self, topic: str, value: Any, answers: PendingAnswers | None, exclude: Subscription | None) -> None:
         self.check_open()

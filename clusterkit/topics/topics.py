@@ -45,7 +45,7 @@ class Topics:
         self._earlier = EarlierMessages(kernel, self.peers, self._history)
         self.subscriptions = Subscriptions(kernel, self.peers, self.interest, self._history, self._earlier)
         self.publisher = MessagePublisher(
-            kernel, self.peers, self.interest, self.subscriptions, self._history, clock, self.counters
+            kernel, node.ring, self.peers, self.interest, self.subscriptions, self._history, clock, self.counters
         )
         self._receiver = BatchReceiver(
             kernel, self.peers, self.interest, self.subscriptions, self._earlier, clock, self.counters

@@ -6,7 +6,7 @@ its own, no watcher sees it, and a database that has only records still counts a
 ===============================  =====================================================================
 ``\0\0m<ring>\0<name>``          the record of a node that has claimed its name
 ``\0\0m<ring>\0<name>\0<owner>`` the record of a node whose name was given, and so may be in use twice
-``\0\0p<value>``                 a probe of `clusterkit.store.sql.copies`
+``\0\0p<writer>``                a probe of `clusterkit.store.sql.copies`
 ===============================  =====================================================================
 
 The value is a JSON object with the fields of `Record`; readers ignore fields that they do not know. The version is a
@@ -19,11 +19,10 @@ import os
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from hashlib import sha256
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Self
 
-from clusterkit.core.identity import NodeId, check_name
+from clusterkit.core.identity import NodeId, check_name, is_loopback
 from clusterkit.errors import ConfigError
 from clusterkit.transport.own_address import host_name
 
@@ -117,18 +116,6 @@ class Record:
                     return isinstance(error, ProcessLookupError)
             return _is_zombie(other.pid)
         return False
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host means the machine that dials it.
-
-    >>> [is_loopback(host) for host in ("127.0.0.2", "::1", "localhost", "10.0.0.1", "db.internal")]
-    [True, True, True, False, False]
-    """
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
 
 
 def boot_id() -> str:

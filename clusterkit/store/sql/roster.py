@@ -18,7 +18,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
-from clusterkit.core.identity import NodeId
+from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.errors import ConfigError, NoQuorum, StoreError
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
@@ -34,7 +34,6 @@ from clusterkit.store.sql.records import (
     RESERVED,
     WRITE,
     Record,
-    is_loopback,
 )
 from clusterkit.transport.own_address import address_towards
 
@@ -89,7 +88,7 @@ class Roster:
         self._claimed = b""  # the key that `claim` has chosen, until another node turns out to have it
         self._keys: list[bytes] = []  # under which this node may have a row; the last one is current
         self._rows: list[_Row] = []
-        self._renewed: dict[Record, float] = {}
+        self._live: dict[Record, _Row] = {}
         self._callbacks: dict[Callable[[], object], None] = {}
         self._failures = {"write": "", "read": ""}
         self._is_due = asyncio.Event()
@@ -235,13 +234,13 @@ class Roster:
 
     def _apply(self, rows: list[_Row]) -> None:
         self._rows = sorted(rows, key=lambda row: row.key)
-        self._renewed = {
-            row.record: row.renewed
+        self._live = {
+            row.record: row
             for row in self._rows
             if row.record and row.record.address and row.owner != self._owner
             if row.age < LIVE and not self._is_abandoned(row)
         }
-        if (records := tuple(self._renewed)) != self.records:
+        if (records := tuple(self._live)) != self.records:
             self.records = records
             for callback in list(self._callbacks):
                 try:
@@ -279,7 +278,11 @@ class Roster:
 
     def renewed_at(self, record: Record) -> float:
         """Return when one of `records` was last renewed, as Unix time on the database's clock; 0 for any other."""
-        return self._renewed.get(record, 0.0)
+        return self._live[record].renewed if record in self._live else 0.0
+
+    def is_overdue(self, record: Record) -> bool:
+        """Return whether a record had missed a renewal when it was last read."""
+        return record not in self._live or self._live[record].age > 2 * RENEW
 
     async def addresses(self) -> list[str]:
         """Return the other members of this node's ring that it may dial, as ``name@host:port``.
