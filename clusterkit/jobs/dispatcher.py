@@ -5,6 +5,8 @@ second one also follows the store, so that it can take over without reading all 
 workers and enqueue cron occurrences. Any other member becomes a dispatcher for as long as it is asked.
 
 A worker's request waits at the dispatcher until there is a job for it, so nobody polls the store.
+
+Members that share a database but cannot reach each other have a dispatcher on each side.
 """
 
 import asyncio
@@ -21,9 +23,10 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError, ClusterError, NoQuorum, ValueUnreadable
 from clusterkit.jobs.backlog import Demand, Offer, is_suspect
 from clusterkit.jobs.info import JobCounts, count_jobs
+from clusterkit.jobs.liveness import Liveness
 from clusterkit.jobs.mirror import Mirror
 from clusterkit.jobs.records import CANCELLED, JOB, LIMIT, RUNNING, JobRecord, dump, job_id_of, load, member_of
-from clusterkit.jobs.recovery import Recovery
+from clusterkit.jobs.recovery import EXIT_CHECK, Recovery
 from clusterkit.jobs.schedules import Schedules
 from clusterkit.jobs.table import JobTable
 from clusterkit.kernel.address import Address
@@ -61,11 +64,14 @@ class _Request:
 class Dispatcher:
     """Follows the store while ``is_senior()``, or for a while after `want`."""
 
-    def __init__(self, node: Host, table: JobTable, is_senior: Callable[[], bool], parent: Tasks) -> None:
+    def __init__(
+        self, node: Host, table: JobTable, liveness: Liveness, is_senior: Callable[[], bool], parent: Tasks
+    ) -> None:
         self.mirror: Mirror | None = None
         self._kernel = node.kernel
         self._ring = node.ring
         self._table = table
+        self._liveness = liveness
         self._is_senior = is_senior
         self._tasks = Tasks(f"dispatcher/{node.kernel.id.name}", parent)
         self._lease = node.kernel.config.lock_lease
@@ -74,6 +80,7 @@ class Dispatcher:
         self._needs_review = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._is_running = self._is_serving = self._is_closed = False
+        self._is_idle = False  # whether the next review would be too late to notice the exit of a worker
 
     def want(self) -> None:
         """Follow the store for a while, even if this member is not senior."""
@@ -100,19 +107,21 @@ class Dispatcher:
     # -- following the store
 
     async def _run(self) -> None:
-        recovery, schedules = Recovery(self._table, self._ring, self._lease), Schedules(self._table, self._ring)
+        recovery, schedules = Recovery(self._table, self._lease), Schedules(self._table)
         following = self._tasks.spawn(self._follow(), "watch")
         try:
             while self._is_senior() or now() < self._wanted_until:
                 self._needs_review.clear()
                 delay = _MAX_SLEEP
                 if (mirror := self.mirror) is not None and mirror.is_synced:
+                    self._liveness.warn_of_other_rings(mirror.leases)
                     for review in (recovery.review, schedules.review):
                         try:
                             delay = min(delay, await review(mirror))
                         except ClusterError as error:
                             logger.debug("the dispatcher will try again: %s", error)
                             delay = min(delay, _RETRY)
+                self._is_idle = self._liveness.sessions is not None and delay > EXIT_CHECK
                 with suppress(TimeoutError):
                     await until(now() + max(delay, 0.0) + 0.001, self._needs_review.wait())
         finally:
@@ -138,7 +147,7 @@ class Dispatcher:
     def _apply(self, change: StoreEvent) -> None:
         mirror = self.mirror
         if mirror is None or isinstance(change, Resynced):
-            self.mirror = Mirror(self._ring)
+            self.mirror = Mirror(self._liveness)
         elif not isinstance(change, KeyPut | KeyDeleted):
             mirror.is_synced = True
             self._needs_review.set()
@@ -157,7 +166,7 @@ class Dispatcher:
         if (latest := record or former) is not None and latest.schedule:
             self._needs_review.set()
         if record is not None and record.state == RUNNING:
-            if record.worker not in mirror.leases or mirror.is_dead(record.worker):
+            if self._is_idle or record.worker not in mirror.leases or mirror.is_dead(record.worker):
                 self._needs_review.set()
         elif former is not None and former.state == RUNNING:
             is_superseded = record is None or record.state == CANCELLED or record.losses > former.losses

@@ -8,14 +8,14 @@ from typing import Any, Literal, Protocol, cast
 from zoneinfo import ZoneInfo
 
 from clusterkit.actors.host import Host
-from clusterkit.errors import ConfigError, NoQuorum, UsageError
+from clusterkit.errors import ClusterError, ConfigError, NoQuorum, UsageError
 from clusterkit.jobs.attempt import JobStats
 from clusterkit.jobs.constants import STORE
 from clusterkit.jobs.cron import following
 from clusterkit.jobs.definition import JobType, check_int, check_name
 from clusterkit.jobs.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer
 from clusterkit.jobs.info import JobCounts
-from clusterkit.jobs.mirror import seems_dead
+from clusterkit.jobs.liveness import Liveness
 from clusterkit.jobs.queue import JobQueue
 from clusterkit.jobs.records import CRON, Declaration, WorkerRecord
 from clusterkit.jobs.schedules import Schedules
@@ -26,6 +26,7 @@ from clusterkit.store.stores import Stores
 DEFAULT_CONCURRENCY = 10
 _MAX_CRON_ARGUMENTS = 4_096  # bytes; they are part of every renewal of the lease
 _JOIN_WAIT, _JOIN_TICK = 1.0, 0.01  # seconds
+_SENIORITY = 1e9  # seconds, with a database: an earlier release would dispatch without this member's schedules
 
 
 class StoreHost(Host, Protocol):
@@ -43,7 +44,8 @@ class Jobs(JobQueue):
         super().__init__(self._stores(STORE), max_value=self._stores.max_value, parent=tasks)
         self._tasks = tasks
         self._dispatchers = Dispatchers(node)
-        self._dispatcher = Dispatcher(node, self._table, self._dispatchers.is_senior, tasks)
+        self._liveness = Liveness(node)
+        self._dispatcher = Dispatcher(node, self._table, self._liveness, self._dispatchers.is_senior, tasks)
         self._worker: Worker | None = None
         self._is_closing = False
         node.ring.presence.follow(self._look)
@@ -111,7 +113,7 @@ class Jobs(JobQueue):
         if self._has_storage():
             with suppress(NoQuorum):  # the declaration counts as soon as the store answers
                 await worker.lease.renew()
-                await Schedules(self._table, self._node.ring).define(schedule, declaration)
+                await Schedules(self._table).define(schedule, declaration)
 
     def _declaration(
         self, kind: JobType, expression: str, timezone: str | ZoneInfo, args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -151,7 +153,9 @@ class Jobs(JobQueue):
         if self._is_closing:
             raise UsageError(f"node {node.kernel.id.name} is closing or closed: it takes no new jobs")
         if self._worker is None:
-            self._worker = Worker(node, self._table, self._dispatchers, self._max_payload, self._tasks)
+            self._worker = Worker(
+                node, self._liveness.own_id(), self._table, self._dispatchers, self._max_payload, self._tasks
+            )
             node.spawn(JobServer(self._dispatcher, self._worker.check), SERVER)
             self._tasks.spawn(self._start(self._worker), "start")
         return self._worker
@@ -164,8 +168,11 @@ class Jobs(JobQueue):
         deadline = now() + _JOIN_WAIT
         while not self._has_storage() and now() < deadline:  # noqa: ASYNC110 - briefly, and only outside a ring
             await asyncio.sleep(_JOIN_TICK)
+        if (sessions := self._liveness.sessions) is not None:
+            with suppress(ClusterError):  # others then wait for the lease if this process is killed
+                await sessions.begin(worker.lease.worker)
         worker.start()
-        self._announce(wall_time())
+        self._announce(wall_time() - (0.0 if sessions is None else _SENIORITY))
 
     def _announce(self, since: float | None) -> None:
         self._node.ring.presence.put(SERVER, since)
@@ -189,7 +196,7 @@ class Jobs(JobQueue):
 
     async def _workers(self) -> dict[str, WorkerRecord]:
         workers = await super()._workers()
-        return {worker: record for worker, record in workers.items() if not seems_dead(self._node.ring, worker)}
+        return {worker: record for worker, record in workers.items() if not self._liveness.seems_dead(worker)}
 
     def measure(self) -> tuple[list[JobCounts], Mapping[str, JobStats]]:
         """Return the queues, if this member is the one to report them, and its own attempts. For the metrics."""
@@ -210,3 +217,6 @@ class Jobs(JobQueue):
                 await self._worker.aclose()
         finally:
             await super().aclose()
+            if self._liveness.sessions is not None:
+                with suppress(ClusterError):
+                    await self._liveness.sessions.aclose()

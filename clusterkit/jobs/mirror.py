@@ -1,12 +1,11 @@
-"""A dispatcher's copy of the store of jobs, and what gossip adds about the workers in it."""
+"""A dispatcher's copy of the store of jobs, and which of the workers in it are alive."""
 
 import logging
 from collections.abc import Mapping
 
 from clusterkit.errors import ValueUnreadable
-from clusterkit.gossip.members import State
-from clusterkit.gossip.ring import GossipRing
 from clusterkit.jobs.backlog import Backlog
+from clusterkit.jobs.liveness import Liveness
 from clusterkit.jobs.records import (
     CRON,
     JOB,
@@ -17,55 +16,26 @@ from clusterkit.jobs.records import (
     job_id_of,
     load,
     load_worker,
-    member_of,
 )
-from clusterkit.locks.places import is_on_this_machine
 from clusterkit.runtime import now
 from clusterkit.store.changes import KeyDeleted, KeyPut
 
 logger = logging.getLogger("clusterkit.jobs")
 
-_ENDED = ("connection refused", "stopped")  # reasons for being down that mean that the process is gone
 _LAG = 1.0  # seconds for which a renewal may arrive after the death of its worker
-
-
-def incarnation_of(worker: str) -> int:
-    """Return the incarnation in a worker id."""
-    number = worker.partition("/")[2]
-    return int(number) if number.isdecimal() else 0
-
-
-def seems_dead(ring: GossipRing, worker: str) -> bool:
-    """Return whether the process of a worker has ended, according to gossip. Mere silence is not enough."""
-    if (member := ring.member(member_of(worker))) is None:
-        return False
-    if member.node.incarnation != incarnation_of(worker):
-        return member.node.incarnation > incarnation_of(worker)
-    return member.state is State.DOWN and member.why in _ENDED
-
-
-def is_certainly_dead(ring: GossipRing, worker: str) -> bool:
-    """Return whether a worker has ended on this machine, where no firewall can refuse connections in its name."""
-    member = ring.member(member_of(worker))
-    return member is not None and is_on_this_machine(member.node.host) and seems_dead(ring, worker)
-
-
-def is_up(ring: GossipRing, worker: str) -> bool:
-    """Return whether a worker is a member of the ring that is not down."""
-    member = ring.member(member_of(worker))
-    return member is not None and not member.is_out and member.node.incarnation == incarnation_of(worker)
 
 
 class Mirror:
     """The jobs, leases and schedules, as far as a watch has reported them."""
 
-    def __init__(self, ring: GossipRing) -> None:
+    def __init__(self, liveness: Liveness) -> None:
+        self.liveness = liveness
         self.backlog = Backlog()
         self.leases: dict[str, WorkerRecord] = {}
         self.schedules: dict[str, ScheduleRecord] = {}
         self.is_synced = False
         self.changed_at = now()
-        self._ring = ring
+        self._renewing: set[str] = set()  # the workers that have written their leases since the mirror was synced
         self._renewed_at: dict[str, float] = {}
         self._died_at: dict[str, float] = {}
         self._has_warned = False
@@ -86,6 +56,7 @@ class Mirror:
         elif key.startswith(WORKER):
             for by_worker in (self.leases, self._renewed_at, self._died_at):
                 by_worker.pop(key.removeprefix(WORKER), None)
+            self._renewing.discard(key.removeprefix(WORKER))
         elif key.startswith(CRON):
             self.schedules.pop(key.removeprefix(CRON), None)
         return None
@@ -97,7 +68,7 @@ class Mirror:
         """
         worker = change.key.removeprefix(WORKER)
         former = self.leases.get(worker) if change.key.startswith(WORKER) else None
-        if former is None or worker == next(iter(self.leases)) or seems_dead(self._ring, worker):
+        if former is None or worker == next(iter(self.leases)) or self.liveness.seems_dead(worker):
             return False
         self.apply(change)
         return self.leases.get(worker) == former
@@ -111,16 +82,22 @@ class Mirror:
         if key.startswith(WORKER):
             self.leases[key.removeprefix(WORKER)] = load_worker(key, change.value)
             self._renewed_at[key.removeprefix(WORKER)] = self.changed_at
+            if self.is_synced:
+                self._renewing.add(key.removeprefix(WORKER))
         elif key.startswith(CRON):
             self.schedules[key.removeprefix(CRON)] = load(ScheduleRecord, key, change.value)
         return None
 
     def is_dead(self, worker: str) -> bool:
         """Return whether a worker seems dead, and has not disproved that by renewing its lease."""
-        if not seems_dead(self._ring, worker):
+        if not self.liveness.seems_dead(worker):
             self._died_at.pop(worker, None)
             return False
         return worker not in self.leases or self._renewed_at[worker] < self._died_at.setdefault(worker, now()) + _LAG
+
+    def is_alive(self, worker: str) -> bool:
+        """Return whether gossip or a renewal shows that a worker runs. Its lease alone may be left from an earlier run."""
+        return worker in self._renewing or self.liveness.is_up(worker)
 
     def workers(self) -> Mapping[str, WorkerRecord]:
         """Return the leases of the workers that are not dead."""

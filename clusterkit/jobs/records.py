@@ -121,7 +121,10 @@ def job_id_of(key: str) -> str:
 
 
 def worker_of(token: str) -> str:
-    """Return the worker id, ``<member>/<incarnation>``, in the token of an attempt."""
+    """Return the worker id in the token of an attempt.
+
+    It is ``<member>/<incarnation>``, or with a database a label of `clusterkit.locks.processes`.
+    """
     return token.rpartition("/")[0]
 
 

@@ -8,9 +8,8 @@ import asyncio
 import logging
 from math import inf
 
-from clusterkit.gossip.ring import GossipRing
 from clusterkit.jobs import transitions
-from clusterkit.jobs.mirror import Mirror, is_certainly_dead
+from clusterkit.jobs.mirror import Mirror
 from clusterkit.jobs.records import FAILED, WORKER, JobRecord
 from clusterkit.jobs.table import JobTable
 from clusterkit.runtime import now, rng, wall_time
@@ -18,25 +17,27 @@ from clusterkit.runtime import now, rng, wall_time
 logger = logging.getLogger("clusterkit.jobs")
 
 _GRACE = 0.2  # of a lease's duration: after an outage of the store, workers get this long to renew their leases
+EXIT_CHECK = 0.25  # seconds between two looks at the processes of busy workers, with a database
 
 
 class Recovery:
     """Decides from a mirror which workers are lost, and confirms each decision in the store."""
 
-    def __init__(self, table: JobTable, ring: GossipRing, lease: float) -> None:
+    def __init__(self, table: JobTable, lease: float) -> None:
         self._table = table
-        self._ring = ring
         self._grace = lease * _GRACE
         self._chance = rng("jobs:recovery")
         self._missing_since: dict[str, float] = {}  # the workers that have running jobs and no lease
 
     async def review(self, mirror: Mirror) -> float:
         """Recover what is lost. Return the seconds until the next review. Raises the errors of the store."""
-        for worker in [worker for worker in mirror.leases if is_certainly_dead(self._ring, worker)]:
+        for worker in [worker for worker in mirror.leases if mirror.liveness.is_certainly_dead(worker)]:
             if mirror.is_dead(worker):
                 await self._table.store.delete(WORKER + worker)  # frees its slots of cluster-wide limits
         missing, self._missing_since, delay = self._missing_since, {}, inf
         backlog = mirror.backlog
+        if backlog.running and mirror.liveness.sessions is not None:
+            delay = EXIT_CHECK
         for worker in list(backlog.running):
             tokens = {job_id: backlog.unfinished[job_id].record.token for job_id in backlog.running.get(worker, ())}
             if not mirror.is_dead(worker):

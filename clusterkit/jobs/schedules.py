@@ -18,9 +18,8 @@ from math import inf
 from typing import NamedTuple
 
 from clusterkit.errors import ConfigError, Conflict, ValueUnreadable
-from clusterkit.gossip.ring import GossipRing
 from clusterkit.jobs.cron import following, occurrence_id, plan
-from clusterkit.jobs.mirror import Mirror, is_up
+from clusterkit.jobs.mirror import Mirror
 from clusterkit.jobs.records import (
     CRON,
     FINAL,
@@ -66,9 +65,8 @@ def declared_schedules(workers: Mapping[str, WorkerRecord]) -> dict[str, Declare
 class Schedules:
     """Advances schedules. Its methods raise the errors of the store."""
 
-    def __init__(self, table: JobTable, ring: GossipRing) -> None:
+    def __init__(self, table: JobTable) -> None:
         self._table = table
-        self._ring = ring
         self._began = now()
         self._unusable: set[str] = set()
 
@@ -87,7 +85,7 @@ class Schedules:
         try:
             if declared is None:
                 await self._forget_if_old(name, stored)
-            elif any(is_up(self._ring, worker) for worker in declared.workers):
+            elif any(map(mirror.is_alive, declared.workers)):
                 is_busy = stored is not None and stored.last_id in mirror.backlog.unfinished
                 step = plan(stored, declared.newest, declared.since, wall_time(), is_busy=is_busy)
                 if step.record is None:

@@ -36,11 +36,13 @@ class Pool:
 
 
 class Worker:
-    """Runs jobs on one member."""
+    """Runs jobs on one member. ``worker`` is its id."""
 
-    def __init__(self, node: Host, table: JobTable, dispatchers: Dispatchers, max_payload: int, parent: Tasks) -> None:
+    def __init__(
+        self, node: Host, worker: str, table: JobTable, dispatchers: Dispatchers, max_payload: int, parent: Tasks
+    ) -> None:
         me = node.kernel.id
-        self.lease = Lease(table.store, f"{me.name}/{me.incarnation}", node.kernel.config.lock_lease, self._lapsed)
+        self.lease = Lease(table.store, worker, node.kernel.config.lock_lease, self._lapsed)
         self.stats: dict[str, JobStats] = {}
         self._node = node
         self._dispatchers = dispatchers

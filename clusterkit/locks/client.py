@@ -54,7 +54,8 @@ class LockClient:
     """The locks of one node. ``notify(node, key, seen)`` sends a register's state to another node's `look`.
 
     ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds. ``prepare()`` is awaited
-    before each session, and may refuse it. Background tasks run in the context of ``parent``.
+    before each session, and may refuse it. Background tasks run in the context of ``parent``. A waiting request
+    reads its lock at least every ``poll`` seconds.
     """
 
     def __init__(
@@ -67,12 +68,14 @@ class LockClient:
         timeout: float = 5.0,
         prepare: Callable[[], Awaitable[None]] | None = None,
         parent: Tasks | None = None,
+        poll: float = _MAX_PAUSE,
     ) -> None:
         self.registers = registers
         self._node = node
         self._notify = notify
         self._lease = lease
         self._timeout = timeout
+        self._poll_interval = min(lease * _POLL, poll)
         self._prepare = prepare
         self._tasks = Tasks(f"locks/{node}", parent)
         self._numbers = count(1)
@@ -250,7 +253,7 @@ class LockClient:
                 ticket = max(waiting, key=lambda ticket: ticket.seen.version)
                 try:
                     if not await self._clear(ticket):
-                        await asyncio.sleep(min(self._lease * _POLL, _MAX_PAUSE))
+                        await asyncio.sleep(self._poll_interval)
                         self.look(key, await self._read(key))
                 except FAILURES:
                     await asyncio.sleep(min(self._lease * _RETRY, _MAX_PAUSE))

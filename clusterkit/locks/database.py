@@ -9,7 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from clusterkit.core.identity import NodeId
 from clusterkit.disk.sqlite import FileErrors
+from clusterkit.locks.processes import label_of, process_in
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
@@ -18,6 +20,7 @@ from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.sql.database import Database, key_range
 from clusterkit.store.sql.dialect import USED_REGISTERS
 from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER
+from clusterkit.store.sql.records import Record
 from clusterkit.store.sql.url import SqliteUrl
 
 T = TypeVar("T")
@@ -29,8 +32,14 @@ class DatabaseRegisters:
     def __init__(self, database: Database) -> None:
         self._database = database
         url = database.url
-        self._files = SessionFiles(Path(f"{url.path}-sessions")) if isinstance(url, SqliteUrl) else None
+        self._files = SessionFiles(Path(f"{url.path}-sessions"), url.path) if isinstance(url, SqliteUrl) else None
         self._thread = Threads(1, "clusterkit/locks")
+        self._process = Record.of_this_process("", "", "")
+        self._ended: list[str] = []  # the sessions whose files `begin` has last removed
+
+    def label(self, node: NodeId) -> str:
+        """Return the label of a node of this process. `has_ended` needs no file for a session that begins with it."""
+        return label_of(node, self._process)
 
     async def read(self, key: str) -> Versioned:
         """Return the state of a register."""
@@ -49,7 +58,9 @@ class DatabaseRegisters:
         return [key.decode().removeprefix(REGISTER) for (key,) in rows]
 
     def has_ended(self, session: str) -> bool:
-        """Return whether the process of a session has exited. With PostgreSQL, only its expired lease shows that."""
+        """Return whether the process of a session has exited, according to its label or its file."""
+        if session in self._ended or self._process.has_seen_exit(process_in(session)):
+            return True
         return self._files is not None and self._files.has_ended(session)
 
     async def begin(self, session: str) -> None:
@@ -57,7 +68,8 @@ class DatabaseRegisters:
         if (files := self._files) is None:
             return
         await self._run(files, partial(files.folder.mkdir, mode=0o700, exist_ok=True))
-        for ended in await self._run(files, files.ended):
+        self._ended = await self._run(files, files.ended)
+        for ended in self._ended:
             key = register_of(ended)
             await self.change(key, await self.read(key), None, durable=False)
             await self._run(files, partial(files.forget, ended))

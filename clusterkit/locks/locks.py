@@ -258,8 +258,8 @@ class Locks(LockFactory):
         await self._server.started
 
     def key(self, name: str) -> str:
-        """Return the key of a lock's register. Each ring has its own registers."""
-        return f"lock/{self._node.ring.id}/{name}"
+        """Return the key of a lock's register. Each ring has its own registers, which a removed member keeps."""
+        return f"lock/{self._node.ring.id or self._kernel.links.me.ring}/{name}"
 
     # -- between nodes
 

@@ -5,18 +5,21 @@ exits, so the session's locks can be taken over immediately. A suspended process
 locks only when its lease expires. The methods block, and raise `OSError`.
 """
 
+from contextlib import closing
 from pathlib import Path
 
 from clusterkit.disk.local_group import LockedFile
+from clusterkit.disk.sharing import share_with_writers
 from clusterkit.forks import keep_from_children
 
 _NEW = ".new"
 
 
 class SessionFiles:
-    """The files of all sessions, in an existing folder."""
+    """The files of all sessions, in an existing folder. The users who may write a ``database`` share them."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, database: Path | None = None) -> None:
+        self._database = database
         self.folder = folder
         self._own: dict[str, LockedFile] = {}
 
@@ -29,6 +32,10 @@ class SessionFiles:
         new = path.with_name(f"{path.name}{_NEW}")
         file = LockedFile(new)
         keep_from_children(file)
+        if self._database is not None:
+            share_with_writers(file.fileno(), new, self._database)
+            with closing(LockedFile(self.folder, shared=True)) as folder:
+                share_with_writers(folder.fileno(), self.folder, self._database)
         new.rename(path)  # so that other processes never see it unlocked
         self._own[session] = file
 
@@ -41,9 +48,9 @@ class SessionFiles:
     def has_ended(self, session: str) -> bool:
         """Return whether the process of a session has exited, which is the case if its file is not locked."""
         path = self._path(session)
-        if not path.exists():
-            return False
         try:
+            if not path.exists():
+                return False
             LockedFile(path, shared=True).close()
         except OSError:
             return False

@@ -4,6 +4,7 @@ import pytest
 import trustme
 
 from clusterkit import Node
+from tests.integration.storages.apart import Site
 from tests.integration.web_servers import own_group
 from tests.support.nodes import QUICK
 from tests.support.postgres import run_pgbouncer, run_postgres
@@ -95,3 +96,22 @@ def storage(request, make_storage):
 @pytest.fixture(params=DATABASES[:2])
 def database(request, make_storage):
     return make_storage(request.param)
+
+
+@pytest.fixture
+def site(database):
+    return Site(database)
+
+
+@pytest.fixture(params=("strangers", "split"))
+def two_apart(request, site):
+    """Return a function that starts two members which cannot reach each other."""
+
+    async def start(app, config=QUICK):
+        if request.param == "strangers":
+            return await site.stranger(app, config=config), await site.stranger(app, config=config)
+        nodes = await site.form("ab", app, config)
+        await site.split(["a"], ["b"])
+        return nodes
+
+    return start
