@@ -124,9 +124,12 @@ class KeyedDispatcher(Dispatcher):
     async def other(self, request: Request) -> None:
         """Handle an alarm, a signal, or a message to this activation."""
         if self._process.is_verified or await self._admit(request):
-            is_alarm = request.kind == SIGNAL and request.handler == ALARM
-            await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
-            self._process.commit()
+            await self._other(request)
+
+    async def _other(self, request: Request) -> None:
+        is_alarm = request.kind == SIGNAL and request.handler == ALARM
+        await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
+        self._process.commit()
 
     async def _admit(self, request: Request) -> bool:
         """Return True if a request may be handled. Otherwise refuse it."""

@@ -6,7 +6,7 @@ other actor. With a grant (`clusterkit.keyed.grants`) it need not even ask.
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from heapq import nlargest, nsmallest
@@ -28,12 +28,16 @@ from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.keyed.activation import Activation, ClassContext, Confirmed
 from clusterkit.keyed.alarms import AlarmClock
+from clusterkit.keyed.cache_lease import CacheLease
 from clusterkit.keyed.crashes import CrashHistory
 from clusterkit.keyed.handover import KeyHandover
 from clusterkit.keyed.options import ActorOptions
 from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.shared import SharedActivation, key_locks
 from clusterkit.keyed.state import Persistence
+from clusterkit.keyed.views import UNSETTLED, view_of
 from clusterkit.runtime import Tasks, now
+from clusterkit.store.sql.database import database_of
 from clusterkit.wire.payload import decode
 
 logger = logging.getLogger("clusterkit.actors")
@@ -150,12 +154,21 @@ class ClassHolder(GenServer):
         self._crashes = CrashHistory()
         self._start_errors: dict[str, tuple[float, Exception]] = {}  # by key, with their times
         self._usage = Usage(self._running)
+        self._activation: Callable[..., Activation] = Activation
+        self._lease: CacheLease | None = None
+        if (database := database_of(node)) is not None and options.save != "never":
+            self._lease = CacheLease(node.kernel, database, name, self._view, self._others_changed)
+            self._locks = key_locks(node.kernel, database, self._tasks)
+            self._activation = partial(SharedActivation, self._lease, self._locks, name)
+            persistence.store.gate = self._lease.gate
         owners.on_change.append(self._holders_changed)
         node.kernel.inbound.handlers[NOTICES + name] = self._start_noticed
 
     async def init(self) -> None:
         """Start checking for idle actors and for alarms."""
         self.every(max(0.01, min(self._options.idle_timeout / 4, _SWEEP)), "sweep")
+        if self._lease is not None:
+            self._tasks.spawn(self._lease.run(), "lease")
         if self._has_alarms:
             self.create_task(self._alarm_clock.run())
 
@@ -278,7 +291,7 @@ class ClassHolder(GenServer):
             return None
         actor = self._context.persistence.schema.new()
         actor.key = key
-        make = partial(Activation, self._context, key, shown, confirmed)
+        make = partial(self._activation, self._context, key, shown, confirmed)
         run = self._host.spawn(actor, f"{shown}#{number}", parent=running(self), on_end=self._ended, make=make)
         assert isinstance(run, Activation)
         self._running[key] = run
@@ -323,6 +336,24 @@ class ClassHolder(GenServer):
         moving = [run for key, run in self._running.items() if not self._owners.is_mine(key)]
         self._moving.update(run.key for run in moving)
         self._retire(iter(moving), SHUTDOWN)
+        if self._lease is not None:
+            self._lease.view_changed()
+
+    def _view(self) -> str | None:
+        """Return this member's view for `clusterkit.keyed.views`; None if it runs no keys."""
+        if self._moving:
+            return UNSETTLED
+        holders = self._owners.holders
+        return view_of(holders.values()) if self._host.kernel.id.name in holders else None
+
+    def _others_changed(self, has_one_left: bool) -> None:
+        """Stop trusting the states in memory, because other processes may have changed any key."""
+        self._handover.epoch += 1
+        if has_one_left:
+            self._alarm_clock.reload()
+        for activation in list(self._running.values()) if self._options.save == "after" else ():
+            assert isinstance(activation, SharedActivation)
+            activation.save_early()
 
     def _retire(self, activations: Iterator[Activation], reason: str) -> None:
         """Stop actors in batches, one per loop iteration. Stopping 20,000 in one go would block it for a second."""
@@ -337,6 +368,8 @@ class ClassHolder(GenServer):
         del self._running[process.key]
         for alias in self._aliases.pop(process.key, ()):
             remove_alias(self._host.kernel, alias)
+        if self._lease is not None and self._moving == {process.key}:
+            self._lease.view_changed()
         self._moving.discard(process.key)
         self._evicted.discard(process.key)
         fault = self._fault(process, reason)
@@ -383,3 +416,5 @@ class ClassHolder(GenServer):
         self._alarm_clock.close()
         await self._tasks.aclose()
         await self._context.persistence.writers.aclose()
+        if self._lease is not None:
+            await asyncio.gather(self._lease.aclose(), self._locks.aclose())

@@ -10,6 +10,7 @@ Rules:
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from clusterkit.core.foreign_errors import name_of, text_of
@@ -217,13 +218,14 @@ class ActorState:
     def _write(self) -> None:
         snapshot = self._writing = self._latest
         store, had_alarms = self._persistence.store, bool(self.saved.alarms)
+        wrote = self._wrote if store.gate is None else partial(store.gate, self._wrote)
         if self._deletes or bool(snapshot.alarms) != had_alarms:
             kept = None if self._deletes else snapshot
             steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms)
-            report_to(self._wrote, self._persistence.writers.spawn(steps, self._shown))
+            report_to(wrote, self._persistence.writers.spawn(steps, self._shown))
             return
         try:
-            store.write(self._key, snapshot, self._version, self._wrote)
+            store.write(self._key, snapshot, self._version, wrote)
         except Exception as error:  # noqa: BLE001 - passed on to the callers
             self._wrote(error)
 

@@ -5,7 +5,7 @@ a snapshot without alarms has been written. The removal is conditional on the in
 write, so it cannot undo an addition by a later activation.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import lru_cache
 
@@ -28,7 +28,7 @@ from clusterkit.wire.payload import decode_plain
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
 _RECENT_KEYS = 256  # whose partitions are remembered, because each save needs it again
-_SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
+SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
 
 
 class SnapshotStore:
@@ -36,12 +36,14 @@ class SnapshotStore:
 
     def __init__(self, stores: StoreFactory, name: str, call_timeout: float) -> None:
         self._stores = stores
-        self._timeout = _SHARE * call_timeout
+        self._timeout = SHARE * call_timeout
         self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)
         self._index = stores.find(ALARMS + name, USUAL_COPIES, self._timeout)
         self._place = lru_cache(_RECENT_KEYS)(key_places(STATES + name, USUAL_COPIES))
         self._is_checked = False  # whether a read has passed the checks of a store's first operation
         self.ring_key = self._states.ring_key
+        self.gate: Callable[[OnOutcome, Outcome | BaseException], None] | None = None
+        """If set, it gets each write's callback and outcome, and decides when the write counts as done."""
 
     @property
     def is_used(self) -> bool:

@@ -1,0 +1,220 @@
+"""Decides when the actors of one class may trust their states in memory, if these are kept in a database.
+
+Gossip cannot decide that: a process that has just started, or is behind a firewall, changes the same rows. So each holder
+has an entry in one register (`clusterkit.keyed.views`), and reading the register gives it a lease of `LEASE` seconds.
+
+Rules:
+
+- A holder starts a handler, and acknowledges a write, only if it has found its own entry there within the lease, or in a
+  read that began after the message had arrived or the write had finished.
+- While the holders agree, an actor compares its state with the database once in each generation. Otherwise it does so for
+  each message (`clusterkit.keyed.shared`).
+- A holder that sees a new barrier first waits until all earlier leases have expired. So removing the entry of a silent
+  holder is safe even if that holder is alive: it adds its entry again before it does anything else.
+
+Earlier releases have no entry. The change log shows their writes, so these are noticed within a lease.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.keyed.storage import SHARE, STATES
+from clusterkit.keyed.views import ViewEntry, Views
+from clusterkit.locks.database import DatabaseRegisters
+from clusterkit.locks.lease import RENEW, Observer
+from clusterkit.runtime import now, until, waking_time
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.protocol.operations import Outcome
+from clusterkit.store.sql.database import Database, key_range
+from clusterkit.store.sql.dialect import NEWEST
+
+logger = logging.getLogger("clusterkit.actors")
+
+LEASE = 0.1  # seconds; also the pause of all actors of a class when its holders change
+_WAIT = 1.1 * LEASE  # allows for clocks that differ in speed
+_BUSY_POLL, _IDLE_POLL = 0.4 * LEASE, 1.0  # seconds between two reads
+_BUSY = 2.0  # seconds after the last message for which the lease is kept valid
+_CLOSE = 0.5  # seconds to remove the entry
+_WRITER = 8  # bytes at the start of a write's id that identify its node
+_MAX_CHANGES = 10_000  # a holder that is further behind assumes that its keys were changed
+_WRITERS = f"""
+    SELECT substr(request, 1, {_WRITER}), 0 FROM clusterkit_change
+    WHERE stamp > $1 AND stamp <= $1 + {_MAX_CHANGES} AND key >= $2 AND key < $3
+    UNION SELECT NULL, ({NEWEST}) UNION SELECT NULL, (SELECT coalesce(min(stamp), 1) - 1 FROM clusterkit_change)"""  # noqa: S608 - constants
+
+
+class CacheLease:
+    """The lease of one holder. ``view()`` returns its view, or None while it runs no keys.
+
+    ``on_change`` is called when the states in memory may be outdated, with True if a holder has left.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        database: Database,
+        name: str,
+        view: Callable[[], str | None],
+        on_change: Callable[[bool], object],
+    ) -> None:
+        self.is_agreed = False
+        """Whether all holders had this holder's view at the last read."""
+        self._database = database
+        self._registers = DatabaseRegisters(database)
+        self._name = name
+        self._key = f"views/{name}"
+        self._me = self._registers.label(kernel.id)
+        self._entry = ViewEntry("", database.new_request()[:_WRITER], kernel.config.lock_lease)
+        self._timeout = SHARE * kernel.config.call_timeout
+        self._view = view
+        self._on_change = on_change
+        self._views = Views()
+        self._leased = b""  # the generation of the last lease
+        self._observer = Observer()
+        self._valid_until = self._ready_at = -inf  # on a clock that continues while the machine is suspended
+        self._used_at = self._listed_until = -inf  # on the same clock; nobody acts without its entry until the latter
+        self._is_listed = False  # whether its entry has stayed in the register since it had a lease
+        self._stamp = -_MAX_CHANGES - 1  # up to which the change log has been checked
+        self._failure = ""
+        self._waiting: list[asyncio.Future[None]] = []
+        self._is_due = asyncio.Event()
+
+    def is_exclusive(self) -> bool:
+        """Return whether no other process can acknowledge a change of this holder's keys now."""
+        self._used_at = time = waking_time()
+        return self.is_agreed and time < self._valid_until
+
+    def view_changed(self) -> None:
+        """End the lease until the new view is in the register."""
+        self.is_agreed, self._valid_until = False, -inf
+        self._is_due.set()
+
+    async def confirm(self) -> None:
+        """Wait until this holder may start a handler or acknowledge a write. Raises `NoQuorum` and `StoreError`."""
+        self._used_at = waking_time()
+        if self._used_at >= self._valid_until:
+            await self._next_read()
+
+    def gate(self, callback: OnOutcome, outcome: Outcome | BaseException) -> None:
+        """Pass on the outcome of a write once it may be acknowledged, or else the error of `confirm`."""
+        if isinstance(outcome, BaseException) or waking_time() < self._listed_until:
+            callback(outcome)
+        else:
+            self._next_read().add_done_callback(lambda read: callback(read.exception() or outcome))
+
+    def _next_read(self) -> asyncio.Future[None]:
+        loop = asyncio.get_running_loop()
+        self._waiting.append(read := loop.create_future())
+        timer = loop.call_later(self._timeout, partial(self._time_out, read))
+        read.add_done_callback(lambda _: timer.cancel())
+        self._is_due.set()
+        return read
+
+    def _time_out(self, read: asyncio.Future[None]) -> None:
+        _finish([read], NoQuorum(self._failure or f"database {self._database.url} did not answer in time"))
+
+    async def run(self) -> None:
+        """Keep reading the register, until cancelled."""
+        while True:
+            self._is_due.clear()
+            waiting = self._waiting = [read for read in self._waiting if not read.done()]
+            count, is_busy = len(waiting), bool(waiting) or waking_time() < self._used_at + _BUSY
+            try:
+                if not await self._refresh(is_busy=is_busy):
+                    continue
+                self._failure = ""
+                _finish(waiting[:count], None)
+            except ClusterError as error:
+                self._failure = str(error)
+                logger.debug("the holders of %s cannot be read: %s", self._name, error)
+                if not isinstance(error, NoQuorum):  # otherwise each waits for its own timeout
+                    _finish(waiting[:count], error)
+            with suppress(TimeoutError):
+                await until(now() + (_BUSY_POLL if is_busy else _IDLE_POLL), self._is_due.wait())
+
+    async def _refresh(self, *, is_busy: bool) -> bool:
+        """Read the register, and correct it if necessary. Return False if it has to be read again."""
+        sent, seen = waking_time(), await self._registers.read(self._key)
+        views, view = Views.unpack(seen.value), self._view()
+        self._note(views)
+        self._is_listed &= self._me in views.entries
+        if self._is_listed:  # so that a barrier does not hold up the writes of handlers that have run
+            self._listed_until = sent + LEASE
+        if (wanted := self._corrected(views, view)) != views:
+            is_written, _ = await self._registers.change(self._key, seen, wanted.pack(), durable=False)
+            if is_written:
+                self._note(wanted)
+            return False
+        if (pause := self._ready_at - sent) > 0:
+            await asyncio.sleep(min(pause, _BUSY_POLL))
+            return False
+        if is_busy:
+            await self._check_writers()
+        if view != self._view():
+            return False
+        if self._leased != views.generation:  # a comparison that was made before the barrier had passed does not count
+            self._leased = views.generation
+            self._on_change(False)
+        self.is_agreed, self._is_listed = views.is_agreed, view is not None
+        self._listed_until = sent + LEASE
+        self._valid_until = sent + LEASE if is_busy and view is not None else -inf
+        return True
+
+    def _corrected(self, views: Views, view: str | None) -> Views:
+        entry = None if view is None else views.entries.get(self._me, self._entry)._replace(view=view)
+        gone = []
+        if entry is not None and any(other.view != view for other in views.entries.values()):
+            gone = [
+                label for label, other in views.entries.items() if label != self._me and self._is_gone(label, other)
+            ]
+            entry = entry._replace(renewal=int(now() / (entry.lease * RENEW)))
+        return views.changed(self._me, entry, gone, self._database.new_request())
+
+    def _is_gone(self, label: str, entry: ViewEntry) -> bool:
+        return self._observer.is_silent(label, entry.renewal, entry.lease, now()) or self._registers.has_ended(label)
+
+    def _note(self, views: Views) -> None:
+        former, self._views = self._views, views
+        if views.generation == former.generation:
+            return
+        self.is_agreed, self._valid_until = False, -inf
+        if views.barrier != former.barrier:
+            self._ready_at = waking_time() + _WAIT
+        if views.is_agreed or former.is_agreed:  # nobody renews while they agree
+            self._observer = Observer()
+        self._on_change(not former.entries.keys() <= views.entries.keys())
+
+    async def _check_writers(self) -> None:
+        """Report a change if a process without an entry may have written a state since the last check."""
+        rows = await self._database.query(_WRITERS, self._stamp, *key_range(f"{STATES}{self._name}\0"))
+        stamps = [stamp for writer, stamp in rows if writer is None]
+        known = {None, *(entry.writer for entry in self._views.entries.values())}
+        is_complete = min(stamps) <= self._stamp <= max(stamps) <= self._stamp + _MAX_CHANGES
+        if not is_complete or any(writer not in known for writer, _ in rows):
+            self._on_change(False)
+        self._stamp = max(stamps)
+
+    async def aclose(self) -> None:
+        """Remove this holder's entry if the database answers quickly. Call it after `run` and the actors have ended."""
+        self._view, self._valid_until = lambda: None, -inf
+        _finish(self._waiting, UsageError("the node was closed"))
+        with suppress(ClusterError, TimeoutError):
+            async with asyncio.timeout(_CLOSE):
+                while self._me in self._views.entries:
+                    await self._refresh(is_busy=False)
+
+
+def _finish(reads: list[asyncio.Future[None]], error: Exception | None) -> None:
+    for read in reads:
+        if read.done():
+            continue
+        if error is None:
+            read.set_result(None)
+        else:
+            read.set_exception(error)
