@@ -17,6 +17,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge, ProtocolError
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call
+from clusterkit.kernel.early_casts import RESTARTED, EarlyCasts
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
 from clusterkit.kernel.large_receiver import PIECES, LargeReceiver
@@ -91,6 +92,7 @@ class Inbound:
         self.ring: RingObserver | None = None
         self.untaken = Untaken(kernel)
         self.large = LargeReceiver(kernel)
+        self.early = EarlyCasts(kernel, self._put)
         self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
         """Functions that handle remote calls to a name that has no actor.
 
@@ -274,6 +276,8 @@ class Inbound:
         match op:
             case Op.RING if self.ring is not None:
                 self.ring.ring_message(link, fields[0])
+            case Op.CANCEL if fields[1] == RESTARTED:
+                self.early.begin(link, fields[0])
             case Op.CANCEL:
                 self._cancels.setdefault(fields[1], set()).add(fields[0])
             case Op.REFUSED:
@@ -329,11 +333,13 @@ class Inbound:
         kernel = self._kernel
         inbox = kernel.find(to) if link.role is _NODE else None
         if inbox is None:
+            if self.early.keep(link, to, request):
+                return
             is_stopping = kernel.links.leaving  # its actors have exited, so this is not the sender's mistake
             what = f"node {kernel.id.name} is stopping" if is_stopping else f"no server {to!r}"
             reason = f"{what}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if is_stopping else Code.NO_SERVER
-        elif inbox.put(request) or self._put_over_limit(inbox, request):
+        elif inbox.put(request) or self.early.squeeze_in(link, inbox, request) or self._put_over_limit(inbox, request):
             return
         else:
             reason = f"{inbox.full_text}, for a message from {link.peer.name}"
@@ -386,6 +392,11 @@ class Inbound:
         self._kernel.monitors.forget(link)
         self._report(link, written, why, "maybe", "session_ended")
         self._report(link, queued, why, "no", "session_ended")
+
+    def restarted(self, link: Link) -> None:
+        """Ask a peer's new incarnation to keep casts until it has started its actors."""
+        if link.role is _NODE and self._kernel.links.me.role is _NODE:
+            self.early.announce(link)
 
     def too_large(self, link: Link, messages: list[Outgoing]) -> None:
         """Fail messages that were queued before the peer announced its limit."""

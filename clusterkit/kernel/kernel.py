@@ -66,7 +66,7 @@ from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import Packed, PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Cast, Fate, Lane, Outgoing
+from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
@@ -156,6 +156,8 @@ class Kernel:
         self._boxes[inbox.serial] = inbox
         if name is not None:
             self._boxes[name] = inbox
+            if self.inbound.early.peers:
+                self.inbound.early.registered(name)
         return inbox
 
     def named(self, prefix: str) -> list[Inbox]:
@@ -418,9 +420,9 @@ class Kernel:
         """Queue a remote cast or info. If it is large or must wait for room, return an awaitable that sends it."""
         node, to = address.node, address.to
         assert node is not None
-        link = self.links.get(node.name)
+        link, make = self.links.get(node.name), Cast
         if link is None or link.parting or address.pinned:
-            link = self.link_to(address, node, handler)
+            link, make = self.link_to(address, node, handler), PinnedCast if address.pinned else Cast
         limit, named = link.max_body, None
         fields: tuple[Any, ...]
         if op == CAST:
@@ -438,7 +440,7 @@ class Kernel:
             self.pushback.check(link, address, handler)
         if size > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
-        message = Cast()
+        message = make()
         message.body, message.fate = body, _NEW
         flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
@@ -530,6 +532,7 @@ class Kernel:
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Say goodbye to all peers and fail the pending calls."""
+        self.inbound.early.close()
         await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
         self.home.close()

@@ -9,6 +9,7 @@ Rules (docs/wire.md, "Sessions"):
 - A replaced connection neither sends nor delivers messages.
 - The session ends after a final goodbye, when the peer has a new incarnation, when the peer violates the protocol, or
   when this side forgets the peer.
+- A new incarnation gets only messages that were never written and are addressed by name, so none arrives twice.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ from clusterkit.transport.senders import Room, Senders
 from clusterkit.wire.channel import OVERHEAD, Channel, Reason
 from clusterkit.wire.handshake import Proven
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane, Outgoing, Resume, Session
+from clusterkit.wire.session import Cast, Lane, Outgoing, Resume, Session
 
 logger = logging.getLogger("clusterkit.transport")
 
@@ -369,8 +370,10 @@ class Link:
     def _meet(self, boot: int) -> None:
         """Record the peer's incarnation. A new incarnation gets the messages that were never written."""
         if boot != self.peer.incarnation:
-            if self.peer.incarnation and (lost := self._end_session("restarted", to_next=True)):
-                self._observer.closed(self, "restarted", lost)
+            if self.peer.incarnation:
+                if lost := self._end_session("restarted", to_next=Outgoing):
+                    self._observer.closed(self, "restarted", lost)
+                self._observer.restarted(self)
             self.peer = self.peer.with_incarnation(boot)
 
     def _ended(self, end: Ended) -> None:
@@ -379,7 +382,8 @@ class Link:
         self.connection = None
         logger.debug("link to %s ended: %s", self.peer, end.why)
         for_good = end.goodbye if end.goodbye is not Reason.AGAIN else None
-        lost = self._end_session(end.why) if for_good or end.broken else 0
+        to_next = Cast if for_good is Reason.STOP and not self.parting else None  # calls to a stopped peer fail
+        lost = self._end_session(end.why, to_next=to_next) if for_good or end.broken else 0
         self._observer.closed(self, end.why, lost)
         if for_good:
             self._said_farewell = True
@@ -408,15 +412,20 @@ class Link:
         self._give_up_others(None, why)
         self._observer.closed(self, why, self._end_session(why))
 
-    def _end_session(self, why: str, *, to_next: bool = False) -> int:
+    def _end_session(self, why: str, *, to_next: type[Outgoing] | None = None) -> int:
         """End the session, report its messages, and return how many were written and may or may not have arrived.
 
-        With ``to_next``, queued messages that are addressed by name stay queued for the next incarnation.
+        Queued messages of the type ``to_next`` stay queued for the next incarnation if they are addressed by name.
         """
         written, queued = self.session.end()
         self.session = self._owner.new_session()
         self._owner.attached(self)
-        refused = [message for message in queued if not (to_next and message.by_name and self.session.put(message))]
+        refused = []
+        for message in queued:
+            if to_next is not None and isinstance(message, to_next) and message.by_name:
+                self.session.put_always(message)  # it was within the limits of the old outbox
+            else:
+                refused.append(message)
         self._senders.turn_away()  # messages meant for the earlier incarnation must not enter the new session
         self._observer.session_ended(self, written, refused, why)
         return _count(written)

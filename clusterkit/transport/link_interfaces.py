@@ -35,6 +35,9 @@ class LinkObserver(Protocol[L_contra]):
     def session_ended(self, link: L_contra, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
         """The session ended. ``written`` messages may or may not have arrived; ``queued`` ones were never sent."""
 
+    def restarted(self, link: L_contra) -> None:
+        """The peer has a new incarnation. Nothing has been written to it yet."""
+
     def too_large(self, link: L_contra, messages: list[Outgoing]) -> None:
         """Queued messages exceed the peer's limit and were withdrawn."""
 

@@ -17,6 +17,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 
+import msgpack
+
 from clusterkit.errors import ProtocolError
 
 _RESUME_SIZE = 28
@@ -67,7 +69,28 @@ class Cast(Outgoing):
 
     __slots__ = ()
     __init__ = object.__init__
-    lane, by_name = int(Lane.REQUEST), False
+    lane = int(Lane.REQUEST)
+
+    @property
+    def by_name(self) -> bool:  # type: ignore[override]
+        """Whether it is for a named actor. That is read from the body, because it is needed only after a restart."""
+        return outlives_restart(msgpack.unpackb(self.body)[1])
+
+
+class PinnedCast(Cast):
+    """A cast or an info for one incarnation of the peer."""
+
+    __slots__ = ()
+    by_name = False
+
+
+def outlives_restart(to: str | int) -> bool:
+    """Return whether casts to an actor are also valid for a new process. The library's own casts are not.
+
+    >>> outlives_restart("log"), outlives_restart(7), outlives_restart("clusterkit.locks")
+    (True, False, False)
+    """
+    return isinstance(to, str) and not to.startswith("clusterkit.")
 
 
 class Notice(Outgoing):

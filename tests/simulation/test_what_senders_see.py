@@ -327,11 +327,20 @@ async def _(scene: Scene) -> None:
     await scene.sim.start("b")
 
 
-@of_a_cast("it was queued, and the node restarted", None, "dead letter here")
+@of_a_cast("it was queued for a name, and the node restarted", None)
 async def _(scene: Scene) -> None:
     scene.sim.crash("b", reset=True)
     await asyncio.sleep(10)
     await scene.ref().cast(Server.note)
+    await scene.sim.start("b")
+
+
+@of_a_cast("it was queued for one instance, and the node restarted", None, "dead letter here")
+async def _(scene: Scene) -> None:
+    ref = await scene.process_there()
+    scene.sim.crash("b", reset=True)
+    await asyncio.sleep(10)
+    await ref.cast(Server.note)
     await scene.sim.start("b")
 
 

@@ -107,6 +107,9 @@ class Floor:
     def closed(self, link: Link, why: str, lost: int) -> None:
         self.told.append(("closed", link.peer.name, why, lost))
 
+    def restarted(self, link: Link) -> None:
+        pass
+
     def session_ended(self, link: Link, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
         if written or queued:
             self.told.append(("session ended", values(written), values(queued)))
