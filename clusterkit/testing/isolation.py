@@ -49,7 +49,7 @@ async def isolated(
         raise UsageError(f"isolated takes a GenServer object, not {actor!r:.80}")
     if options and key is None:
         raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: pass key= too")
-    async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere(), database="") as node:
+    async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere(), environ={}) as node:
         look_remote(node)
         LockService().attach(node)
         if key is not None:

@@ -149,7 +149,8 @@ class HostedNode:
     async def _open(self, address: str | None) -> Node:
         """Start a node outside any ring."""
         for choice in addresses(address, platform.node()):
-            node = Node(choice, cookie=self._cookies, tls=self._tls, config=_CONFIG)
+            environ = {"CLUSTERKIT_DATABASE": os.environ.get("CLUSTERKIT_DATABASE", "")}  # not its ring or directory
+            node = Node(choice, cookie=self._cookies, tls=self._tls, config=_CONFIG, environ=environ)
             try:
                 return await node.__aenter__()
             except ListenError:
