@@ -380,6 +380,11 @@ class Process:
             self._turn = self.current, f"{prefix}/{self.mailbox.serial}:{self._turns}/{self.mailbox.shown}"
         return self._turn[1]
 
+    @property
+    def turn_task(self) -> "asyncio.Task[None] | None":
+        """The task that runs the current turn."""
+        return self._turn_task or self.task
+
     def is_held_by(self, request: Request) -> bool:
         """Whether this request has the turn."""
         return request is self.current

@@ -17,6 +17,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from math import floor
 from threading import get_ident
@@ -41,7 +42,7 @@ from clusterkit.errors import (
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.deadlines import Deadlines
-from clusterkit.kernel.deadlocks import WAITERS, DeadlockDetector
+from clusterkit.kernel.deadlocks import WAITERS, WAITING, DeadlockDetector
 from clusterkit.kernel.events import DeadLetter, NodeEvent
 from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
 from clusterkit.kernel.full_outbox import send_when_room, wait_for_room
@@ -145,6 +146,7 @@ class Kernel:
         self._inner = InnerCalls(self.loop)
         self.deadlocks = DeadlockDetector(self)
         self.inbound.handlers[WAITERS] = self.deadlocks.asked
+        self.inbound.handlers[WAITING] = partial(self.deadlocks.asked, about=WAITING)
 
     # -- names
 
@@ -297,16 +299,20 @@ class Kernel:
         return MailboxFull(inbox.full_text, node=self.id, target=target)
 
     def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
-        """Return whether an actor is waiting, directly or indirectly, for the call that is now arriving.
+        """Return whether a call must be refused now because its actor is waiting for it, directly or indirectly.
 
         A chain lists turns, not actors, so an actor that has finished its turn is free even if it is in the chain. Such
         a call is not let in while a handler waits, because the actor's fields could then change at any ``await``. A
-        handler that allows this is marked ``concurrent=True``. `DeadlockDetector` finds cycles that no chain shows.
+        handler that allows this is marked ``concurrent=True``. Other calls are queued if there is room, and
+        `DeadlockDetector` refuses them unless one of the waits can end by itself.
         """
         if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
             self.deadlocks.watch(inbox)
             return False
         if handler in inbox.concurrent:
+            return False
+        if not inbox.closing and len(inbox) < inbox.limit and inbox.size < inbox.max_bytes:
+            self.deadlocks.suspect(inbox)
             return False
         self.counters["cycles"] += 1
         return True

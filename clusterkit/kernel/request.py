@@ -5,6 +5,7 @@ one. The same object is queued in the mailbox, selects the handler and carries t
 messages are requests too.
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -45,6 +46,10 @@ class Holder(Protocol):
     @property
     def turn(self) -> str | None:
         """The name of the turn that currently keeps other messages waiting, or None."""
+
+    @property
+    def turn_task(self) -> "asyncio.Task[None] | None":
+        """The task that runs that turn."""
 
     def is_held_by(self, request: "Request") -> bool:
         """Whether that turn handles this request."""

@@ -1,8 +1,8 @@
 """A call inherits two things from the handler that makes it: a deadline, and the chain of waiting callers.
 
 A *turn* is one execution of a handler. Calls made during a turn expire at its caller's deadline, and list the turn in
-their chain. An actor whose current turn is in the chain is waiting for this call, directly or indirectly, so it could
-never answer it. A task that outlives the turn in which it was started inherits nothing.
+their chain. An actor whose current turn is in the chain is waiting for this call, directly or indirectly, and
+cannot answer it meanwhile. A task that outlives the turn in which it was started inherits nothing.
 
 Both values live in one context variable, so a call reads it once and they cannot disagree. If they were arguments,
 calls that a library makes inside a handler would not get them.
@@ -86,6 +86,11 @@ class deadline:  # noqa: N801 - used like a function
         self._seconds = seconds
         self._token: Token[Request | Bounded | None] | None = None
         self._bounded: Bounded | None = None
+
+    @property
+    def expires_at(self) -> float:
+        """The loop time at which the block expires, or infinity outside the block."""
+        return inf if self._bounded is None else self._bounded.at
 
     def __enter__(self) -> Self:
         if self._token is not None:

@@ -120,7 +120,7 @@ class KeySender:
         """Call the actor of a key and return its answer. A ``ticket`` is a queue position from `reserve`."""
         route = self._routes.get(key) or self._new_route(key)
         began, address, refused_since = self._now(), route.address, inf
-        route.used_at, deadline = began, began + timeout
+        route.used_at, deadline, left = began, began + timeout, timeout
         if ticket or address is None or route.queue:
             ticket, address = ticket or self.reserve(key), None
         else:
@@ -128,12 +128,12 @@ class KeySender:
         while True:
             if address is None:
                 address = await self._take_turn(key, route, ticket, inherited(deadline)[0], refused_since)
-                timeout = deadline - self._now()
+                left = deadline - self._now()
             route.in_flight += 1
             try:
                 if address.node is None:  # the actor may keep the arguments in its state
                     args, kwargs = copied(args, kwargs, signature)
-                return await self._kernel.call(address, handler, args, kwargs, timeout, signature)
+                return await self._kernel.call(address, handler, args, kwargs, left, signature)
             except _GONE as error:
                 if error.executed != "no":
                     raise
