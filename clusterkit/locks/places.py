@@ -20,6 +20,7 @@ from clusterkit.locks.voter_names import VoterNames
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot, parse_vote
 from clusterkit.runtime import Threads, in_thread
+from clusterkit.store.sql.database import database_of
 
 if TYPE_CHECKING:
     from clusterkit.locks.etcd import EtcdRegisters
@@ -63,7 +64,7 @@ class LockPlace:
     def check(self) -> None:
         """Raise `ConfigError` unless all members use the same lock backend."""
         ring, me, config = self._node.ring, self._node.kernel.id, self._node.kernel.config
-        if not ring.id:
+        if not (ring.id or (database_of(self._node) and self._node.kernel.links.me.ring)):  # it may have been removed
             raise ConfigError(
                 f"node {me.name} is not in a ring, so it cannot share locks: open Node('chat'),"
                 " or await node.ring.join('chat')"
