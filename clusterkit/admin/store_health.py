@@ -5,6 +5,12 @@ from typing import Any, Literal
 
 from clusterkit.core.text import counted
 
+_CAUSES = {
+    "quorum": "{partitions} continued without {members}",
+    "rollback": "{members} used a state directory that was rolled back or copied",
+    "merge": "the separate stores of {members} were merged",
+}
+
 
 def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
     """Return the state and the text of the stores' row in ``clusterkit status``."""
@@ -15,14 +21,24 @@ def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"]
 
 
 def describe_losses(data: Mapping[str, Any]) -> str:
-    """Describe the partitions that continued without a quorum, or return an empty string."""
-    if not (losses := data.get("losses")):
-        return ""
-    members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
-    return (
-        f"acknowledged writes may be lost: {counted(sum(loss['partitions'] for loss in losses), 'partition')} continued"
-        f" without {members}; `clusterkit store recover --acknowledge` clears this"
-    )
+    """Describe the losses and the refused members, or return an empty string."""
+    causes = []
+    for cause, text in _CAUSES.items():
+        if losses := [loss for loss in data.get("losses") or () if loss.get("cause", "quorum") == cause]:
+            members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
+            partitions = counted(sum(loss["partitions"] for loss in losses), "partition")
+            causes.append(text.format(members=members, partitions=partitions))
+    texts = []
+    if causes:
+        texts += (
+            f"acknowledged writes may be lost: {'; '.join(causes)}",
+            "`clusterkit store recover --acknowledge` clears this",
+        )
+    if refused := data.get("refused"):
+        texts.append(
+            f"refused for bringing another store without its quorum: {', '.join(refused)}; the log there says what to do"
+        )
+    return "; ".join(texts)
 
 
 def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:

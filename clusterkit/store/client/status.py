@@ -38,7 +38,10 @@ class StoreStatus:
     """The members that the unavailable partitions are waiting for."""
 
     losses: tuple[Loss, ...] = field(default=(), compare=False)
-    """The times in the last 24 hours when partitions continued without a quorum, unless they were acknowledged."""
+    """When writes may have been lost, unless that was acknowledged. The loss of a quorum is listed for 24 hours."""
+
+    refused: tuple[str, ...] = field(default=(), compare=False)
+    """The members that cannot use the store, because they bring another one without its quorum."""
 
 
 class Holding(NamedTuple):

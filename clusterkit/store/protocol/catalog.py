@@ -3,11 +3,11 @@
 A few members vote in the catalog, as in any partition, and all others follow it without a vote. It has these keys:
 
 ==============  ========================================================================================
-``store``       the identity of the store
+``store``       the identity of the store; its siblings are those of the stores that were merged into it
 ``ring``        the id of the ring that the store belongs to
 ``complete``    the name of the catalog's branch, once every existing partition is known to have a record
 ``part 0768``   a record: the first configuration of that partition, or a later committed one
-``loss <id>``   partitions that continued without a quorum
+``loss <id>``   a `Loss`. Unless a quorum was missing, the id is its cause, a space and its subject
 ==============  ========================================================================================
 
 A partition is created only from a committed record, so a partition without a record has no keys.
@@ -22,16 +22,25 @@ from clusterkit.store.protocol.records import pack_rows, pack_status, unpack_row
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 
 STORE, RING, COMPLETE, LOSS = "store", "ring", "complete", "loss "
+NO_QUORUM, ROLLBACK, MERGE = "quorum", "rollback", "merge"
 _PART = "part "
 
 
 class Loss(NamedTuple):
-    """Partitions that continued without a quorum."""
+    """An occasion on which acknowledged writes may have been lost."""
 
     at: float
     """Unix time."""
     partitions: int
     members: tuple[str, ...]
+    cause: str = NO_QUORUM
+    """One of three: "quorum" if partitions continued without the members; "rollback" if a member used a state directory that
+    was rolled back or copied; "merge" if the members had separate stores with keys, which were merged."""
+
+
+def loss_key(cause: str, subject: str) -> str:
+    """Return the key of a loss. The cause is in the key, because earlier releases read exactly three fields."""
+    return LOSS + (subject if cause == NO_QUORUM else f"{cause} {subject}")
 
 
 def record_key(part: int) -> str:
@@ -89,7 +98,16 @@ def is_complete(catalog: Replica) -> bool:
 def losses_of(catalog: Replica | None) -> dict[str, Loss]:
     """Return the recorded losses by their keys."""
     rows = {key: unpack_rows(entry.packed) for key in _keys(catalog, LOSS) if (entry := _entry(catalog, key))}
-    return {key: Loss(at, partitions, tuple(members)) for key, (at, partitions, members) in rows.items()}
+    return {
+        key: Loss(at, partitions, tuple(members), key.removeprefix(LOSS).rpartition(" ")[0] or NO_QUORUM)
+        for key, (at, partitions, members) in rows.items()
+    }
+
+
+def stores_of(catalog: Replica | None) -> tuple[str, ...]:
+    """Return the identity of the store, followed by those of the stores that were merged into it."""
+    entry = _entry(catalog, STORE)
+    return () if entry is None else tuple(value.packed.decode() for value in (entry, *entry.siblings))
 
 
 def _entry(catalog: Replica | None, key: str) -> StoreEntry | None:

@@ -210,10 +210,10 @@ class StoreMachine:
             case ReadOldest():
                 return replica.oldest
             case ReadLog(part, after):
-                return transfer.read_log(part, replica, after, now)
+                return transfer.read_log(part, replica, after, now, self.context.limit)
             case ReadKeys(_, after):
-                return transfer.read_keys(replica, after)
-        return transfer.read_values(replica, request.keys, now)
+                return transfer.read_keys(replica, after, self.context.limit)
+        return transfer.read_values(replica, request.keys, now, self.context.limit)
 
     def _invite(self, part: int, replica: str) -> None:
         if (leader := self.leadership.leaders.get(part)) is not None:

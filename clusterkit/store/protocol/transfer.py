@@ -119,39 +119,39 @@ class Transfer:
         self._on_done(True)
 
 
-def read_log(part: int, replica: Replica, after: LogPosition, now: float) -> LogPage:
-    """Answer `ReadLog`."""
+def read_log(part: int, replica: Replica, after: LogPosition, now: float, limit: int = _MAX_BYTES) -> LogPage:
+    """Answer `ReadLog`. Here and below, only a reply with a single change or value exceeds ``limit`` bytes."""
     if (changes := replica.since(after)) is None:
         return LogPage(None)
     size = 0
     for count, change in enumerate(changes):
         size += size_of(change)
-        if size > _MAX_BYTES and count:
+        if size > min(limit, _MAX_BYTES) and count:
             changes = changes[:count]
             break
     return LogPage(replica.status, records_after(part, after.stamp, changes, replica.term, now))
 
 
-def read_keys(replica: Replica, after: str) -> list[Any]:
+def read_keys(replica: Replica, after: str, limit: int = _MAX_BYTES) -> list[Any]:
     """Answer `ReadKeys`."""
     fields: list[Any] = []
     size = 0
     for key in replica.entries.irange(after, inclusive=(False, True)):
         fields += [key, *_version(replica.entries[key])]
         size += _KEY_OVERHEAD + len(key)
-        if len(fields) >= _KEY_FIELDS * _MAX_KEYS or size > _MAX_BYTES:
+        if len(fields) >= _KEY_FIELDS * _MAX_KEYS or size > min(limit, _MAX_BYTES):
             break
     return fields
 
 
-def read_values(replica: Replica, keys: Sequence[str], now: float) -> list[Any]:
+def read_values(replica: Replica, keys: Sequence[str], now: float, limit: int = _MAX_BYTES) -> list[Any]:
     """Answer `ReadValues`."""
     found: list[Any] = []
     size = 0
     for key in keys:
         entry: StoreEntry | None = replica.entries.get(key)
         size += 0 if entry is None else sum(len(value.packed) for value in (entry, *entry.siblings))
-        if size > _MAX_BYTES and found:
+        if size > min(limit, _MAX_BYTES) and found:
             break
         found.append(None if entry is None else pack_entry(entry, now))
     return found

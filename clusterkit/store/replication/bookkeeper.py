@@ -18,6 +18,7 @@ from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import pack_rows
+from clusterkit.store.replication.file_changes import FORMER, change_ring, file_of_ring
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.presence import StoreHint
 from clusterkit.store.replication.registrar import Registrar
@@ -25,7 +26,7 @@ from clusterkit.store.replication.server import StoreServer
 
 logger = logging.getLogger("clusterkit.store")
 
-LOSS_SHOWN = 86_400.0  # seconds for which a loss fails the status, unless it is acknowledged
+LOSS_SHOWN = 86_400.0  # seconds for which the loss of a quorum fails the status, unless it is acknowledged
 _GATHER = 0.1  # seconds in which changes are taken together
 _FIRST_RETRY, _LAST_RETRY = 0.5, 10.0  # seconds
 _TIMEOUT = 2.0  # seconds
@@ -48,6 +49,8 @@ class Bookkeeper:
         self._member = member
         self._router = router
         self._registrar = registrar
+        self._tasks = tasks
+        self._set_aside: object = None  # the last file that had to make room for another ring's
         self._is_due = asyncio.Event()
         self._forced: list[Forced] = []
         self._ring_id = ""
@@ -70,10 +73,8 @@ class Bookkeeper:
     def _view_changed(self, _: object) -> None:
         member, ring_id = self._member, self._node.ring.id
         former = catalog.text_of(member.catalog, catalog.RING) or self._ring_id
-        if ring_id and former not in ("", ring_id) and not member.machine.duties:
-            logger.info("this node has left ring %s for ring %s, and forgets the store of the first", former, ring_id)
-            self._ring_id = ring_id
-            member.step(Forget())
+        if ring_id and former != ring_id:
+            self._change_ring(former, ring_id)
         self._ring_id = ring_id or self._ring_id
         if hints := member.presence.hints():
             latest = max(hints, key=lambda hint: hint.stamp)
@@ -85,10 +86,39 @@ class Bookkeeper:
             member.update_view()
         self._catalog_changed(None)
 
+    def _change_ring(self, former: str, ring_id: str) -> None:
+        """Stop using the store of a former ring, unless this member votes in it and so takes it along."""
+        member, file, path = self._member, self._member.file, self._node.ring.state_directory.path
+        if member.machine.duties or any(
+            member.me in voters_of(r.sets) for r in member.replicas.values() if r.term.number
+        ):
+            return
+        if file is None or path is None:
+            if former:
+                logger.info(
+                    "this node has left ring %s for ring %s, and forgets the store of the first", former, ring_id
+                )
+                self._ring_id = ring_id
+                member.step(Forget())
+        elif file is not self._set_aside and (former or file_of_ring(path, ring_id)):
+            if former:
+                logger.warning(
+                    "this node has left ring %s for ring %s; its replicas stay in %s until it returns",
+                    former,
+                    ring_id,
+                    path / FORMER,
+                )
+            self._set_aside = file
+            member.suspend()
+            self._tasks.spawn(change_ring(self._node, member, file, former, ring_id), "change ring")
+
     def _catalog_changed(self, _: object) -> None:
         """Publish the store. A new entry is a message to every member, so only voters publish each new configuration."""
         member, presence = self._member, self._member.presence
         self._is_due.set()
+        if (stores := catalog.stores_of(member.catalog)) != presence.stores:
+            presence.stores = stores
+            presence.publish()
         hint, old = self._hint(), presence.hint
         if hint is not None and old is not None and hint[:2] == old[:2]:
             is_same_kind = any(map(member.view.is_durable, hint.voters)) == any(map(member.view.is_durable, old.voters))
@@ -163,9 +193,14 @@ class Bookkeeper:
             len(forced),
             ", ".join(names),
         )
-        self.unrecorded[catalog.LOSS + entropy(6).hex()] = catalog.Loss(wall_time(), len(forced), names)
+        self.report(catalog.NO_QUORUM, entropy(6).hex(), len(forced), names)
+
+    def report(self, cause: str, subject: str, partitions: int, names: tuple[str, ...]) -> None:
+        """Record a loss in the catalog, where it replaces one with the same cause and subject. A merge has no event."""
+        self.unrecorded[catalog.loss_key(cause, subject)] = catalog.Loss(wall_time(), partitions, names, cause)
         self._is_due.set()
-        self._node.kernel.events.notify(StoreDataLoss(len(forced), names))
+        if cause != catalog.MERGE:
+            self._node.kernel.events.notify(StoreDataLoss(partitions, names))
 
     # -- the catalog
 
@@ -192,7 +227,12 @@ class Bookkeeper:
         if not self._member.catalog and not self._node.ring.id:
             return False  # data of release 0.1 gets its catalog when the node is in its ring, or is used
         losses = list(self.unrecorded.items())
-        operations = [KeyOperation("put", CATALOG, key, pack_rows(*loss), LOSS_SHOWN) for key, loss in losses]
+        operations = [
+            KeyOperation(
+                "put", CATALOG, key, pack_rows(*loss[:3]), LOSS_SHOWN if loss.cause == catalog.NO_QUORUM else None
+            )
+            for key, loss in losses
+        ]
         operations += self._outdated_records()
         if not operations:
             return False

@@ -61,10 +61,26 @@ class Journal:
         self._is_simulated = is_simulated()
         self._idle = asyncio.Event()
         self._idle.set()
+        self._needs_flush = self._is_flushing = self._is_closed = False
+        self._waiting: Save | None = None  # for the end of a flush
 
     def save(self, save: Save) -> None:
         """Begin a transaction. The previous one must have been reported, and this one is reported later."""
+        if self._is_flushing:
+            self._waiting = save
+        else:
+            self._begin(save)
+
+    def flush(self) -> None:
+        """Make sure that another transaction follows, for what the disk adds to each. Only its failure is reported."""
+        self._needs_flush = True
+        if self._idle.is_set():
+            self._is_flushing = True
+            self._begin(Save({}, {}))
+
+    def _begin(self, save: Save) -> None:
         self._idle.clear()
+        self._needs_flush = False
         disk, written = self._disk, (save.entries, save.headers, self._now() + self.offset)
         try:
             transaction = partial(disk.write, *written) if len(save.entries) > _MANY else disk.pack(*written)
@@ -88,7 +104,15 @@ class Journal:
         self._idle.set()
         if error is not None and not isinstance(error, StoreError):
             error = StoreError(f"the replicas of this node cannot be written: {error!r}")
-        self._on_saved(error)
+        was_flush, self._is_flushing = self._is_flushing, False
+        waiting, self._waiting = self._waiting, None
+        if error is not None or not was_flush:
+            self._on_saved(error)
+        if error is None and not self._is_closed:
+            if waiting is not None:
+                self._begin(waiting)
+            elif self._needs_flush:
+                self.flush()
 
     async def aclose(self) -> None:
         """Finish writing, and release the disk."""
@@ -98,6 +122,7 @@ class Journal:
                 while not self._idle.is_set():  # reporting one transaction may have begun the next
                     await until(deadline, self._idle.wait())
         finally:
+            self._is_closed = True
             self._on_saved = lambda _: None  # a transaction that is still running must not begin another one
         await self._threads.run(self._disk.close)
         self._threads.close()

@@ -3,13 +3,14 @@
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import partial, reduce
 from math import inf
 from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import NodeDown, StoreError, UsageError
 from clusterkit.runtime import Tasks, clock, environment
+from clusterkit.store.protocol.catalog import stores_of
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.events import (
     Campaign,
@@ -32,6 +33,7 @@ from clusterkit.store.protocol.events import (
     ViewChanged,
 )
 from clusterkit.store.protocol.leader import Leader
+from clusterkit.store.protocol.lineage import Lineage, with_mark
 from clusterkit.store.protocol.machine import StoreMachine
 from clusterkit.store.protocol.messages import Request
 from clusterkit.store.protocol.operations import SILENT, KeyOperation, Outcome
@@ -41,6 +43,7 @@ from clusterkit.store.replication.calls import StoreCalls
 from clusterkit.store.replication.journal import Disk, Journal
 from clusterkit.store.replication.presence import StorePresence
 from clusterkit.store.replication.refresh import ViewRefresh
+from clusterkit.store.replication.replica_file import ReplicaFile
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -59,6 +62,8 @@ class StoreMember:
     """
 
     machine: StoreMachine
+    file: ReplicaFile | None
+    """The file that this member has open."""
 
     def __init__(self, node: Host, disk: Disk | StoreError | None, tasks: Tasks) -> None:
         self.presence = StorePresence(node.kernel, node.ring)
@@ -66,6 +71,12 @@ class StoreMember:
         self.failure = disk if isinstance(disk, StoreError) else None
         """Why this member's disk cannot be used."""
         self.listeners: dict[type[Report], list[Callable[[Any], object]]] = {}
+        self.on_saved: Callable[[], object] = lambda: None
+        """Called after each transaction of the disk."""
+        self.refusal = ""
+        """Why this member may not use the store now, with the remedy. Empty if it may. `ViewChanged` follows each change."""
+        self._is_suspended = False  # until its file is replaced
+        self._is_held = False  # whether it takes no requests, because its replica id may belong to another file
         self._node = node
         self._loop = node.kernel.loop
         self._tasks = tasks
@@ -83,17 +94,43 @@ class StoreMember:
         """Begin with a new machine. Replies to the requests of an earlier one are ignored."""
         kernel, presence = self._node.kernel, self.presence
         presence.replica = memory_replica(kernel.id.name, kernel.id.incarnation) if disk is None else disk.replica
-        presence.is_waiting = disk is None and self.failure is None and self._node.ring.state_directory.path is not None
-        presence.is_durable, presence.is_spare = disk is not None, self.failure is not None or presence.is_waiting
+        directory = self._node.ring.state_directory
+        presence.is_waiting = disk is None and self.failure is None and directory.shared is not None
+        presence.is_durable = disk is not None
+        presence.is_spare = disk is None and (self.failure is not None or directory.path is not None)
+        self._is_suspended = False
         if disk is not None:
             self._journal = Journal(disk, self._tasks, self._saved)
             self._offset = self._journal.offset
         replicas = {} if disk is None else disk.load()
+        presence.stores = stores_of(replicas.get(CATALOG))
+        self._use_file(disk if isinstance(disk, ReplicaFile) else None)
         limit = kernel.config.message_limit // 2
         context = Context(presence.replica, replicas, presence.view(), limit, is_durable=disk is not None)
         context.entry_limit = kernel.max_message // 2 - _REPLY_OVERHEAD  # a reply has the latest value twice
         self.machine = StoreMachine(context, environment().wall_time)
         self._arm(self.now())
+
+    def _use_file(self, file: ReplicaFile | None) -> None:
+        """Publish the runs of a file, and join its marks with those that this member knows."""
+        self.file, marks = file, self.presence.admission.marks
+        self.presence.runs = () if file is None else file.lineage.runs
+        if file is not None:
+            for replica, saved in file.tables.marks.items():
+                marks[replica] = reduce(with_mark, marks.get(replica, ()), saved)
+            file.tables.unsaved |= {key: its for key, its in marks.items() if its != file.tables.marks.get(key)}
+
+    def keep_marks(self, replica: str, marks: tuple[Lineage, ...]) -> None:
+        """Remember the latest known state of another file, on disk if this member has one."""
+        if self.presence.admission.marks.get(replica) != marks:
+            self.presence.admission.marks[replica] = marks
+            if self.file is not None and self._journal is not None and not self._is_closed:
+                self.file.tables.unsaved[replica] = marks
+                self._journal.flush()
+
+    def suspend(self) -> None:
+        """Take no more requests until the next `switch`."""
+        self._is_suspended = self._is_held = True
 
     async def switch(self, disk: Disk | StoreError | None) -> None:
         """Continue with another disk, or without one. To the protocol, one replica crashes and another one starts."""
@@ -116,9 +153,9 @@ class StoreMember:
         return self.machine.context.me
 
     @property
-    def refusal(self) -> str:
-        """Why this member may not use the store now, with the remedy. Empty if it may."""
-        return self.presence.refusal
+    def is_closed(self) -> bool:
+        """Whether `aclose` has been called."""
+        return self._is_closed
 
     @property
     def view(self) -> View:
@@ -197,7 +234,7 @@ class StoreMember:
         return {part: leaders.get(part, "") for part in seeds}
 
     def _begin(self, event: Event, token: Callable[..., object], fail: Callable[[], object]) -> None:
-        if self._is_closed:
+        if self._is_closed or self._is_held:
             fail()
         else:
             self._pending[token] = fail
@@ -209,8 +246,18 @@ class StoreMember:
             self.presence.publish()
             self._refresh.cancel()
             event = ViewChanged(self.presence.view())
+            admission = self.presence.admission
+            self.refusal = admission.refusal(self._node.kernel.id.name)
+            self._is_held = self._is_suspended or any(admission.rivals.values())
             self.step(event)
             self._report(event)
+
+    def check_sender(self, name: str) -> None:
+        """Raise `UsageError` if this member does not work with another one."""
+        if self.presence.needs_review(name):
+            self.update_view()
+        if name in self.presence.admission.hidden:
+            raise UsageError(f"the replicas of {name} are not accepted by {self._node.kernel.id.name}")
 
     def _replied(self, machine: StoreMachine, number: int, reply: Any) -> None:
         if machine is self.machine:
@@ -219,6 +266,7 @@ class StoreMember:
     def _saved(self, error: StoreError | None) -> None:
         if error is None:
             self._run(Saved(), self.now())  # even while closing, so that the last changes are written
+            self.on_saved()
             return
         logger.error("this node holds no replicas until it is restarted: %s", error)
         self._restart(error)

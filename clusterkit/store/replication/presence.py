@@ -12,6 +12,10 @@ False if it has no replicas. ``clusterkit.replica`` is a map:
 ``zone``      `Config.zone`, if that is set
 ``store``     the store that it knows: identity, ring id, and a stamp with the catalog's voters at that time
 ``given up``  digests of the replicas that an operator has given up through this member
+``checks``    True if the member exchanges marks and publishes the following fields. Earlier releases do not
+``runs``      the last runs of its file, each as its start and token
+``merged``    the identities of the stores that were merged into its own
+``brings``    while stores meet: a `Brought`
 ============  ==============================================================================================
 
 The replica in a shared directory is one peer, whichever worker has it open. While none has, the entries of the waiting workers
@@ -25,19 +29,22 @@ from typing import Any, NamedTuple
 
 from clusterkit.core.identity import is_automatic_fence
 from clusterkit.errors import UsageError
-from clusterkit.gossip.members import Member, State
+from clusterkit.gossip.members import REPLACED, Member, State
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.hashring.ring import HashRing
 from clusterkit.kernel.kernel import Kernel
+from clusterkit.store.protocol.lineage import Run
 from clusterkit.store.protocol.placement import PARTITIONS, Peer, View, birth_of, digest_of, placeholder, ring_key_of
 from clusterkit.store.protocol.quorum import name_of
+from clusterkit.store.replication.admission import Admission, Entry
 
 logger = logging.getLogger("clusterkit.store")
 
 META_KEY = "clusterkit.store"
 REPLICA_KEY = "clusterkit.replica"
+_RUNS, _MERGED = 4, 32  # that are published
 _STOPPED = "stopped"  # the reason why a member is down that has said goodbye
-_ENDED = (_STOPPED, "connection refused")  # on another machine, a firewall may refuse connections too
+_ENDED = (_STOPPED, "connection refused", REPLACED)  # on another machine, a firewall may refuse connections too
 
 
 class StoreHint(NamedTuple):
@@ -47,6 +54,16 @@ class StoreHint(NamedTuple):
     ring: str
     stamp: int
     voters: Sequence[str]
+
+
+class Brought(NamedTuple):
+    """A member's store before it is merged with another."""
+
+    stores: Sequence[str]
+    has_keys: bool
+    """Whether this member held any."""
+    is_merging: bool
+    """Whether keys of the other store may be arriving."""
 
 
 class _Order:
@@ -83,8 +100,11 @@ class StorePresence:
         self.is_spare = False
         self.is_waiting = False
         self.is_leaving = False
-        self.refusal = ""
-        """Why this member may not use the store now."""
+        self.admission = Admission(self._is_linked)
+        self.runs: Sequence[Run] = ()
+        self.stores: Sequence[str] = ()
+        """The identities in this member's catalog; see `clusterkit.store.protocol.catalog.stores_of`."""
+        self.brings: Brought | None = None
         self.hint: StoreHint | None = None
         self.given_up: dict[str, float] = {}
         """The replicas that an operator has given up here, and when."""
@@ -105,7 +125,13 @@ class StorePresence:
         is_readable = not self.is_spare and name_of(self.replica) == self._kernel.id.name
         former = ("" if self.is_leaving else self.replica.rpartition("/")[2]) if is_readable else False
         entry = self._own_entry()
-        extras = {"store": self.hint and list(self.hint), "given up": [*map(digest_of, self.given_up)]}
+        extras = {
+            "store": self.hint and list(self.hint),
+            "given up": [*map(digest_of, self.given_up)],
+            "runs": [[run.start, run.token] for run in self.runs[-_RUNS:]],
+            "merged": list(self.stores[1 : 1 + _MERGED]),
+            "brings": self.brings and list(self.brings),
+        }
         values = {META_KEY: former, REPLICA_KEY: entry | {name: value for name, value in extras.items() if value}}
         if values == self._published:
             return
@@ -121,6 +147,7 @@ class StorePresence:
             "id": self.replica,
             "disk": self.is_durable,
             "spare": self.is_spare or self.is_leaving,
+            "checks": True,
         }
         fields["zone"] = self._kernel.config.zone
         if (shared := self._ring.state_directory.shared) is not None:
@@ -131,7 +158,7 @@ class StorePresence:
 
     def view(self) -> View:
         """Return the members as they are now. O(members)."""
-        members = {member.name: member for member in self._members()}
+        members = self._admitted()
         peers = _with_positions(self._peers(members))
         weights = {
             peer.position: members[peer.name].weight if peer.name in members else 1
@@ -144,6 +171,22 @@ class StorePresence:
         given_up = {digest for digests in self._published_by_others("given up", reachable=True) for digest in digests}
         given_up.update(map(digest_of, self.given_up))
         return View(self.replica, peers, self._order, self._last_ended, given_up)
+
+    def _admitted(self) -> dict[str, Member]:
+        members = {member.name: member for member in self._members()}
+        me = members[self._kernel.id.name]
+        own = self._own_entry() | ({"store": self.hint} if self.hint else {})
+        others = [Entry(member, member.meta.get(REPLICA_KEY) or {}) for member in members.values() if member is not me]
+        self.admission.review(Entry(me, own), self.stores, others)
+        for name in self.admission.hidden:
+            self._peer(members.pop(name))  # it may prove that an earlier process of that name has ended
+        return members
+
+    def needs_review(self, name: str) -> bool:
+        """Return whether the entry of a member has changed since the last view in a way that may exclude it."""
+        if name == self._kernel.id.name or (member := self._ring.member(name)) is None:
+            return False
+        return self.admission.needs_review(Entry(member, member.meta.get(REPLICA_KEY) or {}), self.replica, self.stores)
 
     def _last_ended(self, name: str) -> int:
         """Return the last incarnation of a name that will not use its replicas in memory again; 0 for none.
@@ -163,7 +206,7 @@ class StorePresence:
             )  # it has replaced the earlier ones
 
     def hints(self, *, reachable: bool = False) -> list[StoreHint]:
-        """Return the stores of this ring that other members know."""
+        """Return the stores of this ring that other members know, except for members that are refused."""
         hints = map(StoreHint._make, self._published_by_others("store", reachable=reachable))
         return [hint for hint in hints if hint.ring in ("", self._ring.id)]
 
@@ -190,7 +233,8 @@ class StorePresence:
     def _published_by_others(self, field: str, *, reachable: bool) -> Iterator[Any]:
         for member in self._ring.members:
             value = member.meta.get(REPLICA_KEY, {}).get(field)
-            if value and member.name != self._kernel.id.name and (not reachable or self._is_linked(member)):
+            is_other = member.name != self._kernel.id.name and member.name not in self.admission.screening.hidden
+            if value and is_other and (not reachable or self._is_linked(member)):
                 yield value
 
     def _peers(self, members: Mapping[str, Member]) -> list[Peer]:
@@ -204,10 +248,11 @@ class StorePresence:
             (self._own_peer(), own) if name == me else (self._peer(member), member.meta.get(REPLICA_KEY) or {})
             for name, member in members.items()
         ]
-        held = {entry.get("dir") for peer, entry in pairs if peer.is_reachable and not peer.is_waiting}
+        places = {peer.name: Entry(members[peer.name], entry).directory for peer, entry in pairs if "dir" in entry}
+        held = {places.get(peer.name) for peer, _ in pairs if peer.is_reachable and not peer.is_waiting}
         claims = [(4 if peer.name == me else 3 if peer.is_reachable else 1, peer) for peer, _ in pairs]
         for peer, entry in pairs:
-            if peer.is_waiting and entry["waits"][0] and entry["dir"] not in held:
+            if peer.is_waiting and entry["waits"][0] and places[peer.name] not in held:
                 replica, holder = entry["waits"]
                 last = self._ring.last_removed(holder)
                 absent = Peer(holder, replica, holder, peer.zone, last, is_reachable=False, is_durable=True)
@@ -247,7 +292,10 @@ class StorePresence:
             is_eligible=bool(former) if is_legacy else bool(entry) and not entry.get("spare"),
             is_durable=entry.get("disk", False),
             is_legacy=is_legacy,
-            has_ended=is_local and member.state is State.DOWN and member.why in _ENDED and not entry.get("disk"),
+            has_ended=is_local
+            and member.state is State.DOWN
+            and member.why.startswith(_ENDED)
+            and not entry.get("disk"),
             is_waiting="waits" in entry,
         )
 

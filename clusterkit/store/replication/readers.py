@@ -161,6 +161,7 @@ class Readers:
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
             waiting_for=self._waiting_for([*filter(self._lacks_voters, leaderless)]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
+            refused=member.presence.admission.screening.refused,
         )
 
     def _lacks_voters(self, part: int) -> bool:

@@ -6,15 +6,15 @@ It implements `clusterkit.store.replication.journal.Disk`. Rules:
   to the tables, one partition at a time, so no write takes long. Reading applies the log to the tables.
 - Changes that have been moved stay in the log until the next ones have been moved too, because a replica must remember
   its latest changes.
-- The replica id is created once and belongs to the file, whichever member opens it. A new file is a new replica.
+- The replica id is created once and belongs to the file, whichever member opens it. A new file is a new replica, and
+  so is a file that turns out to be a copy: see `ReplicaFile.rename`.
 - Each row has a checksum. After a failed write, nothing more may be written until the file is reopened.
 - Values expire by the file's own clock, which is saved together with the wall time. Opening the file advances the clock
   by the wall time that has passed, so a restart does not extend TTLs. The clock never goes backwards.
 - The number of the log's last row is the file's count of commits, which a `clusterkit.store.wal.Witness` records.
 - The file counts how many times it has been opened, and the state file records that count too. An older copy of the
-  file is therefore refused, because it has forgotten promises and writes that other members rely on. This does not
-  detect a directory that was restored as a whole. Either restore the directories of all members, or remove
-  ``store.sqlite`` from a single directory that you restore.
+  file is therefore refused, because it has forgotten promises and writes that other members rely on. A directory that
+  was restored or cloned as a whole is detected by the other members, from the file's `Lineage`.
 
 In format 2, ``application_id`` is 0x636B7270 ("ckrp") and ``user_version`` is the format. The tables are:
 
@@ -24,6 +24,7 @@ In format 2, ``application_id`` is 0x636B7270 ("ckrp") and ``user_version`` is t
 - ``copy``: one row for each partition, with the replica's promise and status.
 - ``store``: one row with the id, the open count, the clock, the wall time and the replica id.
 - ``log``: the later changes; see `_pack_log`.
+- ``run`` and ``mark``: see `clusterkit.store.replication.lineage_tables`.
 
 Packed columns use msgpack, with lists as in `clusterkit.store.protocol.records`. Expiry times are on the file's clock.
 
@@ -44,6 +45,7 @@ import msgpack
 from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
 from clusterkit.store.protocol.entries import Change, LogPosition, StoreEntry, Term
 from clusterkit.store.protocol.events import Header
+from clusterkit.store.protocol.lineage import Lineage, disown
 from clusterkit.store.protocol.records import (
     change_of,
     pack_entry,
@@ -55,6 +57,7 @@ from clusterkit.store.protocol.records import (
     unpack_status,
 )
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.store.replication.lineage_tables import TABLES, LineageTables, Rows
 from clusterkit.wire.messages import pack
 
 FILE = "store.sqlite"
@@ -77,6 +80,7 @@ CREATE TABLE reign (
 CREATE TABLE copy (part INTEGER PRIMARY KEY, standing BLOB NOT NULL, checksum INTEGER NOT NULL);
 CREATE TABLE log (number INTEGER PRIMARY KEY, changes BLOB NOT NULL, checksum INTEGER NOT NULL);
 {_STORE};
+{";".join(TABLES)};
 """,
     when_full="free some space, and start the node again",
     when_damaged="move it away, with {path.name}-wal if that exists, and start the node again."
@@ -94,7 +98,6 @@ _MARK = "INSERT OR REPLACE INTO store VALUES (?, ?, ?, ?, ?, ?, ?)"
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _FIELDS = 7  # of an entry in the log
 
-_Statement: TypeAlias = tuple[str, Sequence[Sequence[Any]]]
 _Entries: TypeAlias = dict[str, StoreEntry | None]
 _Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # a replica's promise and status
 
@@ -102,12 +105,16 @@ _Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # a replica's promise 
 class ReplicaFile:
     """The open and locked file of one member. Create it with `open`."""
 
-    def __init__(self, database: Database, name: str, wall_time: Callable[[], float], modified: float) -> None:
+    def __init__(
+        self, database: Database, name: str, token: str, wall_time: Callable[[], float], modified: float
+    ) -> None:
         self.id = ""
         self.replica = ""
         self.clock = 0.0
         self.opened = 0
         """How many times the file has been opened, including this time."""
+        self.relied_on = 0
+        """The last commit of this run that is on disk and that others may rely on; 0 for none."""
         self._database = database
         self._wall_time = wall_time
         self._saved_at = modified  # the wall time that belongs to `clock`
@@ -130,23 +137,40 @@ class ReplicaFile:
         if database.format == 1:
             self.replica = f"{name}/{self.id}"
             database.upgrade(("DROP TABLE store", ()), (_STORE, ()), (_MARK, self._mark()))
-        else:
-            database.write((_MARK, [self._mark()]))  # detects a read-only file or a full disk now
+        stamp = max((replica.last.stamp for replica in self._copies.values()), default=0)
+        self.tables = LineageTables(database, self._rows, token, self._last, stamp)
+        database.write((_MARK, [self._mark()]), *self.tables.begin_run())  # detects a read-only file or a full disk now
 
     @classmethod
     def open(cls, directory: Path, name: str, new_id: str, wall_time: Callable[[], float]) -> Self:
         """Open and lock the file of a directory and read all of it. Raises `StoreError`.
 
-        A missing file is created as the replica ``name/new_id``. Any thread may call ``wall_time``.
+        A missing file is created as the replica ``name/new_id``, and ``new_id`` is the token of this run.
+        Any thread may call ``wall_time``.
         """
         first = _checked(1, new_id, 0, 0.0, float(wall_time()), f"{name}/{new_id}")
-        load = partial(cls, name=name, wall_time=wall_time, modified=_modified(directory))
+        load = partial(cls, name=name, token=new_id, wall_time=wall_time, modified=_modified(directory))
         return open_database(directory / FILE, _KIND, (_MARK, first), load)
 
     def discount_opening(self) -> None:
         """Take this opening out of the count, so that a file which was refused as outdated is refused again."""
         self.opened -= 1
         self._database.write((_MARK, [self._mark()]))
+
+    @property
+    def lineage(self) -> Lineage:
+        """The runs of the file, up to its last commit."""
+        return Lineage(self.tables.runs, self._last)
+
+    def rename(self, replica: str, diverged_at: int | None) -> None:
+        """Take a new replica id and keep the data, in one transaction; see `disown`. Call it before `load`."""
+        changed = dict(disown(self._copies, self.replica, replica, diverged_at))
+        entries = {(part, key): entry for part, its in changed.items() for key, entry in its.items()}
+        copies = {part: self._copies[part] for part in changed}
+        headers = {part: Header(copy.promised, copy.status, copy.last, ()) for part, copy in copies.items()}
+        self.replica = replica
+        statements = self._statements(dict(entries), headers, self.clock)
+        self._database.write(*statements, (_MARK, [self._mark()]), commit=self._last)
 
     # -- reading
 
@@ -240,6 +264,21 @@ class ReplicaFile:
         self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> Callable[[], None]:
         """Return the function that does what `write` does, and blocks. Call it before the next write."""
+        is_relied_on = bool(entries) or any(map(self._is_relied_on, headers.values()))
+        statements = [*self._statements(entries, headers, clock), *self.tables.changes(is_relied_on=is_relied_on)]
+        return partial(self._commit, statements, self._last, self._last if is_relied_on else self.relied_on)
+
+    def _is_relied_on(self, header: Header) -> bool:
+        """Return whether a header has more than an election in which this replica was the only voter."""
+        return bool(header.changes) or header.status.sets != ((self.replica,),)
+
+    def _commit(self, statements: Sequence[Rows], number: int, relied_on: int) -> None:
+        self._database.write(*statements, commit=number)
+        self.relied_on = relied_on
+
+    def _statements(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> list[Rows]:
         self.clock, self._saved_at = clock, self._wall_time()
         if len(self._numbers) > _MAX_TERMS:
             self._numbers.clear()  # a term that is still in use gets a second number
@@ -251,7 +290,7 @@ class ReplicaFile:
         if len(self._numbers) > known:
             terms = islice(self._numbers.items(), known, None)
             statements.append((_ADD_TERM, [_checked(number, *term) for term, number in terms]))
-        return partial(self._database.write, *statements, commit=self._last)
+        return statements
 
     def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
@@ -299,7 +338,7 @@ class ReplicaFile:
             self._next_number += 1
         return number
 
-    def _move(self, least: int) -> Iterator[_Statement]:
+    def _move(self, least: int) -> Iterator[Rows]:
         """Move changes from the log to the tables once it is long: as many as given, and whole partitions."""
         if not self._moving:
             if self._size <= _MAX_LOG:

@@ -32,6 +32,9 @@ class StoreService(Protocol):
     async def relay(self, name: str, method: str, timeout: float, arguments: Sequence[Any]) -> Any:
         """Call a method of another member, for one that cannot reach it."""
 
+    def compare(self, packed: bytes, *, is_first: bool) -> bytes:
+        """Take the marks of another member, and return this member's."""
+
     async def aclose(self) -> None:
         """Finish writing, and release the disk."""
 
@@ -80,6 +83,11 @@ class StoreServer(GenServer):
     async def relay(self, name: str, method: str, seconds: float, *arguments: Any) -> Any:
         """Call a method of another member, for one that cannot reach it."""
         return await self._service.relay(name, method, seconds, arguments)
+
+    @call(concurrent=True)
+    async def compare(self, is_first: bool, packed: bytes) -> bytes:
+        """Take the marks of another member, and return this member's; see `clusterkit.store.replication.identity`."""
+        return self._service.compare(packed, is_first=is_first)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference
         """Release the disk."""

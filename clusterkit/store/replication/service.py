@@ -22,8 +22,10 @@ from clusterkit.store.protocol.wire import PlainRequest, pack_reply, unpack_requ
 from clusterkit.store.replication.bookkeeper import Bookkeeper
 from clusterkit.store.replication.calls import FastServer
 from clusterkit.store.replication.handover import HandOver
+from clusterkit.store.replication.identity import IdentityCheck
 from clusterkit.store.replication.journal import Disk
 from clusterkit.store.replication.locator import Locator
+from clusterkit.store.replication.meetings import Meetings
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.recovery import Recovery
 from clusterkit.store.replication.registrar import Registrar
@@ -52,6 +54,8 @@ class RingService:
         self.bookkeeper = Bookkeeper(node, member, router, registrar, self._tasks)
         self.recovery = Recovery(member, self.locator, router, self.bookkeeper)
         self._registrar = registrar
+        self._identity = IdentityCheck(node, member, self.bookkeeper, self._tasks)
+        Meetings(self._name, member, self.bookkeeper, self._tasks)
         self._fast = FastServer(node, {"work": self._work_fast, "append": self._append_fast})
         hand_over = HandOver(member, self.locator, router, node.ring)
         self._stay = node.ring.presence.before_leave(hand_over.run, essential=True)
@@ -85,11 +89,15 @@ class RingService:
     def _reply(self, reply: Callable[[bytes], object], outcomes: list[Outcome]) -> None:
         reply(pack_rows(*limited(outcomes, self._limit)))
 
-    def _append_fast(self, reply: Callable[[Any], object], _: str, replica: str, leader: str, rows: bytes) -> None:
+    def _append_fast(self, reply: Callable[[Any], object], sender: str, replica: str, leader: str, rows: bytes) -> None:
+        if sender in self.member.presence.admission.hidden:  # a stream begins with requests that are checked in full
+            self.member.check_sender(sender)
         self.member.receive(replica, Append(leader, rows), reply)
 
     async def answer(self, replica: str, request: PlainRequest) -> Any:
         """Answer a request of the protocol."""
+        if (turn := current_turn()) is not None:
+            self.member.check_sender(turn.peer.name)
         typed = unpack_request(request)
         return pack_reply(typed, await self.member.answer(replica, typed))
 
@@ -114,6 +122,10 @@ class RingService:
         """Call a method of another member, for one that cannot reach it."""
         return await self.member.calls.relay(name, method, timeout, arguments)
 
+    def compare(self, packed: bytes, *, is_first: bool) -> bytes:
+        """Take the marks of another member, and return this member's."""
+        return self._identity.answer(packed, is_first=is_first)
+
     # -- the end
 
     async def aclose(self) -> None:
@@ -123,6 +135,7 @@ class RingService:
         try:
             await self._before_close()
             self._fast.close()
+            await self._identity.tell_all()
             await self.member.aclose()
         finally:  # a slow disk may take longer than an actor has for its end
             await self._tasks.aclose()

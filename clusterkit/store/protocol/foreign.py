@@ -1,0 +1,69 @@
+"""Which members may work together when a ring has several stores. Pure.
+
+Two stores merge only if each has a quorum of its catalog in the ring. The replicas of a store without one may be arbitrarily
+old, and merging them would bring back keys that were deleted long ago. Stores that have merged count as one.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from clusterkit.store.protocol.quorum import has_quorum
+
+
+class Claim(NamedTuple):
+    """The store that a member knows."""
+
+    name: str
+    stores: frozenset[str] = frozenset()
+    """Its identity, and those of the stores that were merged into it. Empty if the member knows none."""
+    stamp: int = 0
+    voters: Sequence[str] = ()
+    """The voters of its catalog at that stamp."""
+    is_up: bool = True
+
+
+class Screening(NamedTuple):
+    """One member's decision about the others, by their names."""
+
+    hidden: frozenset[str] = frozenset()
+    """The members that it must not work with."""
+    refused: tuple[str, ...] = ()
+    """The running members whose store lacks its quorum while another store has one. It may be among them itself."""
+    foreign: frozenset[str] = frozenset()
+    """The running members that have another store than its own."""
+    missing: tuple[str, ...] = ()
+    """The voters of its own catalog that cannot be reached."""
+
+
+def screen(me: Claim, others: Sequence[Claim], reachable: Collection[str]) -> Screening:
+    """Decide with whom a member works. ``reachable`` has the replica ids that it can reach, including its own."""
+    claims = [claim for claim in (me, *others) if claim.stores]
+    families = _families({claim.stores for claim in claims})
+    if len(families) < 2:
+        return Screening()
+    groups = [[claim for claim in claims if claim.stores <= family] for family in families]
+    voters = [tuple(max(group, key=lambda claim: claim.stamp).voters) for group in groups]
+    quorate = {
+        c.name for group, its in zip(groups, voters, strict=True) if has_quorum((its,), reachable) for c in group
+    }
+    lacking = [claim for claim in claims if claim.name not in quorate]
+    refused = tuple(sorted(claim.name for claim in lacking if claim.is_up and quorate))
+    if not me.stores:
+        return Screening(frozenset(claim.name for claim in lacking if quorate), refused)
+    place = next(place for place, family in enumerate(families) if me.stores <= family)
+    own = {claim.name for claim in groups[place]}
+    foreign = frozenset(claim.name for claim in claims if claim.is_up and claim.name not in own)
+    if me.name in quorate:
+        return Screening(frozenset(claim.name for claim in lacking), refused, foreign)
+    # A member that publishes no store may follow the other one.
+    hidden = frozenset(claim.name for claim in others if claim.name not in own and (foreign or claim.stores))
+    return Screening(hidden, refused, foreign, tuple(voter for voter in voters[place] if voter not in reachable))
+
+
+def _families(stores: Collection[frozenset[str]]) -> list[frozenset[str]]:
+    """Join the sets that overlap."""
+    families: list[frozenset[str]] = []
+    for one in stores:
+        related = [family for family in families if family & one]
+        families = [*(family for family in families if not family & one), one.union(*related)]
+    return families
