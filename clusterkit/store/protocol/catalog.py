@@ -100,7 +100,7 @@ def losses_of(catalog: Replica | None) -> dict[str, Loss]:
     rows = {key: unpack_rows(entry.packed) for key in _keys(catalog, LOSS) if (entry := _entry(catalog, key))}
     return {
         key: Loss(at, partitions, tuple(members), key.removeprefix(LOSS).rpartition(" ")[0] or NO_QUORUM)
-        for key, (at, partitions, members) in rows.items()
+        for key, (at, partitions, members, *_) in rows.items()
     }
 
 
