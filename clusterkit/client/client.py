@@ -11,25 +11,25 @@ from clusterkit.actors.ref import Ref
 from clusterkit.client.actors import ClientActors, RelayKernel
 from clusterkit.client.locks import ClientLocks
 from clusterkit.client.stores import RemoteBackend
-from clusterkit.client.target import Cookie, Target
+from clusterkit.client.target import Cookie, Target, report_member_variables
 from clusterkit.client.topics import ClientTopics
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.jobs.constants import STORE
 from clusterkit.jobs.queue import JobQueue
 from clusterkit.keyed.actors import Actors
 from clusterkit.locks.jobs import Job
 from clusterkit.locks.lock import Lock
-from clusterkit.runtime import Uninterrupted
+from clusterkit.runtime import Uninterrupted, now
+from clusterkit.settings.node import find_network
 from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.store.store import Store
 from clusterkit.store.stores import StoreFactory
 from clusterkit.topics.topic import Topic
 from clusterkit.transport.base import Network
-from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 
 A = TypeVar("A", bound=GenServer)
@@ -51,8 +51,8 @@ class ClusterClient:
     moves to another when that one stops or does not answer.
     """
 
-    def __init__(self, target: Target, network: Network, config: Config) -> None:
-        self.config = config
+    def __init__(self, target: Target, network: Network) -> None:
+        self.config = target.config
         """The settings of this client."""
         self._target = target
         self._network = network
@@ -71,8 +71,9 @@ class ClusterClient:
     async def open(self) -> Self:
         """Connect to a member, and return the client.
 
-        Raises `NodeDown` immediately if no member is running, `AuthFailed` for a wrong cookie, and `VersionMismatch` if
-        all members are of a release that does not serve clients.
+        Raises `NodeDown` immediately if no member is running, `AuthFailed` for a wrong cookie, `WrongDatabase` if the
+        client names another database than the members have, `StoreError` if it cannot use the one that it names, and
+        `VersionMismatch` if all members are of a release that does not serve clients.
         """
         if self._has_begun:
             raise UsageError(f"{self!r} was opened before: call connect() again")
@@ -138,6 +139,19 @@ class ClusterClient:
         """Return the members that are alive, as the connected member sees them."""
         return [NodeId.parse(member) for member in await self._parts.kernel.connector.request("members")]
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether the client has a member now. Without one, each request waits for a member until its timeout."""
+        return self._opened is not None and self._opened.kernel.connector.is_connected
+
+    async def has_lost_members(self, *, is_silence_enough: bool) -> bool:
+        """Return whether a client without a member should become one. Not part of the public interface."""
+        if not (is_silence_enough or await self._target.may_start_ring()) or self.is_connected:
+            return False
+        if self._opened is None:
+            return True
+        return isinstance(await self._opened.kernel.connector.reconnect(now() + self.config.call_timeout), NodeDown)
+
     # -- what a node has too
 
     def store(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
@@ -186,6 +200,7 @@ def connect(
     tls: TLS | None = None,
     config: Config | None = None,
     network: Network | None = None,
+    database: str | None = None,
 ) -> ClusterClient:
     """Return a client of a running cluster: ``async with clusterkit.connect("shop") as shop``.
 
@@ -195,12 +210,32 @@ def connect(
     - ``seeds``: where members of the group run on other machines. Without it, CLUSTERKIT_SEEDS is read.
     - ``cookie``: the secret of the cluster. Without it, CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE is read. A group on
       this machine needs none, unless its members were given one.
-    - ``tls``, ``config`` and ``network``: as for `Node`.
+    - ``database``: the members' database. The client refuses members that have another one, and finds the members of a
+      group through a SQLite file, or through PostgreSQL with ``Config(discovery="database")``. The default is
+      CLUSTERKIT_DATABASE; ``""`` accepts any members.
+    - ``tls``, ``config`` and ``network``: as for `Node`, including their variables.
 
     Raises `ConfigError` for invalid arguments. `ClusterClient.open` lists the errors of connecting.
     """
+    client = new_client(target, seeds=seeds, cookie=cookie, tls=tls, config=config, network=network, database=database)
+    report_member_variables()
+    return client
+
+
+def new_client(
+    target: str | Iterable[str],
+    *,
+    seeds: Seeds = (),
+    cookie: Cookie | None = None,
+    tls: TLS | None = None,
+    config: Config | None = None,
+    network: Network | None = None,
+    database: str | None = None,
+) -> ClusterClient:
+    """Do what `connect` does, for a process that may become a member later and then uses the members' variables."""
     if tls is not None and network is not None:
         raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
     if config is not None and not isinstance(config, Config):
         raise ConfigError(f"config is {config!r:.80}: it must be a Config")
-    return ClusterClient(Target(target, seeds, cookie), network or TcpNetwork(tls), config or Config())
+    found = Target(target, seeds, cookie, database, config)
+    return ClusterClient(found, find_network(network, tls, found.variables))

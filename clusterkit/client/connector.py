@@ -5,15 +5,17 @@ Rules:
 - A request is sent again only if it certainly was not executed, or if repeating it cannot apply it twice (see
   `clusterkit.client.protocol`). Otherwise its caller gets the error, with ``executed="maybe"``.
 - Once an attempt may have been executed, every later error of the request says "maybe" too.
-- A client stays with the ring that it first connected to.
+- A client stays with the ring that it first connected to. If it names a database, it checks each new member against that.
 """
 
 import asyncio
+import logging
 from contextlib import suppress
 from math import inf
 from typing import Any
 
 from clusterkit.client.connection import Connection
+from clusterkit.client.database import check_database
 from clusterkit.client.protocol import DEDUPLICATED, HARMLESS, Hello
 from clusterkit.client.target import Target, unreachable
 from clusterkit.core.identity import format_host_port
@@ -21,23 +23,29 @@ from clusterkit.errors import (
     CallError,
     CallTimeout,
     ClusterError,
+    ConfigError,
     JoinError,
     LinkFull,
     MailboxFull,
     NodeDown,
     NoQuorum,
     StoreError,
+    WrongDatabase,
 )
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import Tasks, now, until
+from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.transport.base import Network
 from clusterkit.transport.racing import Address, connect_first
+
+logger = logging.getLogger("clusterkit.client")
 
 SLACK = 1.0
 """Seconds that a request waits beyond its timeout. The member's own error is more exact than a timeout here."""
 PAUSE = 0.1
 """Seconds between two attempts."""
+_SERVER_PAUSE = 0.5  # seconds between two attempts to connect that may each open a connection to PostgreSQL
 _MAX_REQUESTS = 1_000  # under way; the others wait here, in order
 _REFRESH = 10.0  # seconds between two requests for the members
 _MAX_FORMER = 8  # addresses that are kept of members which seem to be down: they may be beyond a network split
@@ -57,67 +65,79 @@ class Connector:
         self._target = target
         self._network = network
         self._dialling: asyncio.Task[ClusterError | None] | None = None
+        self._reported: Connection | None = None  # the connection after which a wrong database was last logged
         self._members: list[str] = []  # addresses, the latest first
+        self._pause = _SERVER_PAUSE if isinstance(target.database, PostgresUrl) else PAUSE
         self._window = asyncio.Semaphore(_MAX_REQUESTS)
 
     # -- connecting
 
     async def open(self) -> None:
-        """Connect for the first time. Only members that are starting or stopping are waited for."""
+        """Connect for the first time. Only members that are starting or stopping, or on this machine, are waited for."""
         deadline = now() + self.kernel.config.call_timeout
         while (error := await self._dial()) is not None:
-            if not (isinstance(error, JoinError) and error.retryable) or now() >= deadline:
+            is_expected = isinstance(error, NodeDown) and await self._target.has_local_members()
+            if not (is_expected or (isinstance(error, JoinError) and error.retryable)) or now() >= deadline:
                 raise error
-            await asyncio.sleep(PAUSE)
-        if self._target.has_seeds:
+            await asyncio.sleep(self._pause)
+        if self._target.has_other_machines:
             self.tasks.spawn(self._follow_members(), "members")
 
     async def _follow_members(self) -> None:
         """Keep the addresses of the members up to date, for a fail-over when the seeds are gone."""
         while True:
             await asyncio.sleep(_REFRESH)
-            if self.connection is not None and self.connection.is_usable:
+            if self.is_connected:
                 with suppress(ClusterError):
                     self._note_members(await self.request("members", urgent=True))
 
     def _note_members(self, alive: list[str]) -> None:
         self._members = list(dict.fromkeys([*alive, *self._members]))[: len(alive) + _MAX_FORMER]
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether there is a usable connection."""
+        return self.connection is not None and self.connection.is_usable
+
     async def current(self, deadline: float) -> Connection:
-        """Return a usable connection, and wait for a member until ``deadline``. Raises `NodeDown`."""
+        """Return a usable connection, and wait for a member until ``deadline``. Raises `NodeDown` and `WrongDatabase`."""
         error: ClusterError | None = None
         while True:
             self.kernel.home.check()
             if self.connection is not None and self.connection.is_usable:
                 return self.connection
+            if isinstance(error, WrongDatabase) and deadline != inf:  # a stream waits until its own members are back
+                raise WrongDatabase(str(error))
             if now() >= deadline:
                 raise unreachable(str(error) if error else f"no member of {self._target} answered in time")
-            if self._dialling is None or self._dialling.done():
-                self._dialling = self.tasks.spawn(self._dial(PAUSE if error else 0.0), "dial")
-            dialling = self._dialling
-            await asyncio.wait({dialling}, timeout=None if deadline == inf else deadline - now())
-            if dialling.done() and not dialling.cancelled():
-                error = dialling.result()
+            error = await self.reconnect(deadline, self._pause if error else 0.0) or error
+
+    async def reconnect(self, deadline: float, delay: float = 0.0) -> ClusterError | None:
+        """Try each member once, or share an attempt that is under way. Return its error if it fails before ``deadline``."""
+        if self._dialling is None or self._dialling.done():
+            self._dialling = self.tasks.spawn(self._dial(delay), "dial")
+        dialling = self._dialling
+        await asyncio.wait({dialling}, timeout=None if deadline == inf else deadline - now())
+        return dialling.result() if dialling.done() and not dialling.cancelled() else None
 
     async def _dial(self, delay: float = 0.0) -> ClusterError | None:
         """Try each member once. Return the error if none accepts this client."""
         await asyncio.sleep(delay)
-        former, config = self.connection, self.kernel.config
+        former = self.connection
         ring = self._target.group or (former.hello.ring if former else "")
         failures: dict[Address, Exception] = {}
         try:
-            addresses, keys = await self._target.find(self._members)
+            keys = await self._target.find(self._members)
         except ClusterError as error:
             return error
+        addresses = list(keys)
         if former is not None:
             former.retire("it is unreachable")
             addresses.sort(key=lambda address: address == (former.member.host, former.member.port))
 
         async def connect(host: str, port: int) -> Connection:
             try:
-                return await Connection.open(
-                    host, port, ring=ring, keys=keys, network=self._network, config=config, tasks=self.tasks
-                )
+                return await self._connect(host, port, ring, keys[host, port])
             except (OSError, ClusterError) as error:
                 failures[host, port] = error
                 raise OSError from None  # `connect_first` goes on to the next address only after this class
@@ -125,10 +145,27 @@ class Connector:
         try:
             self.connection, _ = await connect_first(addresses, connect)
         except OSError:
-            return self._explain(failures)
+            failure = self._explain(failures)
+            if isinstance(failure, WrongDatabase) and former is not None and former is not self._reported:
+                self._reported = former
+                logger.warning("%s", failure)
+            return failure
         self.hello = self.connection.hello
         self._note_members(self.hello.members)
         return None
+
+    async def _connect(self, host: str, port: int, ring: str, keys: tuple[bytes, ...]) -> Connection:
+        config = self.kernel.config
+        connection = await Connection.open(
+            host, port, ring=ring, keys=keys, network=self._network, config=config, tasks=self.tasks
+        )
+        try:
+            if self._target.database is not None:
+                await check_database(self._target.database, connection, config)
+        except BaseException:
+            connection.abort()
+            raise
+        return connection
 
     def _explain(self, failures: dict[Address, Exception]) -> ClusterError:
         """Return one error for all attempts. A refusal says more than a member that is not there, so its class counts."""
@@ -138,7 +175,10 @@ class Connector:
         )
         message = f"cannot connect to {self._target}: {reasons}"
         refusals = sorted((e for e in failures.values() if isinstance(e, JoinError)), key=lambda e: not e.retryable)
-        return type(refusals[0])(message) if refusals else unreachable(message)
+        if refusals:
+            return type(refusals[0])(message)
+        unchecked = (e for e in failures.values() if isinstance(e, ConfigError | StoreError | NoQuorum))
+        return next(unchecked, unreachable(message))  # the cause is then the database, not the members
 
     # -- requests
 
@@ -179,6 +219,10 @@ class Connector:
                     continue  # the member had no room for the reply
                 self._avoid_if_cut_off(connection, reply.error)
                 return reply.result()
+        except WrongDatabase as error:
+            if is_in_doubt:
+                raise NodeDown(str(error), executed="maybe", reason="unreachable") from None
+            raise
         except (CallError, NoQuorum, StoreError) as error:
             if is_in_doubt:
                 error.executed = "maybe"

@@ -1,29 +1,35 @@
-"""Where a client finds members, and the cookie for them."""
+"""Where a client finds members, the cookie for them, and the database that they must have."""
 
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
 
-from clusterkit.core.identity import NodeId
-from clusterkit.disk.local_group import running_groups, running_nodes
+from clusterkit.client.database import Recorded, recorded_members
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId, check_name
+from clusterkit.disk.local_group import held_slots, running_groups, running_nodes
 from clusterkit.errors import ConfigError, NodeDown
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
-from clusterkit.gossip.group import Group
+from clusterkit.gossip.group import with_port
 from clusterkit.runtime import in_thread, rng
+from clusterkit.settings.fields import read_config
+from clusterkit.settings.node import Cookie as Cookie  # noqa: PLC0414 - exported
+from clusterkit.settings.node import find_cookies, is_group_name
+from clusterkit.settings.variables import Variables, report_unknown, warn_once
+from clusterkit.store.sql.url import PostgresUrl, SqliteUrl, find_url, parse_url
 from clusterkit.transport.racing import Address
-from clusterkit.transport.secret_files import find_cookies, has_cookies
 from clusterkit.wire.proof import prepare_cookies
 
-Cookie = str | bytes | Sequence[str | bytes]
+Candidates = dict[Address, tuple[bytes, ...]]
+"""The addresses to try, in order, each with the keys to prove there."""
 
-
-class Candidates(NamedTuple):
-    """The addresses to try, in order, and the keys to prove."""
-
-    addresses: list[Address]
-    keys: tuple[bytes, ...]
+_OF_MEMBERS = {
+    "ADDRESS": "a client has no address",
+    "LISTEN": "a client does not listen",
+    "ADVERTISE": "a client does not listen",
+    "STATE_DIR": "a client keeps no state",
+}
 
 
 def unreachable(message: str) -> NodeDown:
@@ -31,30 +37,57 @@ def unreachable(message: str) -> NodeDown:
     return NodeDown(message, reason="unreachable")
 
 
-class Target:
-    """The first argument of `connect`, with its seeds and its cookie. Raises `ConfigError` for invalid ones."""
+def report_member_variables() -> None:
+    """Warn, once in each process, about the variables that only a member can apply."""
+    variables = Variables(os.environ)
+    for name, reason in _OF_MEMBERS.items():
+        variables.reject(name, reason)
+    if os.environ.get("CLUSTERKIT_EXPECTED_MACHINES", "").strip():
+        warn_once("CLUSTERKIT_EXPECTED_MACHINES is not used: a client never creates a store")
 
-    def __init__(self, target: str | Iterable[str], seeds: Seeds, cookie: Cookie | None) -> None:
-        is_group = isinstance(target, str) and "@" not in target and ":" not in target
+
+class Target:
+    """The arguments of `connect`, completed from the environment. Raises `ConfigError` for invalid ones."""
+
+    def __init__(
+        self,
+        target: str | Iterable[str],
+        seeds: Seeds,
+        cookie: Cookie | None,
+        database: str | None = None,
+        config: Config | None = None,
+    ) -> None:
+        is_group = is_group_name(target)
         if seeds and not is_group:
             raise ConfigError("seeds= is for a group, as in connect('shop', seeds=[...]): list all addresses first")
         if not isinstance(target, Iterable) or isinstance(target, bytes):
             raise ConfigError(f"connect takes the name of a group, an address or a list of them, not {target!r:.80}")
-        group = Group.of(str(target), seeds, os.environ) if is_group else None
-        self.group = group.name if group else ""
-        self._seeds = group.seeds if group else check_seeds([target] if isinstance(target, str) else target)
-        if group is None and not self._seeds:
-            raise ConfigError("connect got an empty list: give at least one address, such as '10.0.0.1:7022'")
-        if cookie is None and has_cookies(os.environ):
-            cookie = find_cookies(os.environ)
-        if cookie is None and self._seeds:
+        report_unknown(os.environ)
+        variables = self.variables = Variables(os.environ)
+        self.config = read_config(variables.file, os.environ, {}, base=config or Config(), defaults={})
+        self.database = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
+        if is_group:
+            self.group, self._seeds = check_name(str(target), "group"), _group_seeds(seeds, variables)
+            if variables.get("RING") != self.group:
+                variables.reject("RING", f"the ring of a group has the group's name, {self.group!r}")
+        else:
+            self.group, self._seeds = "", check_seeds([target] if isinstance(target, str) else target)
+            variables.reject("RING", "a client that is given addresses uses the ring that it finds there")
+            if not self._seeds:
+                raise ConfigError("connect got an empty list: give at least one address, such as '10.0.0.1:7022'")
+        self._discovers = is_group and self.config.discovery == "database"
+        if self._discovers and self.database is None:
+            raise ConfigError("discovery='database' needs a database: give database=, or set CLUSTERKIT_DATABASE")
+        self._cookie = cookie
+        cookies, self._cookie_files = find_cookies(cookie, variables)
+        if cookies is None and self.has_other_machines:
             raise ConfigError(f"no cookie for {self}: give connect(..., cookie=...), or set CLUSTERKIT_COOKIE")
-        self._keys = () if cookie is None else prepare_cookies(cookie)
+        self._keys = () if cookies is None else prepare_cookies(cookies)
 
     @property
-    def has_seeds(self) -> bool:
+    def has_other_machines(self) -> bool:
         """Whether members may be on other machines."""
-        return bool(self._seeds)
+        return bool(self._seeds) or (self._discovers and isinstance(self.database, PostgresUrl))
 
     def __str__(self) -> str:
         if self.group or callable(self._seeds):
@@ -62,27 +95,68 @@ class Target:
         return f"the cluster at {', '.join(self._seeds)}"
 
     async def find(self, members: Sequence[str]) -> Candidates:
-        """Look for members now. ``members`` are those that an earlier connection has named. Raises `NodeDown`."""
-        local, cookie = await in_thread(partial(running_nodes, self.group)) if self.group else ([], b"")
-        rng("client").shuffle(local)  # so that the clients of a machine spread over its workers
-        if not self._seeds:
-            if not local:
-                raise unreachable(await self._nothing_runs())
-            return Candidates(_parsed(local), self._keys or prepare_cookies(cookie))
-        found = await find_addresses(self._seeds)
-        addresses = [*_parsed(local), *((seed.host, seed.port) for seed in found.addresses), *_parsed(members)]
-        if not addresses:
-            reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "it has no seeds"
-            raise unreachable(f"no address of {self} is known: {reasons}")
-        return Candidates(list(dict.fromkeys(addresses)), self._keys)
+        """Look for members now. ``members`` are those that an earlier connection has named.
 
-    async def _nothing_runs(self) -> str:
+        Raises `NodeDown` if there is no address to try, and the errors of the database if that cannot be read.
+        """
+        if self._cookie_files is not None:
+            with suppress(ConfigError):  # the files may be in the middle of a rotation
+                cookies, _ = await in_thread(partial(find_cookies, self._cookie, self.variables))
+                self._keys = prepare_cookies(cookies or ())
+        local, cookie = await in_thread(partial(running_nodes, self.group)) if self.group else ([], b"")
+        recorded = await self._recorded()
+        candidates: Candidates = {}
+        for listed, secret in ((local, cookie), recorded):
+            rng("client").shuffle(listed)  # so that clients spread over the members
+            if keys := self._keys or (prepare_cookies(secret) if secret else ()):
+                candidates |= {address: keys for address in _parsed(listed) if address not in candidates}
+        if self._seeds:
+            found = await find_addresses(self._seeds)
+            addresses = [*((seed.host, seed.port) for seed in found.addresses), *_parsed(members)]
+            candidates |= dict.fromkeys(addresses, self._keys)
+            if not candidates:
+                reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "it has no seeds"
+                raise unreachable(f"no address of {self} is known: {reasons}")
+        if not candidates:
+            raise unreachable(await self._nothing_found())
+        return candidates
+
+    async def _recorded(self) -> Recorded:
+        if self.database is not None and self.group and (self._discovers or isinstance(self.database, SqliteUrl)):
+            return await recorded_members(self.database, self.group, self.config)
+        return Recorded([], None)
+
+    async def has_local_members(self) -> bool:
+        """Return whether a member runs on this machine, even one that is starting, stopping or too busy to answer."""
+        return bool(self.group) and await in_thread(partial(held_slots, self.group)) > 0
+
+    async def may_start_ring(self) -> bool:
+        """Return whether a process that reaches no member can become one without leaving running members behind.
+
+        With seeds that is never certain. Members that share a SQLite file with it stay correct through that file.
+        """
+        if self._seeds or await self.has_local_members():
+            return False
+        return not (self.has_other_machines and (await self._recorded()).addresses)
+
+    async def _nothing_found(self) -> str:
+        if await self.has_local_members():
+            return f"a member of {self} runs on this machine, but has not announced its address yet"
+        if self.has_other_machines:
+            return f"{self.database} knows no running member of {self} that this machine can dial"
         others = await in_thread(running_groups)
         hint = f" (running groups: {', '.join(others)})" if others else ""
         return (
             f"no member of {self} runs on this machine for this user{hint}."
             f" Start one with Node({self.group!r}), or give seeds= and a cookie for other machines"
         )
+
+
+def _group_seeds(seeds: Seeds, variables: Variables) -> Seeds:
+    seeds = seeds or [seed for part in (variables.get("SEEDS") or "").split(",") if (seed := part.strip())]
+    if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
+        seeds = [with_port(seed) for seed in seeds]
+    return check_seeds(seeds)
 
 
 def _parsed(members: Iterable[str]) -> list[Address]:

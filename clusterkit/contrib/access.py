@@ -3,22 +3,25 @@
 With the role "auto", a process is a client until it serves, and a member from then on. So web workers form the ring, and
 management commands and task processes leave it alone. Each back end says what serving means for its library.
 
-A process that finds no member becomes the first one, so that a command also works while the site is down. With seeds that
-is allowed only for a process that may serve: for any other, the members are more likely unreachable than stopped, and a
-ring of its own would swallow its writes.
+A process that has evidence that no member is running becomes the first one, so that a command also works while the site is
+down. Silence is no such evidence: the members may be unreachable, and a ring of its own would swallow the command's writes.
+A web worker needs no evidence, because it is about to become a member anyway.
 """
 
+import asyncio
+import logging
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, TypeAlias, TypeVar, Unpack, get_args
 
 from clusterkit.client.client import ClusterClient
-from clusterkit.disk.local_group import running_nodes
-from clusterkit.errors import ConfigError
+from clusterkit.client.target import report_member_variables
+from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.forks import give_up_in_children
 from clusterkit.node import Node
-from clusterkit.runtime import in_thread, now
+from clusterkit.runtime import machine_time
 from clusterkit.sync import loop
 from clusterkit.sync.shared import Settings, SharedNode
 
@@ -26,7 +29,12 @@ T = TypeVar("T")
 Role: TypeAlias = Literal["auto", "member", "client"]
 Cluster: TypeAlias = Node | ClusterClient
 
-_LOOK_INTERVAL = 0.5  # seconds between two looks of a busy client at the members on its machine
+logger = logging.getLogger("clusterkit.contrib")
+
+_LOOK_INTERVAL = (
+    0.25  # seconds between two checks whether a request of a client is waiting for members that have stopped
+)
+_JOIN_INTERVAL = 10.0  # seconds between two attempts to join in the background
 
 
 class Serving:
@@ -48,7 +56,8 @@ class Serving:
 class Access:
     """One back end's way to a group. It opens nothing before its first use, and may be used from any thread.
 
-    CLUSTERKIT_ROLE overrides ``role``, because all processes of a project usually share their settings.
+    CLUSTERKIT_ROLE overrides ``role``, because all processes of a project usually share their settings. ``may_serve``
+    says whether this process is a web worker, even if it has not served yet.
     """
 
     def __init__(
@@ -59,46 +68,72 @@ class Access:
         serving: Serving | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        variable = os.environ.get("CLUSTERKIT_ROLE") or None
+        variable = os.environ.get("CLUSTERKIT_ROLE", "").strip() or None
         for name, value in (("role", role), ("CLUSTERKIT_ROLE", variable)):
             if value is not None and value not in get_args(Role):
                 raise ConfigError(f"{name} is {value!r:.80}: it must be 'auto', 'member' or 'client'")
         self.serving = serving or Serving()
         self._role = variable or role or "auto"
+        if self._role == "client":
+            report_member_variables()
         self._may_serve = may_serve
-        self._has_seeds = bool(settings.get("seeds") or os.environ.get("CLUSTERKIT_SEEDS"))
+        self._group = group
         self._share = partial(SharedNode, group, **settings)
         self._shared: SharedNode | None = self._share()
         self.node: Node | None = None
         """The node that was used last, which may have closed since."""
-        self._next_look = 0.0
-        self._had_local_members = False
+        self._next_join = 0.0
+        self._join_failure = ""
 
     async def cluster(self) -> Cluster:
         """Return the node or the client of this process. On the background loop only."""
         shared = self._shared = self._shared or self._share()
         if self._role == "client":
             return await shared.client()
-        if self._role == "member" or self.serving.has_begun or shared.is_member:
+        if self._role == "member" or self.serving.has_begun:
             return await shared.node()
-        if self._has_seeds:
-            return await (shared.node_or_client() if self._may_serve() else shared.client())
-        return await (shared.node() if await self._has_lost_members(shared.group) else shared.node_or_client())
-
-    async def _has_lost_members(self, group: str) -> bool:
-        """Return whether the members on this machine have all stopped, as during a deploy."""
-        if now() < self._next_look:
-            return False
-        self._next_look = now() + _LOOK_INTERVAL
-        members, _ = await in_thread(partial(running_nodes, group))
-        had_members, self._had_local_members = self._had_local_members, bool(members)
-        return had_members and not members
+        return await shared.node_or_client(self._may_serve)
 
     async def apply(self, work: Callable[[Cluster], Awaitable[T]]) -> T:
         """Await ``work`` with the node or the client. On the background loop only."""
         cluster = await self.cluster()
         self.node = cluster if isinstance(cluster, Node) else None
-        return await work(cluster)
+        if self.node is not None or self._role == "client":
+            return await work(cluster)
+        watching = loop.spawn(self._replace_stopped_members(), "watch")
+        try:
+            return await work(cluster)
+        finally:
+            watching.cancel()
+
+    async def _replace_stopped_members(self) -> None:
+        """Become a member if the last one stops during a request of the client, which then fails over to this process."""
+        with suppress(ClusterError):  # the request fails too, and the next one reports the cause
+            while True:
+                await asyncio.sleep(_LOOK_INTERVAL)
+                if isinstance(await self.cluster(), Node):
+                    return
+
+    def join_soon(self) -> None:
+        """Begin to join, unless the role is "client". It may be called for each request: it neither blocks nor raises."""
+        is_member = self._shared is not None and self._shared.is_member
+        if self._role != "client" and not is_member and machine_time() >= self._next_join:
+            self._next_join = machine_time() + _JOIN_INTERVAL
+            try:
+                loop.start(self._join())
+            except ClusterError as error:
+                self._report(error)
+
+    async def _join(self) -> None:
+        try:
+            await self.cluster()
+        except ClusterError as error:
+            self._report(error)
+
+    def _report(self, error: ClusterError) -> None:
+        if str(error) != self._join_failure:
+            logger.warning("this worker cannot join the group %r: %s", self._group, error)
+        self._join_failure = str(error)
 
     def run(self, work: Callable[[Cluster], Awaitable[T]]) -> T:
         """Block until `apply` has ended. Like a Redis client, it may also block a running event loop."""

@@ -89,7 +89,7 @@ class Listener:
         has_failed = False
         while True:
             try:
-                await self._access.apply(self._listen)
+                await self._listen(await self._access.cluster())
                 has_failed = False
             except UsageError as error:  # the node is closed, as at the exit of the process
                 self._current = None

@@ -1,46 +1,45 @@
-"""The Django process that the cache and the channel layer run in: its settings, and whether it serves."""
+"""The Django process that the cache and the channel layer run in. It joins its groups when it handles a request."""
 
-import sys
-from collections.abc import Iterator, Mapping
+import logging
+from collections.abc import Mapping
 from typing import Any
 
-from django import conf
 from django.core.signals import request_finished, request_started
+from django.urls import get_urlconf
 
 from clusterkit.contrib.access import Access, Role, Serving
 from clusterkit.errors import ConfigError
-from clusterkit.sync.shared import Settings
+from clusterkit.sync.django_settings import configured_backends
+from clusterkit.sync.servers import runs_web_server
+
+logger = logging.getLogger("clusterkit.contrib")
 
 _serving = Serving()
-request_started.connect(_serving.begin)
-request_finished.connect(_serving.begin)  # Django may import this module in the middle of the first request
+_joining: dict[tuple[str, Role | None], Access | None] = {}  # by group and role; None if the settings are invalid
 
 
 def django_access(group: str, role: Role | None, settings: Mapping[str, Any]) -> Access:
-    """Return the access of a back end that becomes a member when its process handles a request.
-
-    Django creates each back end on first use, and the node must not depend on which one that is. So every back end passes on
-    the node settings of all others in its group.
-    """
-    merged = dict(settings)
-    for options in _options_in_project(group):
-        for name in options.keys() & Settings.__annotations__.keys():
-            if merged.setdefault(name, options[name]) != options[name]:
-                raise ConfigError(f"CACHES and CHANNEL_LAYERS give the group {group!r} different values of {name!r}")
-    return Access(group, role, _has_loaded_application, _serving, **merged)
+    """Return the access of a back end that becomes a member when its process handles a request."""
+    return Access(group, role, runs_web_server, _serving, **settings)
 
 
-def _options_in_project(group: str) -> Iterator[Mapping[str, Any]]:
-    if not conf.settings.configured:
-        return
-    for cache in conf.settings.CACHES.values():
-        if cache.get("BACKEND") == "clusterkit.contrib.django.Cache" and cache.get("LOCATION") == group:
-            yield cache.get("OPTIONS", {})
-    for layer in getattr(conf.settings, "CHANNEL_LAYERS", {}).values():
-        options = layer.get("CONFIG", {})
-        if layer.get("BACKEND") == "clusterkit.contrib.channels.ChannelLayer" and options.get("group") == group:
-            yield options
+def _join_groups(**_: Any) -> None:
+    """Begin to join the groups in the settings, so that this worker holds its share of the data even if it uses none."""
+    for path, group, options in configured_backends():
+        if path.startswith("clusterkit.contrib.") and isinstance(group, str):
+            key = group, options.get("role")
+            if key not in _joining:
+                try:
+                    _joining[key] = django_access(*key, {})
+                except ConfigError as error:  # the requests that use the back end raise it
+                    logger.warning("this worker cannot join the group %r: %s", group, error)
+                    _joining[key] = None
+            if (access := _joining[key]) is not None:
+                access.join_soon()
 
 
-def _has_loaded_application() -> bool:
-    return "django.core.wsgi" in sys.modules or "django.core.asgi" in sys.modules
+for _signal in (request_started, request_finished):
+    _signal.connect(_serving.begin)
+    _signal.connect(_join_groups)
+if get_urlconf() is not None:  # Django sets it for each request, so this module is being imported in the middle of one
+    _serving.begin()

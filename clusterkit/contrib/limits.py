@@ -20,6 +20,7 @@ from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.runtime import wall_time
 from clusterkit.store.names import check_store
 from clusterkit.store.store import Store
+from clusterkit.sync.servers import runs_web_server
 
 T = TypeVar("T")
 Work: TypeAlias = Callable[[Store], Awaitable[T]]
@@ -38,7 +39,7 @@ class _Limits:
         options = query | options
         self._store: str = options.pop("store", "limits")
         check_store(self._store, 1)
-        self.access = Access(parts.netloc, options.pop("role", None), lambda: True, **options)
+        self.access = Access(parts.netloc, options.pop("role", None), runs_web_server, **options)
 
     def run(self, work: Work[T], *, is_hit: bool = False) -> T:
         if is_hit:

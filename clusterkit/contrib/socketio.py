@@ -19,8 +19,8 @@ from socketio.async_pubsub_manager import AsyncPubSubManager
 from clusterkit.contrib.access import Access, Cluster, Role
 from clusterkit.contrib.broadcast import MAX_MESSAGE, Listener, publish
 from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, UsageError
-from clusterkit.forks import give_up_in_children
 from clusterkit.sync import loop
+from clusterkit.sync.servers import runs_web_server
 from clusterkit.sync.shared import Settings
 from clusterkit.topics.names import check_topic, is_pattern
 
@@ -40,7 +40,7 @@ class _Channel:
         self._is_full = False
         self.waiting: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self.wake: Callable[[], object] = lambda: None
-        self._access = Access(group, role, lambda: not write_only, **settings)
+        self._access = Access(group, role, lambda: not write_only and runs_web_server(), **settings)
 
     def listen(self) -> None:
         """Subscribe, and block until that is done: the client that is connecting must not miss the next event."""
@@ -98,15 +98,19 @@ class _ManagerBase:
     ) -> None:
         super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)  # type: ignore[call-arg]
         self._channel = _Channel(group, channel, role, write_only, settings)
-        give_up_in_children(self)
 
-    def give_up(self) -> None:
-        """Take a new identity in a forked child.
+    @property
+    def host_id(self) -> str:
+        """The identity of this manager in this process.
 
-        A manager ignores messages with its own ``host_id``, which the workers of ``gunicorn --preload`` would otherwise
-        share.
+        A manager ignores messages with its own ``host_id``, which forked workers would otherwise share. It contains the
+        process id, because uWSGI runs no fork hooks.
         """
-        self.host_id = os.urandom(16).hex()  # noqa: TID251 - there is no event loop here
+        return f"{self._host_id}-{os.getpid()}"
+
+    @host_id.setter
+    def host_id(self, value: str) -> None:
+        self._host_id = value
 
 
 class Manager(_ManagerBase, PubSubManager):

@@ -1,5 +1,6 @@
 """`app` checks its arguments and builds the dashboard. Starlette is imported only then."""
 
+import os
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -8,7 +9,7 @@ from clusterkit.dashboard.connection import Connection, Dialer, NodeConnection, 
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.node import Node
-from clusterkit.transport.tls import TLS
+from clusterkit.transport.tls import TLS, find_tls
 
 if TYPE_CHECKING:
     from clusterkit.dashboard.server import Dashboard
@@ -51,7 +52,7 @@ def app(
             raise ConfigError("seeds, cookie and tls need a group or an address, as in app('shop', ...)")
         connection = NodeConnection(target)
     else:
-        connection = RemoteConnection(_dialer(Target(target, seeds, cookie), tls))
+        connection = RemoteConnection(_dialer(Target(target, seeds, cookie), tls or find_tls(os.environ)))
     try:
         from clusterkit.dashboard.access import Access  # noqa: PLC0415
         from clusterkit.dashboard.server import Dashboard  # noqa: PLC0415
@@ -62,7 +63,7 @@ def app(
 
 def _dialer(target: Target, tls: TLS | None) -> Dialer:
     async def find() -> list[dict[str, Any]]:
-        addresses, keys = await target.find(())
-        return [{"host": host, "port": port, "cookie": keys, "tls": tls} for host, port in addresses]
+        found = await target.find(())
+        return [{"host": host, "port": port, "cookie": keys, "tls": tls} for (host, port), keys in found.items()]
 
     return find

@@ -11,9 +11,10 @@ from clusterkit.client import client
 from clusterkit.client.target import Cookie
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import UsageError
+from clusterkit.errors import ClusterError, UsageError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.keyed.options import ActorOptions, Save
+from clusterkit.settings.node import resolve_settings
 from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.sync import loop
@@ -95,14 +96,16 @@ class _Features:
 
 
 class Node(_Features):
-    """A member of a group, for synchronous code. It takes the settings of `clusterkit.Node`.
+    """A member of a group, for synchronous code. It takes the settings and variables of `clusterkit.Node`.
 
     Create it at module level. It opens on first use in each process, even after a fork, and closes when the process exits.
     It may be used from any thread that does not run an event loop. All `Node` objects and back ends of one group in a
     process share one member, so they must not be given different settings.
     """
 
-    def __init__(self, group: str, **settings: Unpack[Settings]) -> None:
+    def __init__(self, group: str | None = None, **settings: Unpack[Settings]) -> None:
+        if group is None:
+            group = resolve_settings(None, **settings).address
         self._shared = SharedNode(group, **settings)
         super().__init__(self._shared.node)
 
@@ -130,6 +133,20 @@ class Node(_Features):
     def id(self) -> NodeId:
         """The name, address and incarnation of the member in this process."""
         return self._get(lambda member: member.id)
+
+    @property
+    def ready(self) -> bool:
+        """Whether the member in this process has joined and can use its storage. See `why_not_ready`."""
+        return not self.why_not_ready
+
+    @property
+    def why_not_ready(self) -> str:
+        """Why the member is not ready; empty if it is. Like any other use, this opens the node, but it does not raise."""
+        loop.check_may_block()
+        try:
+            return self._get(lambda member: member.why_not_ready)
+        except ClusterError as error:
+            return str(error)
 
     def members(self) -> list[NodeId]:
         """Return the members that are alive, as this one sees them."""
@@ -237,9 +254,18 @@ def connect(
     cookie: Cookie | None = None,
     tls: TLS | None = None,
     config: Config | None = None,
+    database: str | None = None,
 ) -> Client:
     """Return a blocking client: ``with clusterkit.sync.connect("shop") as shop``. See `clusterkit.connect`."""
-    make = partial(client.connect, _reusable(target), seeds=_reusable(seeds), cookie=cookie, tls=tls, config=config)
+    make = partial(
+        client.connect,
+        _reusable(target),
+        seeds=_reusable(seeds),
+        cookie=cookie,
+        tls=tls,
+        config=config,
+        database=database,
+    )
     make()  # reports invalid arguments now, and opens nothing
     return Client(make)
 

@@ -19,6 +19,7 @@ from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import UsageError
 from clusterkit.forks import run_in_children
+from clusterkit.sync.servers import check_threads
 
 T = TypeVar("T")
 Closer = Callable[[], Awaitable[object]]
@@ -69,7 +70,7 @@ class _Process:
     def start(self) -> _Background:
         with self._starting:
             if self.background is None:
-                _check_threads()
+                check_threads()
                 self.background = _Background()
                 # A child of `multiprocessing` runs these finalizers, but no `atexit` functions.
                 if (util := sys.modules.get("multiprocessing.util")) is not None:
@@ -87,16 +88,6 @@ class _Process:
             self._inherited.append(self.background)
         self.background = None
         self._starting = threading.Lock()
-
-
-def _check_threads() -> None:
-    monkey = sys.modules.get("gevent.monkey")
-    patcher = sys.modules.get("eventlet.patcher")
-    if (monkey and monkey.is_module_patched("threading")) or (patcher and patcher.is_monkey_patched("thread")):
-        raise UsageError(
-            "clusterkit.sync needs a real thread, but gevent or eventlet has patched the threading module."
-            " Use a worker class with threads or processes"
-        )
 
 
 _process = _Process()
@@ -191,6 +182,11 @@ def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
         call.cancel()
         raise
     return call.result()
+
+
+def start(work: Coroutine[Any, Any, object]) -> None:
+    """Begin a coroutine on the background loop, from any thread, and do not wait for it. It must handle its own errors."""
+    _Call(work, lambda: None).start()
 
 
 async def arun(work: Coroutine[Any, Any, T]) -> T:

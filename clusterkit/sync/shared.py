@@ -4,12 +4,13 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import AsyncExitStack
 from typing import Any, Generic, Protocol, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
 
-from clusterkit.client.client import ClusterClient, connect
+from clusterkit.client.client import ClusterClient, new_client
+from clusterkit.client.target import Cookie, unreachable
 from clusterkit.config import Config
 from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.forks import run_in_children
@@ -17,6 +18,7 @@ from clusterkit.gossip.detection import STALL_KEY
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.node import Node
 from clusterkit.sync import loop
+from clusterkit.sync.django_settings import configured_backends
 from clusterkit.transport.tls import TLS
 
 T = TypeVar("T")
@@ -25,13 +27,15 @@ logger = logging.getLogger("clusterkit.sync")
 MAX_STALL = 15
 """Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter
 lock stops its loop, and the program cannot avoid that. A process that has ended is still noticed immediately."""
+_CLIENT_SETTINGS = frozenset({"seeds", "cookie", "tls", "config", "database"})
 
 
 class Settings(TypedDict, total=False):
     """The keyword arguments of `Node`."""
 
     listen: str | None
-    cookie: str | bytes | Sequence[str | bytes] | None
+    advertise: str | None
+    cookie: Cookie | None
     tls: TLS | None
     config: Config | None
     state_dir: str | os.PathLike[str] | None
@@ -104,10 +108,11 @@ class _Group:
         self.users: WeakSet[SharedNode] = WeakSet()
         self.node = Lazy(self._open_node)
         self.client = Lazy(self._connect)
+        self._former_clients: list[Lazy[ClusterClient]] = []  # their requests and subscriptions may still be under way
         self.setups: dict[Hashable, Callable[[Node], Awaitable[object]]] = {}
 
     async def _open_node(self) -> Node:
-        node = await Node(self.name, **self.settings).open()
+        node = await Node(self.name, **self._current_settings()).open()
         node.ring.presence.put(STALL_KEY, MAX_STALL)
         for setup in list(self.setups.values()):
             try:
@@ -116,34 +121,61 @@ class _Group:
                 logger.exception("could not set up the node %s", node.id.name)
         return node
 
+    def new_client(self) -> ClusterClient:
+        settings = self._current_settings()
+        return new_client(self.name, **{key: settings[key] for key in settings.keys() & _CLIENT_SETTINGS})
+
     async def _connect(self) -> ClusterClient:
-        settings = {key: value for key, value in self.settings.items() if key in ("seeds", "cookie", "tls", "config")}
-        return await connect(self.name, **settings)
+        return await self.new_client().open()
+
+    def _current_settings(self) -> dict[str, Any]:
+        """Return the settings, including those that Django has loaded since the last user was added."""
+        with _groups.lock:
+            self.settings = _with_django_settings(self.name, self.settings)
+            return self.settings
 
     async def aclose(self) -> None:
-        try:
-            await self.client.aclose()
-        finally:
-            await self.node.aclose()
+        async with AsyncExitStack() as steps:
+            steps.push_async_callback(self.node.aclose)
+            for client in (self.client, *self._former_clients):
+                steps.push_async_callback(client.aclose)
 
     def add(self, user: "SharedNode", settings: dict[str, Any]) -> None:
         if not self.users and not self.node.is_used:
             self.settings = {}
+        settings = _with_django_settings(self.name, settings)
         for key, value in settings.items():
             if key in self.settings and self.settings[key] != value:
-                problem = f"was given two different values of {key}="
-            elif key not in self.settings and self.node.is_used:
-                problem = f"is already open without {key}="
-            else:
-                continue
-            raise ConfigError(  # without the values, which may be secrets
-                f"the node of {self.name!r} {problem}. A process has one node per group: give the same settings to"
-                " clusterkit.sync.Node and to every back end"
-            )
-        if not settings.keys() <= self.settings.keys() or not self.users:
+                raise _conflict(self.name, f"was given two different values of {key}=")
+            if key not in self.settings and self.node.is_used:
+                raise _conflict(self.name, f"is already open without {key}=")
+        added = settings.keys() - self.settings.keys()
+        if added or not self.users:
             Node(self.name, **(self.settings | settings))  # reports invalid settings now, and opens nothing
-        self.settings |= settings
+        self.settings = self.settings | settings
         self.users.add(user)
+        if added & _CLIENT_SETTINGS and self.client.is_used:  # it may be connected to a ring with another database
+            self._former_clients.append(self.client)
+            self.client = Lazy(self._connect)
+
+
+def _with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
+    """Add the settings that the caches and channel layers of a Django project give to a group."""
+    merged = dict(settings)
+    for backend in configured_backends():
+        if backend.group == group:
+            given: Any = {key: value for key, value in backend.options.items() if key in Settings.__annotations__}
+            for key, value in _normalized(given).items():
+                if merged.setdefault(key, value) != value:
+                    raise _conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
+    return merged
+
+
+def _conflict(group: str, problem: str) -> ConfigError:
+    return ConfigError(  # without the values, which may be secrets
+        f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
+        " clusterkit.sync.Node and to every back end"
+    )
 
 
 class _Groups:
@@ -170,7 +202,7 @@ def _normalized(settings: Settings) -> dict[str, Any]:
         if isinstance(value, list | tuple | Iterator):
             given[key] = list(value)
         else:
-            given[key] = os.fspath(value) if isinstance(value, os.PathLike) else value
+            given[key] = os.fspath(value) if isinstance(value, os.PathLike) and key != "cookie" else value
     return {key: value for key, value in given.items() if value is not None and (key, value) != ("seeds", [])}
 
 
@@ -209,12 +241,22 @@ class SharedNode:
         """Whether the node is open or opening in this process."""
         return self._group.node.is_used
 
-    async def node_or_client(self) -> Node | ClusterClient:
-        """Return the node if this process is a member, otherwise the client. If no member is running, become the first one."""
-        if not self.is_member:
-            with suppress(NodeDown):
-                return await self.client()
-        return await self.node()
+    async def node_or_client(self, may_serve: Callable[[], bool] = lambda: False) -> Node | ClusterClient:
+        """Return the node if this process is a member, otherwise the client. If no member is running, become the first one.
+
+        Members that do not answer may still be running, so that raises `NodeDown`, unless this process ``may_serve``.
+        """
+        if self.is_member:
+            return await self.node()
+        try:
+            client = await self.client()
+        except NodeDown as error:
+            if await self._group.new_client().has_lost_members(is_silence_enough=may_serve()):
+                return await self.node()
+            raise unreachable(f"{error}. To let this process join anyway, set CLUSTERKIT_ROLE=member") from None
+        if not client.is_connected and await client.has_lost_members(is_silence_enough=may_serve()):
+            return await self.node()
+        return client
 
     def on_open(self, key: Hashable, setup: Callable[[Node], Awaitable[object]]) -> None:
         """Await ``setup(node)`` on the background loop in each process that opens it, and now if it is open.

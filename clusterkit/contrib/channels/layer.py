@@ -1,5 +1,6 @@
 """`ChannelLayer`: checks and packs messages in the caller's thread, and hands them to the `Exchange` of its process."""
 
+import os
 import re
 from collections.abc import Mapping
 from functools import partial
@@ -15,7 +16,6 @@ from clusterkit.contrib.channels.exchange import Exchange, Options, process_of
 from clusterkit.contrib.django_process import django_access
 from clusterkit.core.checks import check_count, check_seconds
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.forks import give_up_in_children
 from clusterkit.runtime import entropy
 from clusterkit.sync import loop
 from clusterkit.sync.shared import Settings
@@ -57,22 +57,28 @@ class ChannelLayer(BaseChannelLayer):
         self.group_expiry = group_expiry
         self._access = django_access(group, role, settings)
         self._options = Options(prefix, expiry, group_expiry, self.get_capacity)
-        self._exchange = Exchange(self._access, self._options)
-        self._is_open = False
-        give_up_in_children(self)
+        self._start_afresh()
 
-    def give_up(self) -> None:
-        """Start afresh, because the channels belong to the parent of this forked process."""
-        self._exchange = Exchange(self._access, self._options)
+    def _start_afresh(self) -> None:
+        self._own_exchange = Exchange(self._access, self._options)
         self._is_open = False
+        self._pid = os.getpid()
+
+    @property
+    def _exchange(self) -> Exchange:
+        """The state of this process: inherited channels belong to its parent. uWSGI forks without running fork hooks."""
+        if self._pid != os.getpid():
+            self._start_afresh()
+        return self._own_exchange
 
     async def new_channel(self, prefix: str = "specific") -> str:
         """Return the name of a new channel that only this process can read."""
+        exchange = self._exchange
         if not self._is_open:
             self._access.serving.begin()
-            await self._access.arun(self._exchange.open)
+            await self._access.arun(exchange.open)
             self._is_open = True
-        return f"{prefix}.{self._exchange.id}!{entropy(12).hex()}"
+        return f"{prefix}.{exchange.id}!{entropy(12).hex()}"
 
     async def send(self, channel: str, message: dict[str, Any]) -> None:
         """Send a message to a channel. Raises ``ChannelFull`` and ``MessageTooLarge``."""
@@ -122,7 +128,7 @@ class ChannelLayer(BaseChannelLayer):
     async def close(self) -> None:
         """End the channels of this process, and release the node. The layer opens again if it is used afterwards."""
         exchange = self._exchange
-        self.give_up()
+        self._start_afresh()
         await loop.arun(exchange.aclose())
         await self._access.aclose()
 

@@ -1,0 +1,29 @@
+"""The caches and channel layers in the settings of a Django project. Nothing here imports Django.
+
+Django creates each back end on first use. The node must not depend on which one that is, so every user of a group reads
+the options of all of them.
+"""
+
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+
+class Backend(NamedTuple):
+    """One entry of ``CACHES`` or ``CHANNEL_LAYERS``."""
+
+    path: str
+    group: object
+    options: Mapping[str, Any]
+
+
+def configured_backends() -> Iterator[Backend]:
+    """Yield the caches and channel layers of this process's Django project, if its settings have been loaded."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not settings.configured:
+        return
+    for cache in settings.CACHES.values():
+        yield Backend(cache.get("BACKEND", ""), cache.get("LOCATION"), cache.get("OPTIONS") or {})
+    for layer in getattr(settings, "CHANNEL_LAYERS", {}).values():
+        options = layer.get("CONFIG") or {}
+        yield Backend(layer.get("BACKEND", ""), options.get("group"), options)

@@ -1,0 +1,66 @@
+"""The configurations of uWSGI in which the background thread is refused. The module imitates that of uWSGI 2.0.23."""
+
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from clusterkit import UsageError
+from clusterkit.sync import loop
+from clusterkit.sync.servers import check_threads, runs_web_server
+
+
+@pytest.fixture
+def uwsgi(monkeypatch):
+    def imitate(*, has_threads=1, master=1, worker=1, processes=4, options=()):
+        module = SimpleNamespace(
+            has_threads=has_threads,
+            masterpid=lambda: os.getpid() if master == "this process" else master,
+            worker_id=lambda: worker,
+            numproc=processes,
+            opt=dict.fromkeys(options, True),
+        )
+        monkeypatch.setitem(sys.modules, "uwsgi", module)
+
+    return imitate
+
+
+@pytest.mark.parametrize(
+    ("server", "remedy"),
+    [
+        ({"has_threads": 0}, "--enable-threads"),
+        ({"master": "this process", "worker": 0}, "--lazy-apps"),
+        ({"master": 0, "worker": 0}, "--lazy-apps"),
+    ],
+)
+def test_each_call_is_refused_with_the_option_that_helps(uwsgi, monkeypatch, server, remedy):
+    async def nothing():
+        pass
+
+    uwsgi(**server)
+    monkeypatch.setattr(loop, "_process", loop._Process())
+    for _ in range(2):
+        with pytest.raises(UsageError, match=remedy):
+            loop.run(nothing())
+
+
+@pytest.mark.parametrize(
+    "server",
+    [
+        pytest.param({}, id="a worker"),
+        pytest.param({"worker": 0}, id="a mule"),
+        pytest.param({"master": 0, "worker": 0, "processes": 1}, id="a single process"),
+        pytest.param({"master": "this process", "worker": 0, "options": ["py-call-osafterfork"]}, id="fork hooks"),
+    ],
+)
+def test_processes_whose_threads_keep_running_are_accepted(uwsgi, server):
+    uwsgi(**server)
+    check_threads()
+    assert runs_web_server()
+
+
+def test_another_module_with_that_name_is_not_the_server(monkeypatch):
+    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace())
+    check_threads()
+    assert not runs_web_server()
