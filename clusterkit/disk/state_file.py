@@ -44,6 +44,7 @@ _WRITE = "INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?)"
 _OPENED = (  # added later; earlier releases ignore this table
     "CREATE TABLE IF NOT EXISTS opened (file TEXT PRIMARY KEY, times INTEGER NOT NULL, digest BLOB NOT NULL)"
 )
+_LEFT = "CREATE TABLE IF NOT EXISTS left_ring (ring TEXT PRIMARY KEY)"  # likewise
 _KIND = FileKind(
     name="a clusterkit state file",
     application=0x636B6974,  # "ckit"
@@ -72,6 +73,8 @@ class StateFile:
     def __init__(self, directory: Path, name: str, file: SqliteFile) -> None:
         self.directory = directory
         self.name = name
+        self.left: set[str] = set()
+        """The ids of the rings that the node has left at some time."""
         self._file = file
         self._db = file.db
         self._busy = threading.Lock()  # an abandoned save may still be running when the file is closed
@@ -144,6 +147,16 @@ class StateFile:
         """Remove the saved ring but keep the incarnation, after the node has left the ring or was removed from it."""
         if self._saved is not None or self._file.closed:
             self._write(self._boot, None)
+
+    def note_left(self, ring_id: str) -> None:
+        """Record that the node has left a ring."""
+        self._check_open()
+        if ring_id not in self.left:
+            with _explained(self.directory), self._busy:
+                self._check_open()
+                self._db.execute(_LEFT)
+                self._db.execute("INSERT OR IGNORE INTO left_ring VALUES (?)", [ring_id])
+            self.left.add(ring_id)
 
     def is_latest(self, file: str, opened: int) -> bool:
         """Record how many times another file in this directory has been opened, to detect a restored older copy.
@@ -241,6 +254,8 @@ class StateFile:
             raise StateError(f"the state directory {self.directory} belongs to node {name!r}, not to {self.name!r}")
         self.name, self._boot = name, int(boot)
         self._saved = None if ring is None else Saved(ring, int(ring_boot), state)
+        if self._file.value("SELECT count(*) FROM sqlite_master WHERE name = 'left_ring'"):
+            self.left = {left for (left,) in self._db.execute("SELECT ring FROM left_ring")}
 
 
 def locate(directory: str | os.PathLike[str]) -> Path:

@@ -51,18 +51,24 @@ class StateDirectory:
         self.is_leaving = False
         """Whether this worker has told the others that share the directory not to count on it."""
         self._store = store
+        self._ring_id = ""  # of the last join
 
     def check(self, ring_id: str) -> None:
-        """Raise `WrongRing` if the directory belongs to another ring."""
-        saved = self._store.saved if self._store is not None else None
-        if saved is not None and saved.ring_id != ring_id:
+        """Raise `WrongRing` if the directory belongs to another ring.
+
+        A ring that the node has left is accepted, so that a start with a mistyped id does not lock it out.
+        """
+        store = self._store
+        if store is not None and store.saved is not None and ring_id not in (store.saved.ring_id, *store.left):
             raise WrongRing(
-                f"the state directory belongs to ring {saved.ring_id!r}, not {ring_id!r}: use another directory"
+                f"the state directory belongs to ring {store.saved.ring_id!r}, not {ring_id!r}: correct the ring id, or use"
+                f" another directory. To move this one with its data, join {store.saved.ring_id!r} and leave it first"
             )
+        self._ring_id = ring_id
 
     def load(self) -> Full | None:
         """Return the ring's state as an earlier incarnation saved it; raises `StateError` if it cannot be read."""
-        if self._store is None or self._store.saved is None:
+        if self._store is None or self._store.saved is None or self._ring_id not in ("", self._store.saved.ring_id):
             return None
         if self.shared is not None and not self.shared.has_one_user:
             # it lists workers of this machine that have exited, which would stay in the ring as down members
@@ -98,6 +104,8 @@ class StateDirectory:
         async with self.changing:
             if (store := self._store) is not None:
                 try:
+                    if self._ring_id:
+                        await in_thread(lambda: store.note_left(self._ring_id))
                     await in_thread(store.clear)
                 except StateError as error:
                     logger.error("the state of the ring was not deleted from %s: %s", store.directory, error)

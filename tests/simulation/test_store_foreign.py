@@ -38,6 +38,8 @@ async def test_a_member_of_a_former_cluster_is_refused_until_its_file_is_removed
             await ring.read("x")
         assert "x is refused" in errors(caplog)
         assert (ring["x"].ready, ring["a"].ready) == (False, True)
+        await ring["a"].ring.remove("y", "z")  # this gives them up only for the store of a
+        await asyncio.sleep(3)
         await ring.start("d", seeds="x")
         assert await ring.read("a") == await ring.read("d") == {"new", None}
         assert (await ring["a"].store.status()).refused == ("x",)
@@ -134,19 +136,33 @@ async def test_a_sibling_that_no_message_can_carry_is_kept_under_a_key_of_its_ow
         assert {conflict.key for conflict in conflicts} == {"ada"}
 
 
+@pytest.mark.parametrize("how", ["leave", "crash"])
 @pytest.mark.parametrize("name", ["a", "b"], ids=["a former voter", "the last voter"])
-async def test_a_mistyped_ring_id_erases_nothing(tmp_path, name):
+async def test_a_mistyped_ring_id_erases_nothing(tmp_path, name, how):
     async with machines_in(tmp_path) as ring:
         await ring.form("ab")
         replica = ring.replica(name)
         await ring.stop("a", "b", how="leave")
         await ring.start(name, ring="shpo")
         await asyncio.sleep(3)
-        await ring.stop(name, how="leave")
+        await ring.stop(name, how=how)
         await ring.start(name)
         await asyncio.sleep(3)
         await ring[name].store.recover(await ring[name].store.recovery_plan())
         assert (await ring.read(name), ring.replica(name)) == ({"old"}, replica)
+
+
+async def test_a_ring_id_that_is_mistyped_on_all_members_loses_no_write(tmp_path):
+    async with machines_in(tmp_path) as ring:
+        await ring.form("abc")
+        await ring.stop(*"abc", how="leave")
+        await ring.start(*ring.shuffled("abc"), ring="shpo")
+        await asyncio.sleep(8)
+        await ring.write("a", "new")
+        await ring.stop(*ring.shuffled("abc"), how="leave")
+        await ring.start(*ring.shuffled("abc"))
+        await asyncio.sleep(8)
+        assert (await ring.read("a"), ring.events) == ({"new"}, [])
 
 
 async def test_a_member_that_has_left_uses_the_store_of_another_ring_without_a_merge(tmp_path):

@@ -50,7 +50,6 @@ class Bookkeeper:
         self._router = router
         self._registrar = registrar
         self._tasks = tasks
-        self._set_aside: object = None  # the last file that had to make room for another ring's
         self._is_due = asyncio.Event()
         self._forced: list[Forced] = []
         self._ring_id = ""
@@ -100,7 +99,7 @@ class Bookkeeper:
                 )
                 self._ring_id = ring_id
                 member.step(Forget())
-        elif file is not self._set_aside and (former or file_of_ring(path, ring_id)):
+        elif ring_id != self._ring_id and (former or file_of_ring(path, ring_id)):
             if former:
                 logger.warning(
                     "this node has left ring %s for ring %s; its replicas stay in %s until it returns",
@@ -108,7 +107,6 @@ class Bookkeeper:
                     ring_id,
                     path / FORMER,
                 )
-            self._set_aside = file
             member.suspend()
             self._tasks.spawn(change_ring(self._node, member, file, former, ring_id), "change ring")
 
