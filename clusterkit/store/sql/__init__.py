@@ -7,4 +7,7 @@ Read `plan`, `database` and `dialect` first. A put goes this way:
 3. The dialect, `sqlite` or `postgres`, takes the database's write lock and commits the whole plan if these rows are
    unchanged. Otherwise the batch is read and decided again.
 4. The members that watch the store are woken, and their `feed.Feed` reads the change log.
+
+The database also says who belongs to the cluster. `roster` keeps the members' `records`, `attendance` compares them with
+the ring, `copies` tells the database from a physical copy, and `secret` lets the users of a SQLite file authenticate.
 """

@@ -92,13 +92,15 @@ class Attendance:
     def explain(self, record: Record) -> str:
         """Say why a member cannot be reached, and what to do."""
         me = self._roster.me
-        if me is not None and me.name == record.name:
+        assert me is not None
+        if me.name == record.name:
             return "it has the same name as this node: give each node a name of its own"
-        if me is not None and me.can_dial(record):
-            return "check that both have the same cookie, that they name each other as seeds, and that no firewall is between them"
-        if me is not None and me.database.startswith("sqlite"):
-            return "it listens on the loopback interface of another container: let the containers share one network namespace"
-        return 'it listens only on its own loopback interface: give all members a cookie, and seeds or Config(discovery="database")'
+        if not me.database.startswith("sqlite"):
+            remedy = 'give all members the same cookie, and seeds or Config(discovery="database")'
+            return f"{remedy}; check the firewall" if me.can_dial(record) else f"it listens only on loopback: {remedy}"
+        if me.can_dial(record):
+            return "give both the same cookie, or none and access to the secret next to the database"
+        return "it listens on the loopback interface of another container: let both share one network namespace"
 
     def _log(self, records: Sequence[Record]) -> None:
         for record in records:

@@ -59,7 +59,7 @@ class Probes:
         return "probe"
 
     async def is_missing(self, name: str, timeout: float) -> bool:
-        """Return whether a name is that of a probe for a database with this identity, and this one lacks its number."""
+        """Return whether a name belongs to a probe for this identity whose number this database lacks."""
         if (match := _NAME.fullmatch(name)) is None or match[1] != self._database.identity:
             return False
         try:

@@ -51,7 +51,7 @@ REMOVE_ABANDONED = f"DELETE FROM clusterkit_entry WHERE key >= $1 AND key < $2 A
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What a node says about itself. ``ring`` is empty outside a ring, and ``address`` until the node listens."""
+    """The description of one node. ``ring`` is empty outside a ring, and ``address`` until the node listens."""
 
     ring: str
     name: str

@@ -91,6 +91,7 @@ class Roster:
         self._live: dict[Record, _Row] = {}
         self._callbacks: dict[Callable[[], object], None] = {}
         self._failures = {"write": "", "read": ""}
+        self._lenient_until = 0.0  # after an outage, the others need a moment to renew their records
         self._is_due = asyncio.Event()
         self._writing = asyncio.Lock()
         self._reads_begun = self._read_applied = 0
@@ -219,6 +220,8 @@ class Roster:
     def _report(self, action: str, failure: str) -> None:
         if failure and not self.failure:
             logger.warning("the records of the members cannot be kept current: %s", failure)
+        if self.failure:
+            self._lenient_until = now() + 2 * RENEW
         self._failures[action] = failure
 
     # -- the records of the others
@@ -234,11 +237,12 @@ class Roster:
 
     def _apply(self, rows: list[_Row]) -> None:
         self._rows = sorted(rows, key=lambda row: row.key)
+        spared = self._live if self.failure or now() < self._lenient_until else {}
         self._live = {
             row.record: row
             for row in self._rows
             if row.record and row.record.address and row.owner != self._owner
-            if row.age < LIVE and not self._is_abandoned(row)
+            if (row.age < LIVE or row.record in spared) and not self._is_abandoned(row)
         }
         if (records := tuple(self._live)) != self.records:
             self.records = records
@@ -256,7 +260,7 @@ class Roster:
 
     async def _poll(self) -> bool:
         try:
-            await self.refresh()
+            await self.refresh(RENEW)
         except (NoQuorum, StoreError) as error:
             self._report("read", str(error))
             return False

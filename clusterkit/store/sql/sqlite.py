@@ -38,7 +38,7 @@ from clusterkit.runtime import Threads, entropy, environment, machine_time, now,
 from clusterkit.store.sql.dialect import LOAD, SCHEMA_VERSION, Attempt, Unavailable, check_schema
 from clusterkit.store.sql.lane import MAX_BATCH
 from clusterkit.store.sql.plan import ANY_VERSION, Plan
-from clusterkit.store.sql.records import boot_id
+from clusterkit.store.sql.records import boot_id as _boot_id
 
 T = TypeVar("T")
 
@@ -132,7 +132,7 @@ class SqliteDialect:
         check_schema(version, path)
         status = path.stat()
         self.device, self._inode = status.st_dev, status.st_ino  # a copy of the file is another database
-        self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(boot_id())[:4]}"
+        self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
 
     def _connect(self) -> sqlite3.Connection:
         # The text of a statement depends on the size of its batch, so there are many to cache.

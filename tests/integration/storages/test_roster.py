@@ -10,11 +10,12 @@ import pytest
 
 from clusterkit import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ConfigError, NoQuorum
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.records import LIVE, MEMBER, RESERVED, WRITE, Record
 from clusterkit.store.sql.url import parse_url
+from tests.support.nodes import eventually
 
 SAMPLE = (
     b'{"ring":"shop","name":"shop-1","incarnation":7,"address":"10.0.0.5:7022","slot":"folder/1",'
@@ -38,12 +39,6 @@ async def connect(database):
 
 def names():
     return (f"shop-{number}" for number in count(1))
-
-
-async def eventually(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.02)
 
 
 async def plant(connection, record, *, age=0.0):
@@ -166,6 +161,25 @@ async def test_a_lost_record_is_written_again_even_if_its_name_was_taken(connect
     await eventually(lambda: {5, 9} in changes)
     await owner.aclose()
     assert await other.roster.refresh() == (usurper,)
+
+
+async def test_an_outage_is_reported_and_does_not_expire_the_others(connect):
+    connection = await connect()
+    roster = connection.roster
+    await plant(connection, Record("shop", "shop-2", 5, "10.0.0.5:7022"))
+    await roster.announce("shop", NodeId("shop-1", "127.0.0.1", 1, 5))
+    query = connection.query
+
+    async def fail(*arguments, **options):
+        raise NoQuorum("the server is down")
+
+    connection.query = fail
+    await eventually(lambda: roster.failure == "the server is down")
+    assert await roster.addresses() == ["shop-2@10.0.0.5:7022"]
+    await connection.execute("UPDATE clusterkit_entry SET expires = expires - $1", LIVE + 1)
+    connection.query = query
+    assert [record.name for record in await roster.refresh()] == ["shop-2"]
+    await eventually(lambda: not roster.failure)
 
 
 async def test_records_leave_the_database_empty(connect):
