@@ -11,6 +11,7 @@ Rules:
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -34,10 +35,13 @@ from clusterkit.errors import (
 )
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
-from clusterkit.runtime import Tasks, now, until
+from clusterkit.runtime import Tasks, in_thread, now, until
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.transport.base import Network
 from clusterkit.transport.racing import Address, connect_first
+from clusterkit.transport.secret_files import FileVersions
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS
 
 logger = logging.getLogger("clusterkit.client")
 
@@ -123,6 +127,7 @@ class Connector:
     async def _dial(self, delay: float = 0.0) -> ClusterError | None:
         """Try each member once. Return the error if none accepts this client."""
         await asyncio.sleep(delay)
+        await self._reload_certificates()
         former = self.connection
         ring = self._target.group or (former.hello.ring if former else "")
         failures: dict[Address, Exception] = {}
@@ -153,6 +158,16 @@ class Connector:
         self.hello = self.connection.hello
         self._note_members(self.hello.members)
         return None
+
+    async def _reload_certificates(self) -> None:
+        """Read the TLS files again if they have changed, because the members may no longer accept the former ones."""
+        network = self._network
+        if isinstance(network, TcpNetwork) and (tls := network.tls) and (files := tls.files) and files.are_regular:
+            with suppress(ConfigError, OSError):  # the files may be in the middle of a rotation
+                if await in_thread(partial(FileVersions.of, files.paths)) != files:
+                    network.set_tls(
+                        await in_thread(partial(TLS.from_files, *files.paths, verify_names=tls.verify_names))
+                    )
 
     async def _connect(self, host: str, port: int, ring: str, keys: tuple[bytes, ...]) -> Connection:
         config = self.kernel.config

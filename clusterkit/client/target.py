@@ -99,7 +99,7 @@ class Target:
 
         Raises `NodeDown` if there is no address to try, and the errors of the database if that cannot be read.
         """
-        if self._cookie_files is not None:
+        if self._cookie_files is not None and self._cookie_files.are_regular:
             with suppress(ConfigError):  # the files may be in the middle of a rotation
                 cookies, _ = await in_thread(partial(find_cookies, self._cookie, self.variables))
                 self._keys = prepare_cookies(cookies or ())

@@ -1,6 +1,7 @@
 """The CLUSTERKIT_* variables mean the same to clients, `sync.Node` and the back ends as to `Node`."""
 
 import pytest
+import trustme
 
 from clusterkit import Config, ConfigError, Node, connect, sync
 from clusterkit.contrib.access import Access
@@ -84,3 +85,27 @@ def test_a_blocking_node_says_why_it_is_not_ready(tmp_path, monkeypatch):
     with sync.Node("shop", config=QUICK) as waiting:
         assert not waiting.ready
         assert "3" in waiting.why_not_ready
+
+
+async def test_a_client_takes_certificates_from_variables_and_reads_them_again_when_it_reconnects(
+    tmp_path, monkeypatch
+):
+    files = {name: tmp_path / f"{name}.pem" for name in ("CERT", "KEY", "CA")}
+    for name, file in files.items():
+        file.touch(0o600)
+        monkeypatch.setenv(f"CLUSTERKIT_TLS_{name}", str(file))
+
+    def replace_authority():
+        authority = trustme.CA()
+        certificate = authority.issue_cert("shop", "shop-1")
+        files["CERT"].write_bytes(certificate.cert_chain_pems[0].bytes())
+        files["KEY"].write_bytes(certificate.private_key_pem.bytes())
+        files["CA"].write_bytes(authority.cert_pem.bytes())
+
+    replace_authority()
+    async with Node("shop", config=QUICK):
+        client = await connect("shop", config=QUICK)
+    replace_authority()
+    async with Node("shop", config=QUICK) as node:
+        assert [member.port for member in await client.members()] == [node.id.port]
+        await client.aclose()
