@@ -187,7 +187,7 @@ class Threads:
     """
 
     def __init__(self, limit: int, name: str, *, idle: float = 0.0) -> None:
-        self._limit = limit
+        self.limit = limit
         self._name = name
         self._linger = idle
         self.forget()
@@ -222,7 +222,7 @@ class Threads:
         """Run work in a real thread, without waiting for it. It must report its own end, and must not raise."""
         with self._condition:
             self._waiting.append(work)
-            if self._idle >= len(self._waiting) or len(self._threads) == self._limit:
+            if self._idle >= len(self._waiting) or len(self._threads) >= self.limit:
                 self._condition.notify()
                 return
             thread = threading.Thread(target=self._serve, name=self._name, daemon=True)

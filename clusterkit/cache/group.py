@@ -28,6 +28,7 @@ from clusterkit.cache.propagation import Messenger, Propagation
 from clusterkit.cache.requests import Requests
 from clusterkit.cache.results import CacheStats, Fetched, Found, Invalidated
 from clusterkit.cache.server import CacheServer, Parts
+from clusterkit.cache.slots import CURRENT_SLOT
 from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key
 from clusterkit.core.checks import check_seconds
 from clusterkit.core.identity import NodeId, check_name
@@ -39,6 +40,7 @@ from clusterkit.errors import (
     UsageError,
 )
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.exceptions import unpack_exception
 from clusterkit.kernel.turns import AMBIENT, inherited
 from clusterkit.moved import former_arguments
 from clusterkit.runtime import until
@@ -65,7 +67,8 @@ class CacheGroup:
     - ``stale_if_error``: how long after its ttl a value is still served if the source fails
     - ``hot_ttl``: how long a copy is kept
     - ``hot_rate``: the requests per second at which other nodes start to keep a copy of a key
-    - ``load_limit``, ``load_timeout``: the maximum number of concurrent loads, and the maximum duration of each
+    - ``load_limit``, ``load_timeout``: the maximum number of concurrent loads, and the maximum duration of each.
+      A loader may read this cache or another one, and does not count while it waits for that.
     - ``owner_timeout``: how long to wait for a sign of life from an owner
     - ``picker``: chooses the owners of keys instead of the ring
 
@@ -180,7 +183,9 @@ class CacheGroup:
         Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the load
         continues), and `ConfigError` unless the key is a str of 1 to 1,024 bytes.
         """
-        entry = self._find(key) or (await self._fetch_missing(key, timeout)).entry
+        if (entry := self._find(key)) is None:
+            loaded = await self._fetch_missing(key, timeout)
+            return self._value(key, loaded.entry, loaded.cause)
         return entry.body if entry.is_bytes else self._value(key, entry)
 
     async def fetch(self, key: str, *, timeout: float = 5.0) -> Fetched:
@@ -188,7 +193,7 @@ class CacheGroup:
         if (entry := self._find(key)) is not None:
             return Fetched(self._value(key, entry), "hit")
         loaded = await self._fetch_missing(key, timeout)
-        return Fetched(self._value(key, loaded.entry), loaded.source)
+        return Fetched(self._value(key, loaded.entry, loaded.cause), loaded.source)
 
     def _find(self, key: str) -> CacheEntry | None:
         """Return the fresh entry of a key that this node holds, or None."""
@@ -209,9 +214,11 @@ class CacheGroup:
         deadline = self._time() + check_seconds("timeout", timeout)
         return deadline if AMBIENT.get() is None else inherited(deadline)[0]
 
-    def _value(self, key: str, entry: CacheEntry) -> Any:
+    def _value(self, key: str, entry: CacheEntry, cause: Exception | None = None) -> Any:
         if entry.is_missing:
-            raise UnknownKey(f"the source of cache {self.name!r} has no key {key!r}")
+            if cause is None and entry.body:
+                cause = unpack_exception(entry.body)
+            raise UnknownKey(f"the source of cache {self.name!r} has no key {key!r}") from cause
         try:
             return entry.value
         except PayloadError as error:
@@ -231,8 +238,8 @@ class CacheGroup:
         async def fetch() -> None:
             for key in waiting:
                 try:
-                    entry = self._find(key)
-                    came[key] = self._value(key, entry or (await self._miss(key, deadline)).entry)
+                    loaded = Loaded(entry, "hit") if (entry := self._find(key)) else await self._miss(key, deadline)
+                    came[key] = self._value(key, loaded.entry, loaded.cause)
                 except Exception as error:  # noqa: BLE001 - each failure is a result
                     found.failed[key] = error
 
@@ -243,7 +250,12 @@ class CacheGroup:
         found.update({key: came[key] for key in wanted if key in came})
         return found
 
-    async def _miss(self, key: str, deadline: float) -> Loaded:
+    def _miss(self, key: str, deadline: float) -> Awaitable[Loaded]:
+        """Obtain a key that this node does not hold. If the caller is a loader, other loads may run meanwhile."""
+        obtaining, slot = self._obtain(key, deadline), CURRENT_SLOT.get()
+        return obtaining if slot is None else slot.lend_during(obtaining)
+
+    async def _obtain(self, key: str, deadline: float) -> Loaded:
         """Ask the owner of a key, or load it here if there is none to ask."""
         if not self._propagation.informed.is_set():  # this node is new, and may lack invalidations
             with suppress(TimeoutError):

@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 from clusterkit.actors.dispatch import is_cancelled
 from clusterkit.cache.invalidations import Invalidation
 from clusterkit.cache.results import Source
+from clusterkit.cache.slots import Slot
 from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
 from clusterkit.core.checks import check_count, check_seconds
 from clusterkit.errors import LoadFailed, NoSuchServer, UnknownKey, UnsupportedPayload
+from clusterkit.kernel.exceptions import pack_exception
 from clusterkit.runtime import Tasks, Threads, now
 
 Loader = Callable[[str], Awaitable[Any] | Any]
@@ -41,10 +43,13 @@ class Loaded:
 
     entry: CacheEntry
     source: Source
+    cause: Exception | None = None
+    """For a missing key that was loaded on this node: the loader's error, with its traceback."""
 
 
 Outcome = Loaded | LoadFailure
 _MAX_TEXT = 1_000  # characters of an error's text
+_MAX_CAUSE = 4_096  # bytes
 _IDLE = 5.0  # seconds until an idle thread exits
 _CLOSED = LoadFailure("the cache group was closed")  # other nodes get no reply: they see that the actor stopped
 Callback = Callable[[Outcome | None], object]
@@ -165,19 +170,20 @@ class Loads:
             self.counts.handed_over += 1
             self._store.keep(key, entry, began, now(), max_age=max_age)
             return Loaded(entry, "peer")
-        async with self._free:
+        cause = None
+        async with Slot(self._free, self._threads):
             began = self._store.log.seq
             try:
                 entry = self._checked(key, await self._ask_source(key))
-            except (KeyError, UnknownKey):
+            except (KeyError, UnknownKey) as error:
                 self.counts.unknown += 1
-                entry = missing()
+                entry, cause = missing(_packed_cause(error)), error
             except BaseException as error:  # even a loader's `SystemExit` must not stop the node
                 if not isinstance(error, Exception) and (is_cancelled() or isinstance(error, KeyboardInterrupt)):
                     raise
                 return self._failed(key, error)
         self._store.keep(key, entry, began, now(), max_age=max_age)
-        return Loaded(entry, "load")
+        return Loaded(entry, "load", cause)
 
     async def _ask_source(self, key: str) -> Any:
         loader = self._loader
@@ -210,6 +216,12 @@ class Loads:
             self.counts.stale += 1
             return Loaded(stale, "hit")
         return LoadFailure(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
+
+
+def _packed_cause(error: Exception) -> bytes:
+    """Pack a `KeyError` for other nodes and later callers, because it may be a bug instead of a missing key."""
+    packed = pack_exception(error, trace=False) if isinstance(error, KeyError) else b""
+    return packed if len(packed) <= _MAX_CAUSE else b""
 
 
 def _text_of(error: BaseException) -> str:

@@ -119,9 +119,9 @@ def entry_of(value: Any) -> CacheEntry:
     return CacheEntry(_BYTES, value) if type(value) is bytes else CacheEntry(_PACKED, encode(value, "value"))
 
 
-def missing() -> CacheEntry:
-    """Return the entry of a key that the source does not have."""
-    return CacheEntry(_MISSING, b"")
+def missing(cause: bytes = b"") -> CacheEntry:
+    """Return the entry of a key that the source does not have. Its body is the loader's packed error, if any."""
+    return CacheEntry(_MISSING, cause)
 
 
 class CacheStore:
