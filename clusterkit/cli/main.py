@@ -153,6 +153,7 @@ _EXIT_CODES = (
     help="Use the cluster saved under this name by `context add`.",
 )
 @click.option("-d", "--node", metavar="NAME", help="Forward the command to this member, via the connected node.")
+@click.option("--node-alias", metavar="NAME", help="Open the prompt, and give this name to the node that it runs.")
 @click.option(
     "--cookie-file",
     multiple=True,
@@ -203,9 +204,11 @@ def cli(context: click.Context, /, **options: Any) -> int | None:
         if origin := _origin(context, name, settings):
             settings.put(name, value, origin)
     apply_output_options(context, settings)
+    if options["node_alias"] is not None and (context.invoked_subcommand not in (None, "shell") or settings.in_session):
+        raise click.UsageError("--node-alias is only for opening the prompt: use -I or -d to select a running node")
     if context.invoked_subcommand is not None or settings.in_session:
         return None
-    if not (sys.stdin.isatty() and sys.stdout.isatty()):
+    if settings.node_alias is None and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise click.exceptions.NoArgsIsHelpError(context)
     shell = load("shell")
     with shell.make_context("shell", [], parent=context) as entered:

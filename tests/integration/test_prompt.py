@@ -286,6 +286,28 @@ async def test_two_terminals_and_four_lines_make_a_cluster(terminal: Terminals) 
     assert await one.ends() == 0
 
 
+async def test_the_spellings_of_iridium(terminal: Terminals) -> None:
+    one, two = terminal("--node-alias=node1", cookie=COOKIE), terminal("shell", "--node-alias", "node2", cookie=COOKIE)
+    await one.sees("clusterkit>")
+    await two.sees("clusterkit>")
+    await one.enters("!start_cluster")
+    await one.sees("node1@127.0.0.1:", "is the first member of ring cluster", "next: ")
+    await two.enters("!" + (await one.sees(" at another prompt")).removesuffix(" at another prompt"))
+    await two.sees("joined ring cluster: 2 members: node1, node2", "clusterkit node2@")
+    await two.types(f"!cluster_m{TAB}")
+    await two.completes("!cluster_m", "embers")
+    await two.types(ENTER)
+    await two.sees("2 members: 2 alive, as node2 sees it")
+    await two.enters("!quit")
+    assert await two.ends() == 0
+
+
+@pytest.mark.parametrize("arguments", [["--node-alias=a b"], ["--node-alias="], ["--node-alias=a", "members"]])
+async def test_a_wrong_node_alias_is_refused(arguments: list[str], tmp_path: Path) -> None:
+    code, _, errors = await in_pipe(*arguments, env=environment(tmp_path, COOKIE))
+    assert (code, "--node-alias" in errors) == (2, True)
+
+
 async def test_a_hosted_node_joins_the_ring_of_any_node(terminal: Terminals, local: LocalCluster) -> None:
     prompt = terminal(cookie=cookie_of(local))
     await prompt.sees("clusterkit>")

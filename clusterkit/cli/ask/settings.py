@@ -34,6 +34,9 @@ class Settings:
     node: str | None = None
     """The member that the addressed node forwards the command to."""
 
+    node_alias: str | None = None
+    """The name of the node that the prompt runs."""
+
     timeout: float = 5.0
     output: Format = "auto"
     no_color: bool = False

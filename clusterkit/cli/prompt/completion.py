@@ -71,7 +71,7 @@ def candidates(
         return []
     found: list[Found] = []
     if not place.path and not place.value_of and not word.startswith("-"):
-        found += [(name, text) for name, text in BUILT_IN.items()]
+        found += [(f"!{name}" if word.startswith("!") else name, text) for name, text in BUILT_IN.items()]
     if not word.startswith("-"):
         found += _of_kind(place, tree, names, lines)
     found += _of_click(tree, words, word, place)

@@ -31,7 +31,7 @@ T = TypeVar("T")
 RING = "cluster"
 """The default ring."""
 
-_HOST, _PORT = "127.0.0.1", 7022
+_HOST, PORT = "127.0.0.1", 7022
 _CONFIG = Config(drain_timeout=1.5)
 _LEAVE = 2.0  # seconds for the node to leave when the prompt ends
 
@@ -79,18 +79,19 @@ class BackgroundLoop:
 class HostedNode:
     """The node that the prompt runs, once it is started. Its methods run on the background loop."""
 
-    def __init__(self, cookies: Sequence[bytes], tls: TLS | None, timeout: float) -> None:
+    def __init__(self, cookies: Sequence[bytes], tls: TLS | None, timeout: float, name: str | None = None) -> None:
         self.node: Node | None = None
+        self._name = name
         self._cookies = list(cookies)
         self._tls = tls
         self._timeout = timeout
 
-    async def start(self, address: str | None, ring: str) -> Node:
-        """Start a node in a new ring; raises `Failure`."""
+    async def start(self, address: str | None, ring: str, port: int = PORT) -> Node:
+        """Start a node in a new ring, on ``port`` if that is free and the address has none; raises `Failure`."""
         if self.node is not None:
             raise usage(f"this prompt already runs {self.node.id}", "use join_cluster IP PORT to join another ring")
         try:
-            node = self.node = await self._open(address)
+            node = self.node = await self._open(address, port)
             await node.ring.join(ring)
         except BaseException as error:
             await self.aclose()
@@ -146,15 +147,15 @@ class HostedNode:
             raise Failure(ExitCode.REFUSED, "not-in-ring", message, "run start_cluster there first")
         return str(reply["ring"])
 
-    async def _open(self, address: str | None) -> Node:
+    async def _open(self, address: str | None, port: int = PORT) -> Node:
         """Start a node outside any ring."""
-        for choice in addresses(address, platform.node()):
+        for choice in addresses(address or self._name, platform.node(), port):
             environ = {"CLUSTERKIT_DATABASE": os.environ.get("CLUSTERKIT_DATABASE", "")}  # not its ring or directory
             node = Node(choice, cookie=self._cookies, tls=self._tls, config=_CONFIG, environ=environ)
             try:
                 return await node.__aenter__()
             except ListenError:
-                if choice.endswith(f":{_PORT}") and address != choice:
+                if choice.endswith(f":{port}") and address != choice:
                     continue  # only the default port is taken
                 raise
         raise AssertionError("the last choice is tried")
@@ -168,12 +169,12 @@ class HostedNode:
                     await node.aclose()
 
 
-def addresses(given: str | None, machine: str) -> list[str]:
+def addresses(given: str | None, machine: str, port: int = PORT) -> list[str]:
     """List the addresses to try: the given one, or defaults based on the given name or the machine's name."""
     if given is not None and "@" in given:
         return [given]
     name = given or default_name(machine)
-    return [f"{name}@{_HOST}:{_PORT}", f"{name}@{_HOST}:0" if given else f"{name}-{os.getpid()}@{_HOST}:0"]
+    return [f"{name}@{_HOST}:{port}", f"{name}@{_HOST}:0" if given else f"{name}-{os.getpid()}@{_HOST}:0"]
 
 
 def default_name(machine: str) -> str:

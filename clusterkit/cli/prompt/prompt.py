@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -32,13 +33,16 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.stdin import read_line
 from clusterkit.cli.prompt.board import Board, logged_on
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
-from clusterkit.cli.prompt.host import RING, BackgroundLoop, HostedNode
+from clusterkit.cli.prompt.host import PORT, RING, BackgroundLoop, HostedNode
 from clusterkit.cli.prompt.words import BUILT_IN, split
+from clusterkit.core.identity import check_name
 from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError
 
 _ASKED = 1.0  # seconds allowed for a completion query
 _ADDRESS = click.Argument(["address"], required=False, metavar="[NAME@HOST:PORT]")
 _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar="ID", show_default=True)
+_IRIDIUM_PORT = 2254  # its users follow !start_cluster with !join_cluster 127.0.0.1 2254
 _AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
 
 
@@ -96,13 +100,21 @@ class NoticeWatch:
 
 
 @click.command()
+@click.option("--node-alias", metavar="NAME", help="Name of the node that the prompt runs.")
 @click.pass_obj
-def shell(settings: Settings, /) -> int:
+def shell(settings: Settings, /, node_alias: str | None) -> int:
     """Open an interactive prompt for the same commands, with completion and history.
 
     Unless -H, -p, --group or a context selects a node, the prompt can run its own: see start_cluster,
     join_cluster IP PORT and cluster_members.
     """
+    if node_alias is not None:
+        settings.node_alias = node_alias
+    if settings.node_alias is not None:
+        try:
+            check_name(settings.node_alias, "--node-alias")
+        except ClusterError as error:
+            raise usage(str(error), "choose another name") from None
     with ExitStack() as undo:
         board = Board()
         undo.enter_context(logged_on(board))
@@ -130,6 +142,7 @@ class Prompt:
         self._addressed: Callable[[], None] = lambda: None
         self._built_in: dict[str, Callable[[Sequence[str]], int]] = {
             "start_cluster": self._start_cluster,
+            "!start_cluster": partial(self._start_cluster, port=_IRIDIUM_PORT),
             "join_cluster": self._join_cluster,
             "cluster_members": lambda words: self._line(["members", *words]),
             "help": self._help,
@@ -155,7 +168,7 @@ class Prompt:
             except Failure as failure:
                 code = self._refuse(failure)
                 continue
-            if words[:1] in (["exit"], ["quit"]):
+            if words[:1] in (["exit"], ["quit"], ["!exit"], ["!quit"]):
                 break
             if words:
                 code = self._run(words)
@@ -176,7 +189,7 @@ class Prompt:
 
     def _run(self, words: list[str]) -> int:
         try:
-            run = self._built_in.get(words[0])
+            run = self._built_in.get(words[0]) or self._built_in.get(words[0].removeprefix("!"))
             return run(words[1:]) if run is not None else self._line(words)
         except KeyboardInterrupt:
             return ExitCode.INTERRUPTED
@@ -196,8 +209,8 @@ class Prompt:
         return code
 
     def _help(self, words: Sequence[str]) -> int:
-        if words[:1] and words[0] in BUILT_IN:
-            click.echo(BUILT_IN[words[0]])
+        if words[:1] and (text := BUILT_IN.get(words[0].removeprefix("!"))):
+            click.echo(text)
             return ExitCode.OK
         code = self._line([*words, "--help"])
         if not words:
@@ -240,10 +253,10 @@ class Prompt:
 
     # -- the node of the prompt
 
-    def _start_cluster(self, words: Sequence[str]) -> int:
+    def _start_cluster(self, words: Sequence[str], port: int = PORT) -> int:
         given = parse("start_cluster", words, [_ADDRESS, _RING])
         host = self._hosting()
-        node = self.background.do(host.start(given["address"], given["ring"]))
+        node = self.background.do(host.start(given["address"], given["ring"], port))
         me, ring = node.id, node.ring.id
         self._host_it(host)
         click.echo(f"{me} is the first member of ring {ring}")
@@ -268,7 +281,7 @@ class Prompt:
         if self._host is not None:
             return self._host
         cookies = find_cookies(self.settings.cookie_file, os.environ).read()
-        return HostedNode(cookies, target_of(self.settings).tls, self.settings.timeout)
+        return HostedNode(cookies, target_of(self.settings).tls, self.settings.timeout, self.settings.node_alias)
 
     def _host_it(self, host: HostedNode) -> None:
         """Address the node of the prompt from now on."""

@@ -19,7 +19,7 @@ BUILT_IN: Mapping[str, str] = {
     "exit": "Close the prompt. Its node leaves the ring.",
     "quit": "Same as exit.",
 }
-"""The commands that only the prompt has."""
+"""The commands that only the prompt has. As in Iridium's prompt, they may be written with a leading "!"."""
 
 _NODE, _ACTOR, _GROUP, _KEY, _COMMAND = "node", "actor", "group", "key", "command"
 _ARGUMENTS: Mapping[tuple[str, ...], tuple[str, ...]] = {
@@ -88,8 +88,8 @@ def find_place(tree: click.Command, words: Sequence[str]) -> Place | None:
             waiting = ""
         elif word.startswith("-") and word != "-":
             waiting = word if _takes_value(command, word) else ""
-        elif not path and word in BUILT_IN:
-            path, command = [word], click.Command(word)
+        elif not path and (name := word.removeprefix("!")) in BUILT_IN:
+            path, command = [name], click.Command(name)
         elif isinstance(command, click.Group):
             found = command.get_command(click.Context(command, resilient_parsing=True), word)
             if found is None:
