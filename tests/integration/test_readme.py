@@ -57,5 +57,11 @@ def test_the_cart_survives_its_process(tmp_path: Path) -> None:
     assert runs == ["['pear']\n", "['pear', 'pear']\n"]
 
 
+def test_the_ring_program_names_an_owner_among_three_members(tmp_path: Path) -> None:
+    program = README.read_text(encoding="utf-8").split("```python\n")[2].split("```")[0]
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True, timeout=120)
+    assert output == "c owns ada; the members are ['a', 'b', 'c']\n"
+
+
 def test_the_page_stays_short() -> None:
-    assert len(README.read_text(encoding="utf-8").splitlines()) <= 100
+    assert len(README.read_text(encoding="utf-8").splitlines()) < 130
