@@ -16,6 +16,9 @@ Not promised: that stamps of different nodes are never equal (add the node to
 break ties), or that a greater stamp means knowledge of the smaller one.
 """
 
+from collections.abc import Mapping
+from typing import Any, Self
+
 from clusterkit.clocks.vector import checked_time
 from clusterkit.errors import ConfigError
 
@@ -100,6 +103,28 @@ class HybridClock:
         if excess == 0:
             self._last = max(self._last, stamp)
         return excess
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return plain data for JSON or msgpack.
+
+        >>> HybridClock().to_dict()
+        {'last': 0, 'max_skew': 60.0}
+        """
+        return {"last": self._last, "max_skew": self._max_skew}
+
+    @classmethod
+    def from_dict(cls, data: Mapping[str, Any]) -> Self:
+        """Read the output of `to_dict`; raises `ConfigError` for anything else.
+
+        >>> HybridClock.from_dict({"last": 7, "max_skew": 1.0}).last
+        7
+        """
+        try:
+            clock = cls(data["max_skew"])
+            clock._last = _checked(data["last"])
+        except (KeyError, TypeError, ValueError) as error:
+            raise ConfigError(f"not the data of a hybrid clock: {error!r}") from error
+        return clock
 
     def _excess(self, stamp: int, now: float) -> float:
         ahead = ((stamp >> _COUNTER_BITS) - (stamp_at(now) >> _COUNTER_BITS)) / 1000

@@ -20,7 +20,7 @@ import msgpack
 
 from clusterkit.wire.annotations import hints_of, names_in
 from clusterkit.wire.codec import SECRET, Tagged
-from clusterkit.wire.message_types import type_of
+from clusterkit.wire.message_types import type_of, type_of_class
 from clusterkit.wire.payload import MESSAGE_EXT, TYPED_EXT
 
 Shapes = Mapping[str, Mapping[str, int]]
@@ -77,6 +77,8 @@ def is_same(one: bytes, other: bytes) -> bool:
 
 
 def _shape_of(cls: Any) -> dict[str, int]:
+    if (kind := type_of_class(cls)) is not None:
+        cls = kind.form
     if is_dataclass(cls):
         hints = hints_of(cls, names_in(cls))  # type: ignore[arg-type]
         return {field.name: checksum(hints.get(field.name)) for field in fields(cls)}

@@ -20,6 +20,8 @@ from datetime import datetime
 from enum import Enum, Flag
 from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
 
+from clusterkit.clocks.dotted import DottedVersionVectorSet
+
 Check = Callable[[Any], Any]
 Compile = Callable[[Any], Check]
 
@@ -98,6 +100,8 @@ def _wrapped(annotation: Any) -> Any:
     """Unwrap Annotated, Final, a NewType or a named alias. Any other annotation is returned unchanged."""
     if get_origin(annotation) in {Annotated, Final}:
         return get_args(annotation)[0]
+    if get_origin(annotation) is DottedVersionVectorSet:  # its values are not checked
+        return DottedVersionVectorSet
     if isinstance(annotation, NewType):
         return annotation.__supertype__
     if type(annotation).__name__ == "TypeAliasType":  # in typing from Python 3.12 on

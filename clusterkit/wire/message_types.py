@@ -1,4 +1,4 @@
-"""The registry of dataclasses that are marked with `message`.
+"""The registry of dataclasses that are marked with `message`, and of the library's clocks.
 
 An object is sent as the name of its class and a map of its fields. The receiver looks up that name among the marked
 classes, and never imports anything. It checks each field against its annotation (`clusterkit.wire.field_checks`), and
@@ -21,9 +21,14 @@ type parameters (``Page[int]``), because nothing on the wire says what the param
 """
 
 from collections.abc import Callable
+from dataclasses import make_dataclass
 from typing import Any, TypeVar, get_type_hints, overload
 
+from clusterkit.clocks.dotted import DottedVersionVectorSet
+from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.clocks.vector import VectorClock
 from clusterkit.core.module_names import shared_name
+from clusterkit.errors import ConfigError
 from clusterkit.wire.annotations import codec_of
 from clusterkit.wire.codec import Codec, all_parts
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, Fields, is_init_var, summary
@@ -94,11 +99,12 @@ def type_of_class(cls: type) -> "MessageType | None":
 class MessageType:
     """Converts the objects of one marked class to and from their fields."""
 
-    __slots__ = ("_checks", "_fields", "cls", "home", "name", "typed")
+    __slots__ = ("_checks", "_fields", "cls", "form", "home", "name", "typed")
 
     def __init__(self, cls: type[Any], name: str | None) -> None:
         _check_class(cls)
         self.cls = cls
+        self.form = cls  # the dataclass that declares the fields
         self.home = f"{shared_name(cls.__module__)}.{cls.__qualname__}"
         self.name = _check_name(self.home if name is None else name, self.home)
         self._fields = Fields(cls, self.home)
@@ -108,7 +114,7 @@ class MessageType:
     def check_annotations(self) -> None:
         """Raise `TypeError` if an annotation cannot be checked. Names that are not defined yet are left for later."""
         try:
-            hints = _hints(self.cls)
+            hints = _hints(self.form)
         except (NameError, AttributeError):
             return
         except Exception as error:
@@ -140,7 +146,7 @@ class MessageType:
     def _ready_checks(self) -> dict[str, Check]:
         if self._checks is None:
             try:
-                self._checks = self._compile(_hints(self.cls))
+                self._checks = self._compile(_hints(self.form))
             except Exception as error:  # a quoted annotation may be any expression
                 raise Mismatch(f"{self.home} has invalid annotations: {summary(error)}") from error
         return self._checks
@@ -197,6 +203,34 @@ class MessageType:
         return self._fields.build(self.check(fields))
 
 
+class _ClockType(MessageType):
+    """Sends one of the library's clocks like a marked class, so that it needs no annotation and can be stored.
+
+    The fields are the result of the clock's ``to_dict``, or with ``inside``, that result is the only field.
+    """
+
+    __slots__ = ("_inside",)
+
+    def __init__(self, cls: type[Any], *fields: str, inside: bool = False) -> None:
+        super().__init__(make_dataclass(cls.__name__, [(name, Any) for name in fields]), f"clusterkit.{cls.__name__}")
+        self.cls, self.home = cls, self.name
+        self._inside = fields[0] if inside else None
+        setattr(cls, MESSAGE_MARK, self)
+        _types[self.name] = self
+
+    def read(self, value: Any) -> dict[str, Any]:
+        """Return the fields of a clock."""
+        data: dict[str, Any] = value.to_dict()
+        return {self._inside: data} if self._inside else data
+
+    def build(self, fields: dict[str, Any]) -> Any:
+        """Build a clock from received fields. Raises `Mismatch`."""
+        try:
+            return self.cls.from_dict(fields.get(self._inside) if self._inside else fields)
+        except ConfigError as error:
+            raise Mismatch(str(error)) from error
+
+
 def _check_class(cls: Any) -> None:
     if not isinstance(cls, type) or "__dataclass_fields__" not in vars(cls):
         raise TypeError(f"@message needs a dataclass, and must stand above @dataclass: {cls!r} is not a dataclass")
@@ -223,3 +257,8 @@ def _hints(cls: type) -> dict[str, Any]:
         return get_type_hints(cls)
     except NameError:  # a class in a function is not a global of its module: add at least its own name
         return get_type_hints(cls, localns={cls.__name__: cls})
+
+
+_ClockType(VectorClock, "entries", inside=True)
+_ClockType(DottedVersionVectorSet, "entries", "pending")
+_ClockType(HybridClock, "last", "max_skew")
