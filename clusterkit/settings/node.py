@@ -20,7 +20,7 @@ from clusterkit.errors import ConfigError
 from clusterkit.gossip.addresses import Place
 from clusterkit.gossip.discovery import Seeds, parse_seed
 from clusterkit.gossip.group import FORGET_AFTER, with_port
-from clusterkit.settings.fields import read_config
+from clusterkit.settings.fields import read_config, variables_of
 from clusterkit.settings.variables import Variables, report_unknown, warn_once
 from clusterkit.store.sql.url import DatabaseUrl, find_url, parse_url
 from clusterkit.transport.base import Network
@@ -31,8 +31,7 @@ from clusterkit.wire.proof import prepare_cookies
 
 Cookie: TypeAlias = str | bytes | os.PathLike[str] | Sequence[str | bytes] | Sequence[os.PathLike[str]]
 
-_OF_ONE_NODE = ("LISTEN", "ADVERTISE", "STATE_DIR")
-_owners: dict[tuple[str | None, ...], str] = {}  # the name that first took these values of `_OF_ONE_NODE`
+_owners: dict[tuple[str, str], str] = {}  # the name that first used a variable with a value
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,8 +85,8 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     environ = os.environ if environ is None else environ
     report_unknown(environ)
     variables = Variables(environ)
-    given = {"LISTEN": listen, "ADVERTISE": advertise, "STATE_DIR": state_dir}
-    address = _find_address(address, variables, [name for name in _OF_ONE_NODE if given[name] is None])
+    address = _find_address(address, variables)
+    _leave_to_owner(address, variables, {"LISTEN": listen, "ADVERTISE": advertise, "STATE_DIR": state_dir})
     is_group = is_group_name(address)
     if is_group:
         ring, seeds = None, _find_group_seeds(address, seeds, variables)
@@ -105,8 +104,8 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
         variables.reject("LISTEN", "without seeds, advertise or discovery, a group listens only on loopback")
     if listen is None:
         listen = variables.get("LISTEN", partial(Place.parse, setting="listen") if is_group else parse_host_port)
-    if url is not None and config.expected_machines and environ.get("CLUSTERKIT_EXPECTED_MACHINES", "").strip():
-        warn_once("CLUSTERKIT_EXPECTED_MACHINES is not used: with a database, nothing waits for other machines")
+    if url is not None and config.expected_machines and (name := variables_of(environ).get("expected_machines")):
+        warn_once(f"{name} is not used: with a database, nothing waits for other machines")
     if variables.get("ROLE") == "client":
         variables.reject("ROLE", "it applies to the back ends for other libraries, and a Node is always a member")
     state_dir = variables.get("STATE_DIR") if state_dir is None else state_dir
@@ -116,31 +115,33 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     )
 
 
-def _find_address(address: str | None, variables: Variables, wanted: list[str]) -> str:
-    """Return the address or group, and reject those of the ``wanted`` variables that belong to another node."""
-    source = "ADDRESS" if variables.get("ADDRESS") else "GROUP"
+def _find_address(address: str | None, variables: Variables) -> str:
     if address is None:
-        address = variables.get(source, _check_address if source == "ADDRESS" else _check_group)
-        if address is None:
-            raise ConfigError(
-                "no address: use Node('group') or Node('name@host:port'), or set CLUSTERKIT_GROUP or CLUSTERKIT_ADDRESS"
-            )
+        address = variables.get("ADDRESS", _check_address) or variables.get("GROUP", _check_group)
+    if address is None:
+        raise ConfigError(
+            "no address: use Node('group') or Node('name@host:port'), or set CLUSTERKIT_GROUP or CLUSTERKIT_ADDRESS"
+        )
     if address == variables.get("ADDRESS"):
-        variables.reject("GROUP", f"{variables.origin(source)} makes this a node with an address")
-    name = _check_group(address) if is_group_name(address) else _check_address(address)
-    owner = (variables.get(source) or "").partition("@")[0]
-    if owner and owner != name and address != variables.get("GROUP"):
-        reason = f"it belongs to {owner!r}, which {variables.origin(source)} names, and not to {name!r}"
-        wanted = [*wanted, "RING"]
-    else:
-        values = tuple(variables.get(variable) if variable in wanted else None for variable in _OF_ONE_NODE)
-        if owner or not any(values) or (owner := _owners.setdefault(values, name)) == name:
-            return address
-        reason = f"{owner!r} in this process has taken it, and cannot share it with {name!r}"
-    for variable in wanted:
-        if variable != "RING" or variables.get("RING") != address:
-            variables.reject(variable, reason)
+        variables.reject("GROUP", f"{variables.origin('ADDRESS')} makes this a node with an address")
     return address
+
+
+def _leave_to_owner(address: str, variables: Variables, arguments: Mapping[str, object]) -> None:
+    """Reject the variables that belong to another node. ``arguments`` are those that two nodes cannot share."""
+    name = _check_group(address) if is_group_name(address) else _check_address(address)
+    source = "ADDRESS" if variables.get("ADDRESS") and address != variables.get("GROUP") else "GROUP"
+    named = (variables.get(source) or "").partition("@")[0]
+    reason = f"it belongs to {named!r}, which {variables.origin(source)} names, and not to {name!r}"
+    if named not in ("", name) and variables.get("RING") != address:
+        variables.reject("RING", reason)
+    for variable, argument in arguments.items():
+        value = variables.get(variable)
+        if value is None or (argument is not None and str(argument) != value):
+            continue
+        owner = named or _owners.setdefault((variable, value), name)  # also if the program has passed the value on
+        if owner != name and argument is None:
+            variables.reject(variable, reason if named else f"{owner!r} in this process cannot share it with {name!r}")
 
 
 def _check_address(address: str) -> str:

@@ -16,7 +16,7 @@ from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError
 from clusterkit.wire.proof import VERSION
 
-_OF_START = ("address", "ring", "listen", "seeds", "state_dir", "database")
+_OF_START = ("address", "ring", "listen", "advertise", "seeds", "state_dir", "database")
 _NONE = "-"
 
 
