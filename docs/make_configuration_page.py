@@ -102,9 +102,9 @@ NODE = (
         "Node(config=)",
         (),
         "`Config()`",
-        "the settings of `Config`, below. Each has a [variable](#variables-for-config) like these two",
+        "the settings of `Config`, below. Each has a [variable](#variables-for-config) like these",
         "see there",
-        ("CLUSTERKIT_CALL_TIMEOUT", "CLUSTERKIT_TIMERS_PROBE_INTERVAL"),
+        ("CLUSTERKIT_CALL_TIMEOUT", "CLUSTERKIT_EXPECTED_MACHINES", "CLUSTERKIT_TIMERS_PROBE_INTERVAL"),
     ),
     Setting("Node(network=)", (), "TCP", "another way to connect, instead of TLS too", "in tests"),
     Setting(

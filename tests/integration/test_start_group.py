@@ -23,7 +23,8 @@ def settings_of(monkeypatch):
     def read(line, **variables):
         for name, value in {"COOKIE": COOKIE, **variables}.items():
             monkeypatch.setenv(f"CLUSTERKIT_{name}", value)
-        with start.make_context("start", line.split(), parent=click.Context(start)) as context:
+        parent = click.Context(start, help_option_names=["-h", "--help"])  # the command remembers its help option
+        with start.make_context("start", line.split(), parent=parent) as context:
             options = {name: value for name, value in context.params.items() if name != "app"}
             return _node(plan_of(Settings(), options), [])._settings
 

@@ -250,9 +250,12 @@ def _choose_group(settings: Settings, options: dict[str, Any]) -> bool:
                 "cannot combine an address and --group", "the nodes of a group choose their own names and ports"
             )
         if options["address"] is None:
-            raise usage("Missing argument 'NAME@HOST:PORT'.", "give an address and --ring ID, or --group NAME")
+            raise usage(
+                "Missing argument 'NAME@HOST:PORT'.",
+                "`clusterkit start` needs an address and --ring ID, or --group NAME",
+            )
         if options["ring"] is None:
-            raise usage("Missing option '--ring'.", "a node with an address needs the ID of its ring")
+            raise usage("Missing option '--ring'.", "`clusterkit start NAME@HOST:PORT` also needs --ring ID")
         return False
     if options["ring"] != group and _rank("ring") != _BY_VARIABLE and _rank("ring") >= rank:
         raise usage("cannot combine --ring and a group", f"the ring of a group has the group's name, {group!r}")
