@@ -100,7 +100,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
     defaults = {"auto_remove_after": FORGET_AFTER} if is_group else {}
     config = read_config(variables.file, environ, {}, base=config or Config(), defaults=defaults)
-    if is_group and not (seeds or advertise or config.discovery):
+    if listen is None and is_group and not (seeds or advertise or config.discovery):
         variables.reject("LISTEN", "without seeds, advertise or discovery, a group listens only on loopback")
     if listen is None:
         listen = variables.get("LISTEN", partial(Place.parse, setting="listen") if is_group else parse_host_port)
@@ -131,17 +131,19 @@ def _leave_to_owner(address: str, variables: Variables, arguments: Mapping[str, 
     """Reject the variables that belong to another node. ``arguments`` are those that two nodes cannot share."""
     name = _check_group(address) if is_group_name(address) else _check_address(address)
     source = "ADDRESS" if variables.get("ADDRESS") and address != variables.get("GROUP") else "GROUP"
-    named = (variables.get(source) or "").partition("@")[0]
-    reason = f"it belongs to {named!r}, which {variables.origin(source)} names, and not to {name!r}"
-    if named not in ("", name) and variables.get("RING") != address:
+    named = variables.get(source)
+    is_other = named is not None and named.partition("@")[:2] != address.partition("@")[:2]
+    reason = f"it belongs to {named!r}, which {variables.origin(source)} names, and not to {address!r}"
+    if is_other and variables.get("RING") != address:
         variables.reject("RING", reason)
     for variable, argument in arguments.items():
         value = variables.get(variable)
         if value is None or (argument is not None and str(argument) != value):
             continue
-        owner = named or _owners.setdefault((variable, value), name)  # also if the program has passed the value on
-        if owner != name and argument is None:
-            variables.reject(variable, reason if named else f"{owner!r} in this process cannot share it with {name!r}")
+        # A program that passes the value on as an argument has used the variable too.
+        first = name if named else _owners.setdefault((variable, value), name)
+        if argument is None and (is_other or first != name):
+            variables.reject(variable, reason if named else f"{first!r} in this process cannot share it with {name!r}")
 
 
 def _check_address(address: str) -> str:

@@ -99,7 +99,7 @@ def test_every_variable_of_the_command_line_is_known():
     assert {param.envvar for command in commands for param in command.params} - {None} <= variables_module.KNOWN
 
 
-@pytest.mark.parametrize("second", [B, "shop"])
+@pytest.mark.parametrize("second", [B, "shop", "a"])
 def test_a_second_node_leaves_the_port_and_directory_to_the_one_that_the_environment_names(second, caplog):
     variables = environ(ADDRESS=A, LISTEN="0.0.0.0:7022", STATE_DIR="/data", RING="demo", MAILBOX=5)
     found = resolve_settings(second, environ=variables)
