@@ -4,13 +4,15 @@ $ pip install fastapi uvicorn
 $ uvicorn examples.shop.app:app --workers 4
 
 SHOP_STORAGE chooses where the data is kept: a database URL (the default is sqlite:///shop.db), a directory for the
-replicas of the ring, or "memory". docs/storage.md compares them.
+replicas of the ring, or "memory". docs/storage.md compares them. CLUSTERKIT_DATABASE and CLUSTERKIT_STATE_DIR work
+too, and examples/deployment/shop/ uses them to run the shop on several machines.
 """
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 from secrets import token_urlsafe  # noqa: TID251
 from typing import Annotated, Any, Literal, get_args
@@ -19,11 +21,14 @@ from fastapi import Cookie, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
 from pydantic import BaseModel, Field
 
-from clusterkit import ClusterError, Conflict, GenServer, KeyPut, Node, Topic, call, web
+from clusterkit import ClusterError, GenServer, KeyPut, Node, Synced, Topic, call, web
 
 Product = Literal["apples", "pears", "plums"]
 SESSION_TTL = 7 * 24 * 3_600
 MAX_LINES = 500
+INITIAL_STOCK = 100
+
+logger = logging.getLogger("shop")
 
 
 class Cart(GenServer):
@@ -55,7 +60,8 @@ class Cart(GenServer):
         # again, and the stock recognizes the sale by its id.
         sale = f"{self.key}/{line['number']}"
 
-        def sell(stock: dict[str, Any]) -> dict[str, Any]:
+        def sell(stock: dict[str, Any] | None) -> dict[str, Any]:
+            stock = stock or {"left": INITIAL_STOCK, "sales": []}
             if sale in stock["sales"] or not stock["left"]:
                 return stock
             return {"left": stock["left"] - 1, "sales": [*stock["sales"], sale]}
@@ -69,33 +75,45 @@ def stock_topic(node: Node) -> Topic:
 
 
 async def publish_stock(node: Node) -> None:
-    left = {}
+    left = dict.fromkeys(get_args(Product), INITIAL_STOCK)
+    synced = False
     async with node.store("stock").watch() as changes:
         async for change in changes:
             if isinstance(change, KeyPut):
                 left[change.key] = change.value["left"]
+            if synced := synced or isinstance(change, Synced):
                 await stock_topic(node).publish(dict(left))
+
+
+async def keep_publishing_stock(node: Node) -> None:
+    while True:
+        try:
+            await publish_stock(node)
+        except ClusterError as error:  # for example, the other machines have not started yet
+            logger.warning("cannot watch the stock: %s", error)
+        await asyncio.sleep(1)
 
 
 @asynccontextmanager
 async def open_shop(app: FastAPI) -> AsyncIterator[None]:
+    """Start the worker without waiting for the store, so that it can tell a probe why it is not ready."""
     node: Node = app.state.node
     app.state.carts = node.actors(Cart)
-    for product in get_args(Product):
-        with suppress(Conflict):  # an earlier run or another worker has already created it
-            await node.store("stock").put(product, {"left": 100, "sales": []}, version="")
     async with asyncio.TaskGroup() as tasks:
-        publishing = tasks.create_task(publish_stock(node))
+        publishing = tasks.create_task(keep_publishing_stock(node))
         yield
         publishing.cancel()
 
 
-def storage_settings(storage: str) -> dict[str, Any]:
+def storage_settings() -> dict[str, Any]:
+    if os.environ.get("CLUSTERKIT_DATABASE") or os.environ.get("CLUSTERKIT_STATE_DIR"):
+        return {}  # the node reads these variables itself
+    storage = os.environ.get("SHOP_STORAGE", "sqlite:///shop.db")
     return {} if storage == "memory" else {"database": storage} if "://" in storage else {"state_dir": storage}
 
 
-settings = storage_settings(os.environ.get("SHOP_STORAGE", "sqlite:///shop.db"))
-app = FastAPI(title="Shop", lifespan=web.lifespan("shop", app_lifespan=open_shop, **settings))
+app = FastAPI(title="Shop", lifespan=web.lifespan("shop", app_lifespan=open_shop, **storage_settings()))
+app.add_route("/ready", web.ready)
 
 
 class Login(BaseModel):
@@ -118,7 +136,8 @@ Customer = Annotated[str, Depends(customer_of)]
 
 
 @app.exception_handler(ClusterError)
-async def unavailable(_: Request, error: ClusterError) -> JSONResponse:
+async def unavailable(request: Request, error: ClusterError) -> JSONResponse:
+    logger.warning("%s %r failed: %r", request.method, request.url.path, error)
     return JSONResponse({"detail": "try again later", "executed": getattr(error, "executed", "maybe")}, 503)
 
 
