@@ -17,6 +17,8 @@ metadata:
 spec:
   serviceName: counter
   replicas: 3
+  podManagementPolicy: Parallel # the first pod cannot become ready until the others have started
+  minReadySeconds: 30 # in an upgrade, lets a pod get its replicas back before the next one stops
   selector:
     matchLabels:
       app: counter
@@ -52,13 +54,15 @@ spec:
               value: counter
             - name: CLUSTERKIT_SEEDS
               value: dns+tcp://counter:7022
+            - name: CLUSTERKIT_EXPECTED_MACHINES
+              value: "3"
             - name: CLUSTERKIT_COOKIE_FILE
               value: /run/secrets/clusterkit/cookie:/run/secrets/clusterkit/cookie.next
             - name: CLUSTERKIT_STATE_DIR
               value: /var/lib/counter/state
           readinessProbe:
             exec:
-              command: [clusterkit, ping]
+              command: [clusterkit, ready]
             periodSeconds: 10
             timeoutSeconds: 5
           livenessProbe:

@@ -87,6 +87,7 @@ async def test_the_unit_starts_a_node(tmp_path: Path, port: int, cookies: str) -
     service = unit()
     given = variables((FILES / "node.env").read_text()) | variables(service["Environment"])
     assert read_environment(given).ring == "counter"
+    assert given["CLUSTERKIT_EXPECTED_MACHINES"] == str(len(read_environment(given).seeds))
     here = {
         "CLUSTERKIT_ADDRESS": f"a@127.0.0.1:{port}",
         "CLUSTERKIT_SEEDS": f"127.0.0.1:{port}",
@@ -136,6 +137,8 @@ async def test_the_image_runs_as_kubernetes_starts_it(tmp_path: Path, port: int,
     assert Path(given["CLUSTERKIT_STATE_DIR"]).parent == Path(volume["mountPath"])
     assert [claim["metadata"]["name"] for claim in pod_set["spec"]["volumeClaimTemplates"]] == [volume["name"]]
     here["CLUSTERKIT_STATE_DIR"] = str(tmp_path / "state")
+    assert given["CLUSTERKIT_EXPECTED_MACHINES"] == str(pod_set["spec"]["replicas"])
+    here["CLUSTERKIT_EXPECTED_MACHINES"] = "1"  # deployment/test_examples.py starts all pods
     environment = image(tmp_path)
     [command] = [json.loads(step) for kind, step in steps() if kind == "CMD"]
     async with running(command, given | here | environment, tmp_path / "app"):

@@ -1,0 +1,12 @@
+# Build it from the root of the repository: docker build -t shop:1 -f examples/deployment/shop/Dockerfile .
+FROM python:3.13-slim
+COPY pyproject.toml README.md LICENSE /src/
+COPY clusterkit/ /src/clusterkit/
+RUN pip install --no-cache-dir "/src[cli,web,postgres,uvloop]" fastapi
+WORKDIR /app
+COPY examples/shop/app.py examples/shop/page.html ./
+USER 1000
+# The number of uvicorn's workers. They listen for the cluster on port 7022 and the following ones.
+ENV WEB_CONCURRENCY=2
+EXPOSE 8000
+CMD ["uvicorn", "app:app", "--host=0.0.0.0", "--timeout-graceful-shutdown=10", "--timeout-worker-healthcheck=60"]
