@@ -71,3 +71,22 @@ async def test_a_failure_to_pack_is_reported_after_the_step_that_began_the_save(
     assert not reported
     await journal.aclose()
     assert [type(error) for error in reported] == [StoreError]
+
+
+async def test_a_flush_is_not_reported_and_a_save_waits_for_it():
+    disk = FakeDisk()
+    journal = Journal(disk, Tasks("test"), disk.calls.append)
+    journal.flush()
+    journal.save(save_of(2))
+    await journal.aclose()
+    assert disk.calls == [0, 2, None, "close"]
+
+
+async def test_flushes_during_a_save_share_one_transaction_after_it():
+    disk = FakeDisk()
+    journal = Journal(disk, Tasks("test"), disk.calls.append)
+    journal.save(save_of(2))
+    journal.flush()
+    journal.flush()
+    await journal.aclose()
+    assert disk.calls == [2, None, 0, "close"]
