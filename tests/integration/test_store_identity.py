@@ -59,7 +59,7 @@ async def test_a_process_that_was_rolled_back_is_replaced_without_a_loss(tmp_pat
         await members.progress()
         await members.stop("b", how="kill")
         restore(tmp_path / "snapshot", tmp_path / "b")
-        await members.start("b")
+        await members.start("b", write=True)
         await members.start("c", write=True)
         await members.progress()
         await members.check_all()
