@@ -369,8 +369,8 @@ class TooManyWatches(MailboxFull):
 class CallCycle(CallError):
     """The called actor is itself waiting, directly or through others, for this call to finish.
 
-    It could never reply, so nothing was executed. ``chain`` lists the waiting handlers, the first caller first, each as
-    ``node/run/serial:turn/name``. Make one of these calls a cast, or the called handler concurrent.
+    No wait in that cycle can end by itself, and nothing was executed. ``chain`` lists the waiting handlers, the first
+    caller first, each as ``node/run/serial:turn/name``. Make one of these calls a cast, or the called handler concurrent.
     """
 
     def __init__(

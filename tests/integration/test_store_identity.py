@@ -45,7 +45,7 @@ async def test_cloned_machines_become_separate_replicas_and_their_workers_stay_o
 
 
 @pytest.mark.slow
-async def test_a_process_that_was_rolled_back_is_replaced_without_a_loss(tmp_path):
+async def test_a_process_that_was_rolled_back_is_replaced_and_no_write_is_lost(tmp_path):
     async with members_in(tmp_path) as members:
         for name in "abc":
             await members.start(name, write=True)
@@ -62,7 +62,11 @@ async def test_a_process_that_was_rolled_back_is_replaced_without_a_loss(tmp_pat
         await members.start("b", write=True)
         await members.start("c", write=True)
         await members.progress()
-        await members.check_all()
+        await members.replicated()
+        for name in "abc":
+            await members.check_writes(name)
+        assert members.not_linearizable() == []
+        assert "rollback" not in {loss[3] for loss in (await members.ask("a", "status"))["losses"]}
 
 
 @pytest.mark.slow

@@ -48,6 +48,22 @@ async def test_a_member_that_was_rolled_back_does_not_vote_next_to_one_that_know
         assert (status.can_stop, status.losses, ring.events) == (True, (), [])
 
 
+@pytest.mark.parametrize("pause", [0, 0.1, 5])
+async def test_a_member_that_is_rolled_back_under_load_acknowledges_nothing(tmp_path, pause):
+    async with machines_in(tmp_path) as ring:
+        await ring.form("abc")
+        await ring.stop("c")
+        await take_snapshot(ring, "b", is_running=False)
+        await ring.stop("b", how="crash")
+        ring.copy("b.snapshot", "b")
+        writing = asyncio.create_task(ring.write("a", "new"))
+        await asyncio.sleep(pause)
+        await ring.start("b")
+        with pytest.raises(NoQuorum):
+            await writing
+        assert ring.events == []
+
+
 @snapshots
 async def test_a_member_passes_on_what_it_knows_of_a_third(tmp_path, is_running):
     async with machines_in(tmp_path) as ring:

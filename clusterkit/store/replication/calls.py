@@ -8,7 +8,7 @@ mailbox and the task of an actor would cost more than the operations. All other 
 """
 
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any
 
@@ -21,6 +21,7 @@ from clusterkit.kernel.direct_calls import OnResult, call_directly
 from clusterkit.kernel.request import Request as Incoming
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.runtime import Tasks
+from clusterkit.store.protocol.lineage import Lineage
 from clusterkit.store.protocol.messages import Append, Download, Request
 from clusterkit.store.protocol.placement import View
 from clusterkit.store.protocol.wire import pack_request, unpack_reply
@@ -38,13 +39,16 @@ _DOWNLOAD_TIMEOUT = 600.0  # seconds
 
 
 class StoreCalls:
-    """Sends calls to other members. ``view`` returns the current view."""
+    """Sends calls to other members. ``view`` returns the current view, and ``marks`` has those of other files."""
 
-    def __init__(self, node: Host, tasks: Tasks, view: Callable[[], View]) -> None:
+    def __init__(
+        self, node: Host, tasks: Tasks, view: Callable[[], View], marks: Mapping[str, Sequence[Lineage]]
+    ) -> None:
         self._node = node
         self._kernel = node.kernel
         self._tasks = tasks
         self._view = view
+        self._marks = marks
         self._timeout = max(_TIMEOUT, node.kernel.config.call_timeout)
         self._detours = 0
 
@@ -58,6 +62,8 @@ class StoreCalls:
     async def ask(self, replica: str, request: Request, timeout: float | None = None) -> Any:
         """Send a request of the protocol, and return the reply. Raises `ClusterError`."""
         method, options, arguments = pack_request(request)
+        if marks := self._marks.get(replica):  # the receiver may have restarted with another file since the last view
+            options = {**options, "marks": [[mark.commits, mark.author(mark.commits)] for mark in marks]}
         timeout = timeout or (_DOWNLOAD_TIMEOUT if isinstance(request, Download) else self._timeout)
         server = self.server(self._view().member_of(replica), timeout)
         return unpack_reply(request, await server.call(StoreServer.ask, replica, method, dict(options), *arguments))

@@ -33,7 +33,7 @@ from clusterkit.store.protocol.events import (
     ViewChanged,
 )
 from clusterkit.store.protocol.leader import Leader
-from clusterkit.store.protocol.lineage import Lineage, with_mark
+from clusterkit.store.protocol.lineage import Lineage, Run, with_mark
 from clusterkit.store.protocol.machine import StoreMachine
 from clusterkit.store.protocol.messages import Request
 from clusterkit.store.protocol.operations import SILENT, KeyOperation, Outcome
@@ -67,7 +67,7 @@ class StoreMember:
 
     def __init__(self, node: Host, disk: Disk | StoreError | None, tasks: Tasks) -> None:
         self.presence = StorePresence(node.kernel, node.ring)
-        self.calls = StoreCalls(node, tasks, lambda: self.view)
+        self.calls = StoreCalls(node, tasks, lambda: self.view, self.presence.admission.marks)
         self.failure = disk if isinstance(disk, StoreError) else None
         """Why this member's disk cannot be used."""
         self.listeners: dict[type[Report], list[Callable[[Any], object]]] = {}
@@ -252,8 +252,14 @@ class StoreMember:
             self.step(event)
             self._report(event)
 
-    def check_sender(self, name: str) -> None:
-        """Raise `UsageError` if this member does not work with another one."""
+    def check_sender(self, name: str, marks: Sequence[tuple[int, str]] = ()) -> None:
+        """Raise `UsageError` if this member does not work with another one, or lacks a commit that the other knows.
+
+        ``marks`` has the number and the token of each such commit.
+        """
+        for commit, token in marks:
+            if self.file is not None and not self.file.lineage.contains(Lineage((Run(0, token),), commit)):
+                raise UsageError(f"the file of {self.me} lacks a commit that {name} relies on")
         if self.presence.needs_review(name):
             self.update_view()
         if name in self.presence.admission.hidden:

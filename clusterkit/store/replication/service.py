@@ -97,7 +97,7 @@ class RingService:
     async def answer(self, replica: str, request: PlainRequest) -> Any:
         """Answer a request of the protocol."""
         if (turn := current_turn()) is not None:
-            self.member.check_sender(turn.peer.name)
+            self.member.check_sender(turn.peer.name, request.options.get("marks", ()))
         typed = unpack_request(request)
         return pack_reply(typed, await self.member.answer(replica, typed))
 
