@@ -54,6 +54,10 @@ class IdentityCheck:
         member.on_saved = self._is_due.set
         tasks.spawn(self._run(), "marks")
 
+    @property
+    def _relied_on(self) -> int:
+        return 0 if self._member.file is None else self._member.file.relied_on
+
     # -- whom to call
 
     def _view_changed(self, _: object) -> None:
@@ -62,10 +66,12 @@ class IdentityCheck:
         self._call(self._partners(), only_new=True)
 
     async def _run(self) -> None:
+        relied_on = 0
         while True:
             await self._is_due.wait()
             self._is_due.clear()
-            if self._call(self._partners(), only_new=False):
+            before, relied_on = relied_on, self._relied_on
+            if self._call(self._partners(), only_new=False) or relied_on != before:
                 await asyncio.sleep(_INTERVAL)
 
     def _partners(self) -> dict[str, bool]:
@@ -85,7 +91,7 @@ class IdentityCheck:
 
     def _call(self, partners: dict[str, bool], *, only_new: bool) -> bool:
         """Call the members that have something to learn. Return whether there are any."""
-        admission, relied_on = self._admission, 0 if self._member.file is None else self._member.file.relied_on
+        admission, relied_on = self._admission, self._relied_on
         is_needed = False
         for name, is_told in partners.items():
             is_behind = is_told and not only_new and self._told.get(name) != relied_on
@@ -120,21 +126,19 @@ class IdentityCheck:
         replica, lineage = self._learn(reply)
         if file is not None and file is member.file and replica == member.me and lineage is not None:
             self._settle(name, file, lineage)  # it has answered after this file was opened, so it has another one
-        if name in self._admission.hidden or member.file is not file or (file and file.relied_on != relied_on):
+        if name in self._admission.hidden or self._relied_on != relied_on:
             self._is_due.set()
 
     async def tell_all(self) -> None:
         """Exchange the latest marks before this member closes."""
-        partners = self._partners()
-        if self._member.file is not None and partners:
-            relied_on = self._member.file.relied_on
-            calls = [self._tasks.spawn(self._compare_last(name, relied_on), "compare") for name in partners]
+        if self._member.file is not None and (partners := self._partners()):
+            calls = [self._tasks.spawn(self._compare_last(name), "compare") for name in partners]
             await asyncio.wait(calls, timeout=_CLOSE_TIMEOUT)
 
-    async def _compare_last(self, name: str, relied_on: int) -> None:
+    async def _compare_last(self, name: str) -> None:
         while running := self._calls.get(name):
             await asyncio.wait([running])
-        self._calls[name] = last = self._tasks.spawn(self._compare(name, relied_on), "compare")
+        self._calls[name] = last = self._tasks.spawn(self._compare(name, self._relied_on), "compare")
         await last
 
     # -- messages
