@@ -28,17 +28,17 @@ def describe_losses(data: Mapping[str, Any]) -> str:
             members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
             partitions = counted(sum(loss["partitions"] for loss in losses), "partition")
             causes.append(text.format(members=members, partitions=partitions))
-    texts = []
+    parts: list[str] = []
     if causes:
-        texts += (
+        parts += (
             f"acknowledged writes may be lost: {'; '.join(causes)}",
             "`clusterkit store recover --acknowledge` clears this",
         )
     if refused := data.get("refused"):
-        texts.append(
+        parts.append(
             f"refused for bringing another store without its quorum: {', '.join(refused)}; the log there says what to do"
         )
-    return "; ".join(texts)
+    return "; ".join(parts)
 
 
 def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:

@@ -3,7 +3,7 @@
 A few members vote in the catalog, as in any partition, and all others follow it without a vote. It has these keys:
 
 ==============  ========================================================================================
-``store``       the identity of the store; its siblings are those of the stores that were merged into it
+``store``       the identity of the store; its siblings identify the stores that were merged into it
 ``ring``        the id of the ring that the store belongs to
 ``complete``    the name of the catalog's branch, once every existing partition is known to have a record
 ``part 0768``   a record: the first configuration of that partition, or a later committed one
@@ -105,7 +105,7 @@ def losses_of(catalog: Replica | None) -> dict[str, Loss]:
 
 
 def stores_of(catalog: Replica | None) -> tuple[str, ...]:
-    """Return the identity of the store, followed by those of the stores that were merged into it."""
+    """Return the identity of the store, followed by the identities that were merged into it."""
     entry = _entry(catalog, STORE)
     return () if entry is None else tuple(value.packed.decode() for value in (entry, *entry.siblings))
 

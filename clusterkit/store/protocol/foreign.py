@@ -15,7 +15,7 @@ class Claim(NamedTuple):
 
     name: str
     stores: frozenset[str] = frozenset()
-    """Its identity, and those of the stores that were merged into it. Empty if the member knows none."""
+    """Its identity, and the identities that were merged into it. Empty if the member knows none."""
     stamp: int = 0
     voters: Sequence[str] = ()
     """The voters of its catalog at that stamp."""

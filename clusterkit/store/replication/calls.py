@@ -39,7 +39,7 @@ _DOWNLOAD_TIMEOUT = 600.0  # seconds
 
 
 class StoreCalls:
-    """Sends calls to other members. ``view`` returns the current view, and ``marks`` has those of other files."""
+    """Sends calls to other members. ``view`` returns the current view, and ``marks`` are by replica id."""
 
     def __init__(
         self, node: Host, tasks: Tasks, view: Callable[[], View], marks: Mapping[str, Sequence[Lineage]]
