@@ -345,7 +345,8 @@ class SeedDialer:
         return missing
 
     def _dial(self, address: SeedAddress) -> None:
-        if address not in self._dialling and (self.accepted.is_set() or address not in self._refused):
+        may_retry = self.accepted.is_set() or self._has_reported  # a cookie may be corrected while the node runs
+        if address not in self._dialling and (may_retry or address not in self._refused):
             self._dialling[address] = None
             self._outcomes.setdefault(address, None)
             self._expected.setdefault(address, (address.name or "", now() + _EXPECTED_FOR))
@@ -393,6 +394,7 @@ class SeedDialer:
             return await self._note_failure(address, error, cookie)
         cookie.accepted()
         self._refusing.pop(address, None)
+        self._refused.pop(address, None)
         self._outcomes[address] = None
         self._names[address] = link.peer.name
         self._expected[address] = link.peer.name, now() + _EXPECTED_FOR

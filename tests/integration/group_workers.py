@@ -47,20 +47,18 @@ class Workers:
     async def on(self, machine, state_dir=None, **config):
         """Open a node on a simulated machine, which has its own host name, folder of groups and state directory."""
 
-        async def loopback(_):
-            return "127.0.0.1"
-
         def seeds():
             return [node.id.address for node in self.nodes if not node.kernel.closed]
 
         with self._monkeypatch.context() as patch:
             patch.setenv("CLUSTERKIT_LOCAL_DIR", str(self.folder / f"local-{machine}"))
             patch.setattr(group, "host_name", lambda: f"{machine}.example")
-            patch.setattr(group, "FIRST_PORT", 0)
-            patch.setattr(group.Group, "_host", loopback)
             settings = Config(**{"call_timeout": SOON, "drain_timeout": SOON, **config})
             directory = self.folder / (state_dir or machine)
-            node = await Node("shop", seeds=seeds, cookie="x" * 16, state_dir=directory, config=settings).open()
+            node = Node(
+                "shop", seeds=seeds, listen="127.0.0.1:0", cookie="x" * 16, state_dir=directory, config=settings
+            )
+            await node.open()
         self.nodes.append(node)
         return node
 

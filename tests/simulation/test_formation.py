@@ -247,3 +247,17 @@ def test_a_ring_from_the_variables_may_be_joined_again_or_overridden():
         assert (node.ring.id, len(node.ring)) == ("chat", 1)
 
     run(story)
+
+
+def test_a_cookie_that_is_corrected_later_lets_the_node_join():
+    async def story(machines):
+        await machines.shop()
+        machines.world.partition(["d"], ["a", "b", "c"])
+        late = await machines.start("d", "abc", cookie="the cookie of last month")
+        machines.world.heal()
+        await asyncio.sleep(40)
+        await assert_waits(late, "cookie")
+        late.set_cookies(COOKIE)
+        await assert_has_stock(late)
+
+    run(story)
