@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from clusterkit import ConfigError, Node, WrongDatabase
-from clusterkit.gossip import group
+from clusterkit.gossip import addresses
 from clusterkit.store.sql import sqlite
 from tests.support.nodes import COOKIE, QUICK
 from tests.support.postgres import name_of
@@ -65,10 +65,13 @@ async def test_sqlite_refuses_other_machines(make_storage, monkeypatch):
         async with Node("b@127.0.0.1:0", cookie=COOKIE, database=url, config=QUICK) as b:
             with pytest.raises(WrongDatabase, match="another machine"):
                 await b.ring.join(a.ring.id, [a.id.address])
+            with pytest.raises(WrongDatabase, match="another machine"):
+                await b.ring.join(a.ring.id)  # without seeds, it finds the other node through the database
+            b.ring.discover_through(list)
             await b.ring.join(a.ring.id)
             with pytest.raises(WrongDatabase):
                 await a.ring.meet(b.id)
-    monkeypatch.setattr(group, "address_towards", lambda *_: "192.0.2.7")
+    monkeypatch.setattr(addresses, "address_towards", lambda *_: "192.0.2.7")
     with pytest.raises(ConfigError, match="one machine"):
         await Node("shop", cookie=COOKIE, database=url, seeds=["127.0.0.1:1"]).open()
 
