@@ -8,8 +8,8 @@ The checker makes no exception for changing membership. `violations` returns a s
 - Once a partition has a voter on disk, no later configuration has a voter in memory.
 - When all members are back, every partition has a leader and all its replicas, and every key can be read.
 
-A member that has never heard of the store serves no client until it has joined a member that has. Otherwise it would found a
-ring of its own, whose history is not that of this ring.
+Here a member that has never heard of the store serves no client until it has joined a member that has. Members that serve
+from their start, with wrong discovery and with empty, cloned or restored disks, are in `tests.simulation.store_formation`.
 """
 
 import asyncio
