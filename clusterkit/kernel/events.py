@@ -112,7 +112,8 @@ class StoreDataLoss:
     """Partitions of the ring's store continue without a quorum, so acknowledged writes may be lost.
 
     This happens when the missing replicas existed only in the memory of processes that have exited, or when an operator
-    has declared them lost. The member that takes over the partitions reports the event.
+    has declared them lost. The member that takes over the partitions reports the event. It is also reported when a state
+    directory turns out to have been used after it was rolled back or cloned.
     """
 
     partitions: int
