@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from clusterkit.actors.host import Host
 from clusterkit.admin.client import CLIENT_PREFIX
 from clusterkit.admin.problems import Problem, Thresholds
+from clusterkit.admin.status_alarms import failing_alarms
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
@@ -40,7 +41,7 @@ class _Crash(NamedTuple):
 
 
 class Crashes:
-    """Actors that crashed.
+    """Actors that crashed, and alarms that keep failing.
 
     A crashed actor with a name remains a problem until another actor runs under that name. An unnamed one is a problem
     while the crash is recent. An actor by key starts only when a message arrives, so it is a problem while the crash is
@@ -74,7 +75,8 @@ class Crashes:
             missing.pop(name, None)
 
     def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
-        """List crashed actors that are still missing, and recent crashes."""
+        """List failing alarms, crashed actors that are still missing, and recent crashes."""
+        yield from failing_alarms(self._node)
         if self._failed_keys:
             for actor in self._node.inspect():
                 if actor.name is not None and actor.handled:
