@@ -153,9 +153,11 @@ class Installer:
         mistake, is_cut_off = self.chance.choice(self.mistakes), self.chance.random() < 0.4
         if is_cut_off:
             self.cut_off(machine)
-        is_sole_seed = self.seeds() == [self.sim.address(machine)] and mistake in ("none", "late", "wrong cookie")
+        running = [self.sim.address(other) for other in self.members if self.sim.is_running(other)]
+        is_first_seed = self.sim.address(machine) in self.seeds() and not set(running) & set(self.seeds())
+        seems_first = mistake in CLAIMS_TO_BE_FIRST or (is_first_seed and mistake in ("none", "late", "wrong cookie"))
         is_apart = is_cut_off or mistake == "wrong cookie"
-        if is_empty and (is_sole_seed or mistake in CLAIMS_TO_BE_FIRST) and (is_apart or not is_known):
+        if is_empty and seems_first and (is_apart or not is_known):
             self.risk_second_store()
         await self.start(machine, mistake)
         return is_apart

@@ -54,7 +54,6 @@ async def empty_disk_starts_first(operator: Installer) -> None:
     for machine in operator.members:
         await operator.stop(machine, *WITHOUT_HANDOVER)
     operator.wipe(first)
-    operator.risk_second_store()
     await operator.start_badly(first, is_empty=True, is_known=False)
     await operator.let_clients_work()
     await start_in_turn(operator, others)
