@@ -79,7 +79,7 @@ class _Ready:
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
 
 
-ready = _Ready()
+ready: Callable[..., Any] = _Ready()  # Starlette's annotation for routes omits the ASGI applications that it accepts
 
 
 class NodeMiddleware:

@@ -33,6 +33,7 @@ SLACK = 30.0  # seconds over its -t that a command may end late on a machine wit
 QUESTIONS = {
     "status": "",
     "ping": "",
+    "ready": "",
     "members": "",
     "nodes": "",
     "get": "bravo",
