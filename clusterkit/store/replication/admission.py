@@ -55,7 +55,7 @@ class Admission:
         self.outdated: list[str] = []
         """The running members whose files contradict a mark."""
         self.rivals: dict[str, bool] = {}
-        """The running members that publish this member's replica id, each with whether it has the better rank."""
+        """The reachable members that publish this member's replica id, each with whether it has the better rank."""
         self.screening = Screening()
         self._is_linked = is_linked
 
@@ -68,7 +68,7 @@ class Admission:
         for entry in disks:
             if entry.member.name not in self.outdated:
                 holders[entry.fields["id"]].append(entry)
-        own = holders.pop(me.fields["id"], ())
+        own = [entry for entry in holders.pop(me.fields["id"], ()) if self._is_linked(entry.member)]
         self.rivals = {entry.member.name: entry.rank < me.rank for entry in own if entry.directory != me.directory}
         clones = [name for entries in holders.values() if len(entries) > 1 for name in self._outranked(entries)]
         self.screening = self._screen(me, stores, others)
