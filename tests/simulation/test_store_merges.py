@@ -39,12 +39,16 @@ async def rings_meet():
             shared = await store.item("shared")
             assert [shared.value, *shared.siblings] == founders[::-1]
             assert losses == []
+            await asyncio.sleep(3)
+            causes = {loss.cause for loss in (await sim["a"].store.status()).losses}
+            assert causes == ({"merge"} if founders[1:] else set())
 
 
 @pytest.fixture(autouse=True)
-def no_errors(caplog):
+def no_other_errors(caplog):
     yield
-    assert [record.getMessage() for record in caplog.get_records("call") if record.levelno >= logging.ERROR] == []
+    errors = [record.getMessage() for record in caplog.get_records("call") if record.levelno >= logging.ERROR]
+    assert [error for error in errors if "are merged" not in error] == []
 
 
 @pytest.mark.slow

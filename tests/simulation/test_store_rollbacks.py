@@ -134,7 +134,7 @@ async def test_all_directories_are_restored_from_one_moment(tmp_path, is_running
         assert (await ring.read("b"), await ring.causes("b")) == ({"old"}, set())
 
 
-@pytest.mark.parametrize("names", ["ab", "abc", "abcde"])
+@pytest.mark.parametrize("names", ["ab", "abc", pytest.param("abcde", marks=pytest.mark.slow)])
 async def test_all_directories_are_restored_from_different_moments(tmp_path, names):
     async with machines_in(tmp_path) as ring:
         await ring.form(names)
