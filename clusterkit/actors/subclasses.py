@@ -1,4 +1,4 @@
-"""Keeps the attributes of a subclass of `Node` apart from those of the library.
+"""Keeps the attributes of a subclass of `Node` apart from the library's attributes.
 
 `Node` gains names with each release, and a subclass may already use them, as in ``self.jobs = []``. So an instance of a
 subclass has none of the library's state. It wraps a plain `Node`, its host, and gets from it every attribute that it

@@ -150,6 +150,7 @@ async def test_a_call_to_who_waits_for_it_is_refused() -> None:
         inbox, hearing = server(pair.b)
         hearing.turn = "b/3:7/srv"
         pair.b.inbound.delivered(pair.back, [[*call_of(1), None, ["b/3:7/srv", "a/1:1/x"]]])
+        await asyncio.sleep(0.04)  # a round trip, in which node a is asked how its handler waits
         assert numbers(inbox) == []
         assert pair.b.counters["cycles"] == 1
         inbox.concurrent = frozenset({"get"})

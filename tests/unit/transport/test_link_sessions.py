@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgpack
 import pytest
 
 from clusterkit import Config
@@ -10,7 +11,7 @@ from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
 from clusterkit.wire.channel import OVERHEAD, Reason
 from clusterkit.wire.record import Kind, part
-from clusterkit.wire.session import Lane, Resume
+from clusterkit.wire.session import Cast, Fate, Lane, PinnedCast, Resume
 from tests.conftest import eventually
 from tests.unit.transport.floors import LATENCY, MOST, POISON, SOON, Caller, Floor, Stage, goodbye, out, put
 
@@ -41,6 +42,26 @@ async def test_the_next_incarnation_gets_what_was_never_written_and_is_addressed
         assert [told[1:] for told in a.of("closed")][-1] == ("restarted", 1)
         assert (link.peer.incarnation, link.session.own > session.own) == (11, True)
         assert again.links.counters["accepted"] == 1
+
+
+@pytest.mark.parametrize("reason", [Reason.STOP, Reason.LEAVE])
+async def test_casts_by_name_that_are_queued_at_a_goodbye_wait_only_for_a_stopped_peer(reason: Reason) -> None:
+    async with Stage() as stage:
+        a, b = await stage.floors("a", "b")
+        link = await a.open_to(b)
+        casts = [[2, "log"], [2, "pinned"], [2, 7], [2, "clusterkit.locks"], [3, "log"]]
+        for fields in casts:
+            message = PinnedCast() if "pinned" in fields else Cast()
+            message.body, message.fate = msgpack.packb(fields), Fate.NEW
+            assert link.session.put(message)  # without a flush
+        await b.links.aclose(reason, now() + 1)
+        await eventually(lambda: not link.open)
+        again = await stage.next(b)
+        await again.open_to(a)
+        await asyncio.sleep(SOON)
+        kept = [[2, "log"], [3, "log"]] if reason is Reason.STOP else []
+        assert again.got == kept
+        assert a.of("session ended") == [([], [fields for fields in casts if fields not in kept])]
 
 
 async def test_who_waits_for_room_when_a_peer_restarts_looks_again() -> None:
