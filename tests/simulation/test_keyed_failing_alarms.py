@@ -153,12 +153,15 @@ async def test_a_task_that_is_cancelled_because_its_key_moves_is_reported(caplog
     assert caplog.text.count("use an alarm") == 1
 
 
+def failing_alarms(sim: Any) -> list[str]:
+    rows = [Crashes(node).problems(now(), Thresholds()) for node in sim.running]
+    return [problem.what for row in rows for problem in row if not problem.harmless]
+
+
 async def test_by_default_an_alarm_outlasts_any_outage_and_is_shown_meanwhile() -> None:
     attempts, dead, mail = [], [], {"is_up": False}
 
     class Reminder(GenServer):
-        sent: int
-
         @call
         async def plan(self) -> None:
             self.remind_at(timedelta(seconds=1), "mail")
@@ -167,27 +170,30 @@ async def test_by_default_an_alarm_outlasts_any_outage_and_is_shown_meanwhile() 
             attempts.append(now())
             if not mail["is_up"]:
                 raise OSError("mail is down")
-            self.sent += 1
 
-    def problems(node: Any) -> list[str]:
-        return [problem.what for problem in Crashes(node).problems(now(), Thresholds()) if not problem.harmless]
-
-    async with ring_of(Reminder, "abc") as sim:
-        for node in sim.running:
-            node.on(DeadLetter, dead.append)
+    async with ring_of(Reminder, "a") as sim:
+        sim["a"].on(DeadLetter, dead.append)
         reminders = sim["a"].actors(Reminder)
-        await reminders[key := key_on(reminders, "b")].plan()
+        await reminders["ada"].plan()
         await asyncio.sleep(500)
-        assert (len(attempts), dead, problems(sim["b"])) == (9, [], [])
+        assert (len(attempts), dead, failing_alarms(sim)) == (9, [], [])
         await asyncio.sleep(200)  # the actor has stopped as idle since its tenth attempt
-        assert problems(sim["b"]) == [f"the alarm 'mail' of Reminder[{key!r}] keeps failing"]
-        await sim.stop("b")
-        await asyncio.sleep(20)
-        assert len([problem for node in sim.running for problem in problems(node)]) == 1
-        await asyncio.sleep(400)
+        assert failing_alarms(sim) == ["the alarm 'mail' of Reminder['ada'] keeps failing"]
+        await asyncio.sleep(200)
         mail["is_up"] = True
-        await asyncio.sleep(400)
-        assert [round(later - earlier) for earlier, later in pairwise(attempts)][8:] == [256, 300, 300, 300]
-        assert [letter.code for letter in dead] == ["alarm_failed"]
-        assert await reminders.alarms(key) == {}
-        assert not [problem for node in sim.running for problem in problems(node)]
+        await asyncio.sleep(300)
+        assert [round(later - earlier) for earlier, later in pairwise(attempts)][8:] == [256, 300, 300]
+        assert [letter.target for letter in dead] == ["Reminder['ada'].handle_info"]
+        assert (await reminders.alarms("ada"), failing_alarms(sim)) == ({}, [])
+
+
+async def test_a_failing_alarm_is_shown_by_the_member_that_takes_over_its_key() -> None:
+    cls = order_class([])
+    async with ring_of(cls, "abc", alarm_backoff=0.03) as sim:
+        orders = sim["a"].actors(cls)
+        await orders[key := key_on(orders, "b")].plan("raise", 0)
+        await asyncio.sleep(17)
+        await sim.stop("b")
+        await asyncio.sleep(5)
+        assert (await orders.alarms(key))["raise"].failures == 10
+        assert failing_alarms(sim) == [f"the alarm 'raise' of Order[{key!r}] keeps failing"]
