@@ -52,7 +52,8 @@ _WRITERS = f"""
 class CacheLease:
     """The lease of one holder. ``view()`` returns its view, or None while it runs no keys.
 
-    ``on_change`` is called when the states in memory may be outdated, with True if a holder has left.
+    ``on_change`` is called when the states in memory may be outdated, with True if a holder has left, perhaps one
+    that came and went between two reads.
     """
 
     def __init__(
@@ -188,7 +189,7 @@ class CacheLease:
             self._ready_at = waking_time() + _WAIT
         if views.is_agreed or former.is_agreed:  # nobody renews while they agree
             self._observer = Observer()
-        self._on_change(not former.entries.keys() <= views.entries.keys())
+        self._on_change(not former.entries.keys() <= views.entries.keys() or former.entries == views.entries)
 
     async def _check_writers(self) -> None:
         """Report a change if a process without an entry may have written a state since the last check."""

@@ -299,7 +299,7 @@ class Locks(LockFactory):
         """Revoke a lock from its holders, or forget that a job is done. Return how many holders it had.
 
         Their blocks are cancelled with `LockLost`, and the next request gets the lock once they have finished. A holder
-        that cannot be reached loses the lock when its lease expires.
+        that cannot be reached keeps the lock until it releases it or its lease expires.
         """
         registers, key = (await self.client()).registers, self.key(_check_name(name))
         seen = await registers.read(key)
@@ -311,7 +311,7 @@ class Locks(LockFactory):
             if node == self._kernel.id.name:
                 freed += self.free_here(key)
             elif (member := self._node.ring.get(node)) is not None:
-                with suppress(ClusterError):  # it loses the lock when its lease expires
+                with suppress(ClusterError):  # it keeps the lock for now
                     timeout = self._kernel.config.call_timeout
                     freed += await self._kernel.call(Address(member, SERVER), "free", (key,), {}, timeout)
         return freed

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import pytest
 
-from clusterkit import GenServer, NotSaved, call, cast
+from clusterkit import GenServer, NoQuorum, NotSaved, call, cast
 from clusterkit.keyed import cache_lease
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.keyed.views import Views
@@ -271,6 +271,35 @@ async def test_the_alarm_of_a_member_that_has_left_is_taken_over(site):
     await leaver.actors(Account)["ada"].remind(1.0)
     await leaver.aclose()
     await eventually(lambda: Account.runs["ada"], timeout=45)  # before the clock's regular look at the store
+
+
+async def test_the_alarm_of_a_member_that_came_and_went_unseen_is_taken_over(site, monkeypatch):
+    monkeypatch.setattr(cache_lease, "_IDLE_POLL", 3_600)
+    monkeypatch.setattr(cache_lease, "_BUSY", 0)
+    accounts = (await site.stranger(hold)).actors(Account)
+    await accounts["ada"].remind(3_600)
+    await asyncio.sleep(2 * cache_lease.LEASE)
+    visitor = await site.stranger(hold)
+    await visitor.actors(Account)["ada"].remind(1.0)
+    await visitor.aclose()
+    await accounts["bob"].read()
+    await eventually(lambda: Account.runs["ada"])
+
+
+@pytest.mark.slow
+async def test_a_member_without_its_database_does_not_answer_from_memory(make_storage, postgres):
+    [node] = await make_storage("postgresql").start(config=replace(QUICK, call_timeout=3.0))
+    account = node.actors(Account).with_(timeout=60)["ada"]
+    await account.set(1)
+    await asyncio.to_thread(postgres.stop)
+    try:
+        await asyncio.sleep(2 * cache_lease.LEASE)
+        with pytest.raises(NoQuorum):
+            await account.read()
+    finally:
+        await asyncio.to_thread(postgres.start)
+    await until_agreed(node, 1)
+    assert await account.add() == 2
 
 
 async def test_a_change_that_loses_against_a_newcomer_is_an_error(site):

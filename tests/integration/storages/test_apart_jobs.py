@@ -121,7 +121,7 @@ async def test_each_occurrence_of_a_schedule_runs_once(two_apart):
 
 
 @pytest.mark.slow
-async def test_a_worker_keeps_its_job_and_schedule_when_it_is_removed_and_rejoins(site):
+async def test_a_worker_keeps_its_job_schedule_and_locks_when_it_is_removed_and_rejoins(site):
     work, ticks = Work(), []
 
     @job
@@ -138,6 +138,10 @@ async def test_a_worker_keeps_its_job_and_schedule_when_it_is_removed_and_rejoin
     await eventually(lambda: a.ring.member("c") is None)
     site.reconnect()
     await eventually(lambda: not c.ring.id)
+    async with c.lock("stock"):
+        with pytest.raises(LockTimeout):
+            async with a.lock("stock", wait=0):
+                pytest.fail("both hold the lock")
     await c.ring.join("shop", [a.id.address])
     before = len(ticks)
     await eventually(lambda: len(ticks) > before + 2)
