@@ -27,6 +27,7 @@ logger = logging.getLogger("clusterkit.store")
 
 _POLL = 0.01  # seconds
 _CATALOG_TIMEOUT = 1.0  # seconds
+_SIBLING_DELAY = 0.5  # seconds within which workers that get the same signal begin to close
 
 
 class HandOver:
@@ -42,7 +43,7 @@ class HandOver:
     async def run(self, deadline: float) -> None:
         """Announce the leave, and return when nothing more can be handed over. Logs what is left, even if cancelled."""
         member = self._member
-        if self._directory.leave():
+        if await self._is_relieved(deadline):
             return
         member.presence.is_leaving = True
         member.update_view()
@@ -56,7 +57,7 @@ class HandOver:
                 await asyncio.sleep(_POLL)
             expected = await self._expected(deadline)
             while now() < deadline and (self._leave_in_turn() or any(map(self._can_move, self._left(expected)))):
-                if self._directory.leave():
+                if await self._is_relieved(deadline):
                     member.presence.is_leaving = False
                     member.update_view()
                     is_replaced = True
@@ -65,6 +66,22 @@ class HandOver:
         finally:
             if not is_replaced:
                 self._report()
+
+    async def _is_relieved(self, deadline: float) -> bool:
+        """Return whether another worker of this machine stays to keep the directory.
+
+        If other machines could take the replicas, the holder watches for a moment while it keeps serving. The worker may
+        be about to leave too, and the replicas would be unavailable while it loads them only to hand them over. A leaving
+        worker that asks this question at the same instant also looks like one that stays.
+        """
+        end = now()
+        if self._directory.keeps and self._has_successor():
+            end += min(_SIBLING_DELAY, (deadline - end) / 10)
+        while self._directory.leave():
+            if now() >= end:
+                return True
+            await asyncio.sleep(_POLL)
+        return False
 
     def _leave_in_turn(self) -> bool:
         """If all members of a group in memory are leaving, let the last accept replicas. Return whether to wait for that."""
@@ -80,7 +97,7 @@ class HandOver:
         return is_last or (are_all_leaving and bool(member.machine.duties))
 
     def _has_successor(self) -> bool:
-        """Return whether another disk could take the replicas of the directory for which this worker is waiting."""
+        """Return whether another disk could take the replicas of the directory that this worker shares."""
         view, shared = self._member.view, self._directory.shared
         disks = [peer.replica for peer in view.keepers if peer.is_durable and peer.is_eligible and peer.is_reachable]
         return shared is not None and any(replica != shared.note.replica for replica in disks)
