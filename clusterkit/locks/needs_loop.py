@@ -5,15 +5,24 @@ whose bodies do not run when they are called, and installed libraries, which oft
 synchronous caller never takes. It is a heuristic, and when in doubt the answer is no.
 """
 
+import dis
 import inspect
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from types import CodeType, FunctionType, MethodType
 
-_STARTS = {"gather", "create_task", "ensure_future", "shield", "wrap_future", "create_future", "run_in_executor"}
-_OWN_LOOP = {"run_until_complete", "run_forever", "new_event_loop", "run_coroutine_threadsafe", "call_soon_threadsafe"}
+_STARTS = {
+    *("gather", "create_task", "ensure_future", "shield", "wrap_future", "asyncio.Future", "asyncio.Task"),
+    *("create_future", "run_in_executor", "call_soon", "call_later", "call_at"),
+}
+_OWN_LOOP = {
+    *("asyncio.run", "run_until_complete", "run_forever", "new_event_loop"),
+    *("run_coroutine_threadsafe", "call_soon_threadsafe"),
+}
+_ASYNCIO = ("asyncio", "_asyncio", "uvloop")
 _MAX_FUNCTIONS = 64
 _MAX_DOTS = 3  # as in self.mailer.queue.send
 
@@ -34,11 +43,12 @@ def starts_tasks(job: object) -> bool:
         seen.add(function)
         names = set(_names_in(function.__code__))
         values = _reachable(function, given, names)
-        of_asyncio = [value for value in values if _package_of(value) in ("asyncio", "_asyncio", "uvloop")]
-        names.update(value.__name__ for value in of_asyncio if type(value) is FunctionType)
+        for imported in [function.__globals__.get(name) for name in names]:
+            if type(imported) is FunctionType and _package_of(imported) in _ASYNCIO:
+                names |= {imported.__name__, f"asyncio.{imported.__name__}"}
         if names & _OWN_LOOP:
             continue
-        if names & _STARTS and (of_asyncio or "asyncio" in names):
+        if names & _STARTS and ("asyncio" in names or any(_package_of(value) in _ASYNCIO for value in values)):
             return True
         queue.extend(_unbound(value) for value in values if _is_helper(_unbound(value)[0], package))
     return False
@@ -59,8 +69,11 @@ def _unbound(job: object) -> tuple[object, list[object]]:
 
 
 def _names_in(code: CodeType) -> Iterator[str]:
+    """Yield the names in code. Attributes of asyncio also appear with its name, because ``run`` or ``Task`` is common."""
     if not code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
         yield from code.co_names
+        steps = pairwise(dis.get_instructions(code))
+        yield from (f"asyncio.{second.argval}" for first, second in steps if first.argval == "asyncio")
         for constant in code.co_consts:
             if isinstance(constant, CodeType):
                 yield from _names_in(constant)
