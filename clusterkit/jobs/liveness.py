@@ -1,4 +1,4 @@
-"""What a member knows about the processes of workers, in addition to their leases.
+"""Evidence about the processes of workers, in addition to their leases.
 
 With a database, only the operating system can show that a worker has died. A name may be in use twice, and a member that
 gossip calls down may be behind a firewall, from where it still reaches the database and finishes its jobs.

@@ -68,7 +68,7 @@ class SharedDispatcher(KeyedDispatcher):
 
 
 class SharedActivation(Activation):
-    """An activation with a database. ``name`` is that of its class, and `Activation` gets the remaining arguments."""
+    """An activation with a database. ``name`` is the name of its class. `Activation` gets the other arguments."""
 
     dispatcher = SharedDispatcher
 
