@@ -41,11 +41,8 @@ def starts_tasks(job: object) -> bool:
         if type(function) is not FunctionType or function in seen or len(seen) == _MAX_FUNCTIONS:
             continue
         seen.add(function)
-        names = set(_names_in(function.__code__))
+        names = set(_names_in(function.__code__, function.__globals__))
         values = _reachable(function, given, names)
-        for imported in [function.__globals__.get(name) for name in names]:
-            if type(imported) is FunctionType and _package_of(imported) in _ASYNCIO:
-                names |= {imported.__name__, f"asyncio.{imported.__name__}"}
         if names & _OWN_LOOP:
             continue
         if names & _STARTS and ("asyncio" in names or any(_package_of(value) in _ASYNCIO for value in values)):
@@ -68,15 +65,20 @@ def _unbound(job: object) -> tuple[object, list[object]]:
     return job, []
 
 
-def _names_in(code: CodeType) -> Iterator[str]:
-    """Yield the names in code. Attributes of asyncio also appear with its name, because ``run`` or ``Task`` is common."""
-    if not code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
-        yield from code.co_names
-        steps = pairwise(dis.get_instructions(code))
-        yield from (f"asyncio.{second.argval}" for first, second in steps if first.argval == "asyncio")
-        for constant in code.co_consts:
-            if isinstance(constant, CodeType):
-                yield from _names_in(constant)
+def _names_in(code: CodeType, module: dict[str, object]) -> Iterator[str]:
+    """Yield the names in code. A name from asyncio also appears in full, because ``run`` and ``Task`` are common."""
+    if code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+        return
+    yield from code.co_names
+    for step, following in pairwise(dis.get_instructions(code)):
+        if step.opname == "LOAD_GLOBAL" and _package_of(value := module.get(step.argval)) == "asyncio":
+            name = value.__name__ if type(value) is FunctionType else str(following.argval)
+            yield from (name, f"asyncio.{name}")
+        elif step.argval == "asyncio":  # imported inside the function
+            yield f"asyncio.{following.argval}"
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in(constant, module)
 
 
 def _reachable(function: FunctionType, given: list[object], names: set[str]) -> list[object]:
