@@ -102,12 +102,9 @@ class IdentityCheck:
         return is_needed
 
     def _pair(self, name: str) -> tuple[int, str, str]:
-        entry = self._admission.entries.get(name)
-        return (
-            (0, "", "")
-            if entry is None
-            else (entry.member.node.incarnation, entry.fields.get("id", ""), self._member.me)
-        )
+        if (entry := self._admission.entries.get(name)) is None:
+            return 0, "", ""
+        return entry.member.node.incarnation, entry.fields.get("id", ""), self._member.me
 
     async def _compare(self, name: str, relied_on: int) -> None:
         member, pair = self._member, self._pair(name)

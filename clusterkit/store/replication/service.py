@@ -135,8 +135,10 @@ class RingService:
         try:
             await self._before_close()
             self._fast.close()
-            await self._identity.tell_all()
-            await self.member.aclose()
+            try:
+                await self._identity.tell_all()
+            finally:
+                await self.member.aclose()
         finally:  # a slow disk may take longer than an actor has for its end
             await self._tasks.aclose()
 
