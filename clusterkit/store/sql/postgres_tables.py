@@ -70,15 +70,26 @@ END $$;
 COMMIT = "SELECT clusterkit_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
 _HAS_TABLES = "SELECT to_regclass('clusterkit_meta') IS NOT NULL"
 _META = "SELECT schema_version, id, tableoid::bigint, current_database()::text FROM clusterkit_meta"
+# A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
+_PLANNER = """
+SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
+SET jit = off; SET plan_cache_mode = force_generic_plan;
+"""
 _CREATED_MEANWHILE = ("23505", "42P07")
 
 
 class Tables:
     """The tables of one node. ``raw`` is a connection of the driver, whose errors the caller explains."""
 
-    def __init__(self, url: PostgresUrl) -> None:
+    def __init__(self, url: PostgresUrl, user: str | None = None) -> None:
         self._url = url
+        self._user = user
         self._id: str | None = None  # in clusterkit_meta
+
+    async def configure(self, raw: Any, *, is_direct: bool) -> None:
+        """Set a new connection up. Behind a pooler nothing is set, because other programs would inherit it."""
+        if is_direct:
+            await raw.execute(_PLANNER + (f"SET search_path = {quote_name(self._url.schema)}" * bool(self._url.schema)))
 
     async def prepare(self, raw: Any) -> str:
         """Create the tables if they are missing, and return the database's identity."""
@@ -101,6 +112,11 @@ class Tables:
     def translate(self, sql: str) -> str:
         """Return what the server runs for `COMMIT`, or for a statement of `clusterkit.store.sql.dialect`."""
         return _translate(sql)
+
+
+def quote_name(name: str) -> str:
+    """Return a name as an identifier of SQL."""
+    return '"' + name.replace('"', '""') + '"'
 
 
 @lru_cache

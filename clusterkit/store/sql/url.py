@@ -1,12 +1,18 @@
-"""Database URLs, as SQLAlchemy and dj-database-url spell them.
+"""Database URLs, as libpq, SQLAlchemy and dj-database-url spell them.
+
+asyncpg knows some of libpq's parameters, and sends the others to the server as settings. So each of the others is
+translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks.
+See https://www.postgresql.org/docs/current/libpq-connect.html.
 
 No message of this module quotes a URL: one that cannot be parsed may have its password anywhere.
 """
 
 import os
 import re
-from collections.abc import Mapping
+import ssl
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import cycle
 from pathlib import Path
 from typing import TypeAlias
 from urllib.parse import parse_qsl, quote, unquote, urlencode
@@ -15,13 +21,31 @@ from clusterkit.errors import ConfigError
 
 VARIABLE = "CLUSTERKIT_DATABASE"
 _EXAMPLES = "write sqlite:///shop.db or postgresql://user:password@host/name"
+_INVALID_HOST = f"the host or port is invalid: {_EXAMPLES}, and percent-encode special characters"
 _SCHEME = re.compile(r"([A-Za-z0-9]{1,20})(?:\+\w+)?://(.*)", re.DOTALL)
 _POSTGRES = ("postgresql", "postgres", "pgsql", "postgis")
 _QUERY = re.compile(r"\?(?=\w+=)")
-_HOST = re.compile(r"(?:\[[\w:.%]+\]|[\w.%-]*)(?::(\d{1,5}))?")
+_HOST = re.compile(r"(/.*?|\[[\w:.%]+\]|[\da-fA-F]*:[\da-fA-F]*:[\w:.%]*|[\w.-]*)(?::(\d*))?")
 _SECRETS = ("password", "sslpassword")
-# These tune other drivers. asyncpg would send them to the server, which refuses settings that it does not know.
-_IGNORED = re.compile(r"connect_timeout|keepalives\w*|tcp_user_timeout|(prepared_)?statement_cache_size|pgbouncer")
+_ALIASES = {"unix_sock": "host", "currentSchema": "schema", "timeout": "connect_timeout", "requiressl": "ssl"}
+_IGNORED = re.compile(
+    r"keepalives\w*|tcp_user_timeout|client_encoding|load_balance_hosts|sslcompression|sslkeylogfile|gssdelegation"
+    r"|max_protocol_version|(prepared_)?statement_cache_size|prepare_threshold|command_timeout|async_fallback"
+    r"|conn_max_age|pgbouncer|connection_limit|pool_timeout|socket_timeout|supa|workaround"
+)
+_VERIFY = "to authenticate the server, use sslmode=verify-full with sslrootcert=system or a file instead"
+_LIMITED = {  # libpq's variable, the values that need nothing from the driver, and the remedy for any other
+    "channel_binding": ("PGCHANNELBINDING", ("disable", "prefer"), _VERIFY),
+    "gssencmode": ("PGGSSENCMODE", ("disable", "prefer"), _VERIFY),
+    "require_auth": ("PGREQUIREAUTH", (), _VERIFY),
+    "requirepeer": ("PGREQUIREPEER", (), "keep the socket in a folder that only the server's user can write"),
+    "sslcertmode": ("PGSSLCERTMODE", ("allow",), "a client certificate is sent if there is one"),
+    "sslcrldir": ("PGSSLCRLDIR", (), "name one file with sslcrl"),
+    "sslsni": ("PGSSLSNI", ("1",), "the server's name is always sent"),
+    "min_protocol_version": ("PGMINPROTOCOLVERSION", ("3.0",), "the driver speaks version 3.0"),
+    "replication": ("", ("0", "false", "off", "no"), "clusterkit needs an ordinary connection"),
+}
+_TLS_REQUIRED = ("require", "verify-ca", "verify-full")  # the values of sslmode, from the weakest
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +63,20 @@ class PostgresUrl:
     """A PostgreSQL database. ``str`` and ``repr`` leave the passwords out."""
 
     shown: str
-    dsn: str = field(repr=False)
     secrets: tuple[str, ...] = field(repr=False)
+    dsns: tuple[str, ...] = field(repr=False)
+    """For asyncpg, one for each host in the order in which they are tried."""
+    schema: str = ""
+    """The schema of the tables; empty if the search path decides."""
+    connect_timeout: float | None = None
 
     def __str__(self) -> str:
         return self.shown
+
+    @property
+    def dsn(self) -> str:
+        """The first of `dsns`."""
+        return self.dsns[0]
 
     def without_secrets(self, text: str) -> str:
         """Remove the passwords from a message of the driver or the server."""
@@ -78,7 +111,7 @@ def parse_url(text: str) -> DatabaseUrl:
     if scheme in ("sqlite", "sqlite3"):
         return _parse_sqlite(rest)
     if scheme in _POSTGRES:
-        return _parse_postgres(rest)
+        return _parse_postgres(rest, os.environ, is_sqlalchemy="+" in text.partition(":")[0])
     raise ConfigError(f"{scheme}:// is not supported: {_EXAMPLES}")
 
 
@@ -92,23 +125,103 @@ def _parse_sqlite(rest: str) -> SqliteUrl:
     return SqliteUrl(Path(os.path.realpath(unquote(rest[1:]))))
 
 
-def _parse_postgres(rest: str) -> PostgresUrl:
+def _parse_postgres(rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool) -> PostgresUrl:
     head, *query = _QUERY.split(rest, maxsplit=1)
     login, _, place = head.rpartition("@")  # so a password may contain @, / and # without escapes
     user, _, password = map(unquote, login.partition(":"))
     hosts, _, name = place.removesuffix("?").partition("/")
-    for host in hosts.split(","):
-        if (match := _HOST.fullmatch(host)) is None or not 0 < int(match[1] or 1) < 65_536:
-            raise ConfigError(f"the host or port is invalid: {_EXAMPLES}, and percent-encode special characters")
-    options = {key: value for key, value in parse_qsl("".join(query)) if not _IGNORED.fullmatch(key)}
-    if (ssl := options.pop("ssl", None)) is not None:  # SQLAlchemy's name of it for asyncpg
-        options.setdefault("sslmode", {"true": "require", "false": "disable"}.get(ssl.lower(), ssl))
+    fields = [part for part in "".join(query).split("&") if part]
+    if "?" in name or not all("=" in part for part in fields):
+        raise ConfigError("each parameter needs a value, as in ?sslmode=require: percent-encode ? and & elsewhere")
+    options = _read_parameters(fields, is_sqlalchemy=is_sqlalchemy)
+    name = unquote(name) or options.get("dbname", "")
+    if options.pop("dbname", name) != name:
+        raise ConfigError("dbname and the path name different databases: remove one of them")
     if password:
-        options["password"] = password
-    login = f"{quote(user, safe='')}@" if user else ""
-    socket = f"?host={options['host']}" if "host" in options else ""
+        options.setdefault("password", password)
+    user = options.pop("user", user)
+    login, path = f"{quote(user, safe='')}@" if user else "", quote(name, safe="")
+    listed = f"?host={options['host']}" if "host" in options else ""
+    servers = _take_servers(hosts, options, environ)
+    _translate_security(options, environ)
+    if options.get("target_session_attrs") in ("read-only", "standby", "prefer-standby"):
+        raise ConfigError("target_session_attrs asks for a standby, and clusterkit needs the primary: remove it")
+    if (fallback := options.pop("fallback_application_name", "")) and not environ.get("PGAPPNAME"):
+        options.setdefault("application_name", fallback)
+    timeout, schema = options.pop("connect_timeout", "0"), options.pop("schema", "")
+    if not re.fullmatch(r"-?\d{1,9}(\.\d+)?", timeout):
+        raise ConfigError("connect_timeout must be a number of seconds")
     return PostgresUrl(
-        shown=f"postgresql://{login}{hosts}/{name}{socket}",
-        dsn=f"postgresql://{login}{hosts}/{name}?{urlencode(options)}",
-        secrets=tuple(options[key] for key in _SECRETS if key in options),
+        shown=f"postgresql://{login}{'' if listed else hosts}/{path}{listed}",
+        secrets=tuple(filter(None, (password, *map(options.get, _SECRETS)))),
+        dsns=tuple(f"postgresql://{login}/{path}?{urlencode(server | options)}" for server in servers),
+        schema=schema,
+        connect_timeout=float(timeout) if float(timeout) > 0 else None,
     )
+
+
+def _read_parameters(fields: list[str], *, is_sqlalchemy: bool) -> dict[str, str]:
+    """Decode the query. As in libpq the last value counts, but as in SQLAlchemy ``host`` and ``port`` add up."""
+    options: dict[str, str] = {}
+    for part in fields:
+        is_literal = not is_sqlalchemy and part.partition("=")[0] in _SECRETS  # for libpq, + is not a space
+        for written, value in parse_qsl(part.replace("+", "%2B") if is_literal else part):
+            if not _IGNORED.fullmatch(key := _ALIASES.get(written, written)):
+                options[key] = f"{options[key]},{value}" if key in ("host", "port") and key in options else value
+    return options
+
+
+def _take_servers(authority: str, options: dict[str, str], environ: Mapping[str, str]) -> list[dict[str, str]]:
+    """Return the parameters ``host`` and ``port`` of each server. One that is missing is left to the driver."""
+    servers = _split_hosts(map(unquote, authority.split(",")))
+    if "hostaddr" in options and ("host" in options or servers[0][0]):
+        raise ConfigError("hostaddr cannot be combined with a host: name the server in only one of them")
+    default = "" if servers[0][0] or "service" in options else environ.get("PGHOST", "")
+    ports = [port for _, port in servers]
+    if listed := options.pop("host", "") or options.pop("hostaddr", "") or default:
+        servers = _split_hosts(listed.split(","))
+    if "port" in options:
+        ports = options.pop("port").split(",")
+    elif not any(ports):
+        ports = ("" if "service" in options else environ.get("PGPORT", "")).split(",")
+    if len(ports) not in (1, len(servers)):
+        raise ConfigError("port must be one number, or one for each host")
+    found = []
+    for (host, own_port), common_port in zip(servers, cycle(ports)):
+        port = (own_port if listed else "") or common_port
+        if port and not (re.fullmatch(r"[0-9]{1,5}", port) and 0 < int(port) < 65_536):
+            raise ConfigError(_INVALID_HOST)
+        found.append({key: value for key, value in (("host", host), ("port", port)) if value})
+    return found
+
+
+def _split_hosts(hosts: Iterable[str]) -> list[tuple[str, str]]:
+    servers = []
+    for host in hosts:
+        if (match := _HOST.fullmatch(host)) is None:
+            raise ConfigError(_INVALID_HOST)
+        is_bare_ipv6 = ":" in match[1] and not host.startswith(("/", "["))
+        servers.append((f"[{match[1]}]" if is_bare_ipv6 else match[1], match[2] or ""))
+    return servers
+
+
+def _translate_security(options: dict[str, str], environ: Mapping[str, str]) -> None:
+    """Rewrite the parameters for asyncpg, or raise `ConfigError` if that would give less protection than they ask for."""
+    for key, (variable, harmless, remedy) in _LIMITED.items():
+        source = key if key in options else f"{variable} ({key})"
+        if (value := options.pop(key, environ.get(variable, ""))) and value not in harmless:
+            raise ConfigError(f"the driver, asyncpg, cannot do what {source} asks for. Remove it; {remedy}")
+    if alias := options.pop("ssl", "").lower():  # SQLAlchemy's name of sslmode for asyncpg
+        alias = {"true": "require", "1": "require", "false": "disable", "0": "prefer"}.get(alias, alias)
+        mode = options.setdefault("sslmode", alias)
+        if alias in _TLS_REQUIRED and mode not in _TLS_REQUIRED[_TLS_REQUIRED.index(alias) :]:
+            raise ConfigError("ssl asks for more than sslmode does: remove one of them")
+    if options.get("sslrootcert", environ.get("PGSSLROOTCERT")) == "system":
+        if options.setdefault("sslmode", environ.get("PGSSLMODE") or "verify-full") != "verify-full":
+            raise ConfigError("sslrootcert=system needs sslmode=verify-full: anybody can get a public certificate")
+        paths = ssl.get_default_verify_paths()
+        options["sslrootcert"] = paths.cafile or f"{paths.capath}/ca-certificates.crt"
+        if not Path(options["sslrootcert"]).is_file():
+            raise ConfigError("sslrootcert=system finds no file of certificates: name one, or set SSL_CERT_FILE")
+    if environ.get("PGREQUIRESSL") == "1" and not environ.get("PGSSLMODE"):
+        options.setdefault("sslmode", "require")
