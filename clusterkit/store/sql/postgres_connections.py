@@ -1,0 +1,203 @@
+"""The connections of one node to PostgreSQL: finding the primary, lending a connection, and closing it.
+
+Rules:
+
+- A connection keeps its place until the server has cancelled its abandoned statement, or has not answered in time.
+  Closing the socket is not enough: a server that waits for a lock does not notice that.
+- Each host has its own timeout. A search begins at the host that worked last, or after the one that failed last. So it
+  reaches every host even if its callers have less time than that timeout.
+- A connection that was idle for long is never used, because a firewall may have dropped it silently.
+
+Errors of the driver are never chained to ours, and their text is searched for the password.
+"""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from traceback import walk_tb
+from typing import Any, TypeVar
+
+import asyncpg
+
+from clusterkit.errors import ClusterError, StoreError
+from clusterkit.runtime import Tasks, waking_time
+from clusterkit.store.sql.dialect import Unavailable
+from clusterkit.store.sql.url import PostgresUrl
+
+T = TypeVar("T")
+
+_CONNECTIONS = 3  # per node: for reads, for writes and for locks
+_IDLE = 10.0  # seconds
+_CLOSE = 1.0  # seconds
+_GREETING = """
+    SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',
+        $1::bytea[], $2::float8[], $3::boolean[]"""
+# By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
+_PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
+
+
+class Connection:
+    """A connection of the driver. It prepares statements only if it ``is_direct``, and so leads to the server itself."""
+
+    def __init__(self, raw: Any, *, is_direct: bool) -> None:
+        self.raw = raw
+        self.is_direct = is_direct
+        self.local_host = _local_host(raw)
+        self.idle_since = 0.0
+        self._prepared: dict[str, Any] = {}
+
+    async def fetch(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
+        """Run a statement and return its rows."""
+        if not self.is_direct:
+            return list(await self.raw.fetch(sql, *arguments))
+        if sql not in self._prepared:
+            self._prepared[sql] = await self.raw.prepare(sql, name=f"clusterkit_{len(self._prepared)}")
+        return list(await self._prepared[sql].fetch(*arguments))
+
+
+class Connections:
+    """A pool. ``set_up`` is awaited before the first use of each connection, and may refuse it."""
+
+    def __init__(self, url: PostgresUrl, timeout: float, set_up: Callable[[Connection], Awaitable[None]]) -> None:
+        self._url = url
+        self._timeout = url.connect_timeout or timeout
+        self._set_up = set_up
+        self._first = 0  # the host at which the next search begins
+        self._idle: list[Connection] = []
+        self._places = asyncio.Semaphore(_CONNECTIONS)
+        self._closing = Tasks("connections")
+        self._is_closed = False
+
+    async def use(self, work: Callable[[Connection], Awaitable[T]]) -> T:
+        """Do something with a connection. After an error or a cancellation, continue with new connections.
+
+        What has cut one off, such as a failover, has probably done the same to the idle ones.
+        """
+        await self._places.acquire()
+        connection = None
+        try:
+            self._drop_idle(_IDLE)
+            if self._idle:
+                connection = self._idle.pop()
+            else:
+                await self._set_up(connection := await self._find_primary())
+            result = await work(connection)
+        except BaseException as error:
+            if connection is None:
+                self._places.release()
+            else:
+                self._drop_idle(0)
+                self._discard(connection).add_done_callback(lambda _: self._places.release())
+            if isinstance(error, ClusterError) or not isinstance(error, Exception):
+                raise
+            failure = self._explain(error)
+        else:
+            connection.idle_since = waking_time()
+            self._idle.append(connection)
+            self._places.release()
+            if self._is_closed:
+                self._drop_idle(0)
+            return result
+        raise failure  # outside of the handler, so that it has no context
+
+    async def _find_primary(self) -> Connection:
+        hosts, first = len(self._url.dsns), self._first
+        failures = []
+        for index in (*range(first, hosts), *range(first)):
+            try:
+                async with asyncio.timeout(self._timeout):
+                    connection = await self._connect(self._url.dsns[index])
+            except BaseException as error:
+                if self._first == index:
+                    self._first = (index + 1) % hosts
+                if not isinstance(error, Exception):
+                    raise
+                failures.append(self._explain(error, f"host {index + 1}: " if hosts > 1 else ""))
+            else:
+                self._first = index
+                return connection
+        refusals = (failure for failure in failures if isinstance(failure, StoreError))
+        raise next(refusals, None) or Unavailable("; ".join(map(str, failures)))
+
+    async def _connect(self, dsn: str) -> Connection:
+        settings = {} if re.search("[?&]application_name=", dsn) else {"application_name": "clusterkit"}
+        raw = await asyncpg.connect(dsn, timeout=None, statement_cache_size=0, server_settings=settings)
+        try:
+            # asyncpg changes a setting and restores it while it looks the array types up. The transaction keeps a pooler
+            # from sending those statements to different server connections. `raw.transaction` would wait for a silent
+            # server after a cancellation.
+            await raw.execute("BEGIN")
+            pid, is_standby, is_read_only, *_ = await raw.fetchrow(_GREETING, None, None, None)
+            await raw.execute("COMMIT")
+            if is_standby or (is_read_only and len(self._url.dsns) > 1):
+                kind = "a standby" if is_standby else "read-only"
+                raise Unavailable(f"the server is {kind}, and clusterkit needs the primary")
+        except BaseException:
+            raw.terminate()
+            raise
+        return Connection(raw, is_direct=pid == raw.get_server_pid())
+
+    def _explain(self, error: Exception, where: str = "") -> ClusterError:
+        text = str(error) or ("no answer" if isinstance(error, TimeoutError) else type(error).__name__)
+        text, state = self._url.without_secrets(where + text), state_of(error)
+        if state.startswith(_PASSING) or _is_lost(error):
+            return Unavailable(text)
+        reason = {"53100": "full", "XX001": "damaged", "XX002": "damaged"}.get(state, "unusable")
+        return StoreError(f"cannot use database {self._url}: {text}", reason=reason)
+
+    def _drop_idle(self, age: float) -> None:
+        """Close the connections that have been idle for some seconds, and forget those that the server has closed."""
+        limit = waking_time() - age
+        for connection in self._idle:
+            if connection.idle_since <= limit:
+                connection.raw.terminate()
+        self._idle = [connection for connection in self._idle if not connection.raw.is_closed()]
+
+    def _discard(self, connection: Connection) -> asyncio.Task[None]:
+        """Close a connection in the background. The driver first has the server cancel its statement."""
+        task = self._closing.spawn(_close(connection.raw, 0 if self._is_closed else self._timeout), "close")
+        task.add_done_callback(lambda _: connection.raw.terminate())
+        return task
+
+    async def aclose(self) -> None:
+        """Close the idle connections now, and the others when their statements have ended."""
+        while self._idle:
+            self._discard(self._idle.pop())
+        self._is_closed = True
+        try:
+            if self._closing:
+                await asyncio.wait(list(self._closing), timeout=_CLOSE)
+        finally:
+            await self._closing.aclose()
+
+
+async def _close(raw: Any, timeout: float) -> None:
+    with suppress(Exception):
+        async with asyncio.timeout(timeout):
+            await raw.close()
+
+
+def _is_lost(error: Exception) -> bool:
+    """Return whether an error without SQLSTATE says that the server is away, and not that a setting is wrong."""
+    if isinstance(
+        error, FileNotFoundError
+    ):  # a server that is stopped removes its socket; other files are certificates
+        return any(frame.f_code.co_name.endswith("create_unix_connection") for frame, _ in walk_tb(error.__traceback__))
+    if isinstance(
+        error, ValueError | PermissionError
+    ):  # such as an invalid option or a certificate that is not trusted
+        return False
+    return isinstance(error, Unavailable | OSError | asyncpg.InterfaceError | asyncpg.InternalClientError)
+
+
+def _local_host(raw: Any) -> str:
+    """Ask the socket, which the driver does not expose: the server sees the address of a pooler or a NAT gateway."""
+    transport = getattr(raw, "_transport", None)
+    address = None if transport is None else transport.get_extra_info("sockname")
+    return str(address[0]) if isinstance(address, tuple) else ""
+
+
+def state_of(error: Exception) -> str:
+    """Return the SQLSTATE of an error; empty if the server has not sent it."""
+    return str(getattr(error, "sqlstate", None) or "")
