@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any, TypeVar
 
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
@@ -20,13 +21,15 @@ from clusterkit.store.sql.dialect import key_range as key_range  # noqa: PLC0414
 from clusterkit.store.sql.lane import MAX_BATCH, Job, Lane, retry_delays
 from clusterkit.store.sql.plan import EXPIRE, NOTHING_READ, READ_REGISTER, Plan, Row, RowChange, Snapshot, keys_to_read
 from clusterkit.store.sql.roster import Roster
-from clusterkit.store.sql.url import DatabaseUrl
+from clusterkit.store.sql.url import DatabaseUrl, PostgresUrl
 
 logger = logging.getLogger("clusterkit.store")
 
 T = TypeVar("T")
 
 _NO_KEY = b"\0"  # of a change that only records a request id
+EPOCH_AGE = 1.0  # seconds
+_SERVER_START = "SELECT date_part('epoch', pg_postmaster_start_time())"
 
 
 class Database:
@@ -48,6 +51,8 @@ class Database:
         self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
         self._is_closed = False
         self._was_tidied = True
+        self._epoch: bytes | None = None
+        self._epoch_until = -inf
         self._reads = Lane(self._read, self._explain, self._tasks)
         self._writes = Lane(self._write, self._explain, self._tasks)
         self._locks = Lane(self._write, self._explain, self._tasks)  # a lease is renewed however many puts wait
@@ -100,6 +105,17 @@ class Database:
                     await asyncio.sleep(delays.next())
         except TimeoutError:
             raise NoQuorum(self._explain(failure)) from None
+
+    async def epoch(self) -> bytes | None:
+        """Return a value that changes with each restart or failover of the server; None for SQLite.
+
+        After a change, acknowledged writes may be missing. A process that has finished some work can then find it
+        unfinished in its own name, which nobody else repairs. The value is up to `EPOCH_AGE` seconds old.
+        """
+        if isinstance(self.url, PostgresUrl) and (asked := now()) >= self._epoch_until:
+            [(started,)] = await self.query(_SERVER_START)
+            self._epoch, self._epoch_until = str(started).encode(), asked + EPOCH_AGE
+        return self._epoch
 
     def read_blocking(self, keys: Collection[str]) -> dict[str, bytes] | None:
         """Return the packed values of the keys that exist, from any thread and without the event loop.
@@ -170,15 +186,22 @@ class Database:
 
         A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
         and then be applied by its first attempt.
+
+        This always ends with a commit. A statement that is cancelled while it waits for a synchronous standby is visible
+        although the standby lacks it, so its writes may be acknowledged only after a later commit has arrived there.
         """
         for attempt_id in tuple(self._in_doubt):
-            plan = Plan((), NOTHING_READ)
-            plan.changes.append(RowChange(_NO_KEY, None, attempt_id))
-            attempt = Attempt(self.new_request())
-            if not await self._dialect.commit(plan, attempt) and not (await self._load((), [attempt_id])).applied:
+            if not await self._record(attempt_id) and not (
+                (await self._load((), [attempt_id])).applied and await self._record(self.new_request())
+            ):
                 raise Unavailable("another transaction was faster")
             if attempt_id in self._in_doubt:  # the other lane may have removed it
                 self._in_doubt.remove(attempt_id)
+
+    async def _record(self, request: bytes) -> bool:
+        plan = Plan((), NOTHING_READ)
+        plan.changes.append(RowChange(_NO_KEY, None, request))
+        return await self._dialect.commit(plan, Attempt(self.new_request()))
 
     # -- upkeep
 

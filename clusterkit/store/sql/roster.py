@@ -268,11 +268,11 @@ class Roster:
         return True
 
     def _check_own_row(self) -> None:
-        """Renew early if a failover has lost the record, or if another node took the name while it had expired."""
+        """Renew early if a failover has lost renewals, or if another node took the name while the record had expired."""
         if any(row.key == self._claimed and row.owner != self._owner for row in self._rows):
             logger.warning("another node took the name %s while this one was absent", self.me and self.me.name)
             self._claimed = b""
-        if not any(row.owner == self._owner and row.record == self.me for row in self._rows):
+        if not any(row.owner == self._owner and row.record == self.me and row.age < 2 * RENEW for row in self._rows):
             self._is_due.set()
 
     def on_change(self, callback: Callable[[], object]) -> Callable[[], None]:
