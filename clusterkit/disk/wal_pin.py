@@ -20,6 +20,7 @@ from pathlib import Path
 from clusterkit.forks import run_in_children
 
 _RANGES = {"": (0x40000002, 510), "-shm": (128, 1)}  # the first byte and the length, by the suffix of the file
+_READ_VERSION = 19  # the offset of the byte in the header that is 2 in WAL mode, and otherwise 1
 
 
 class _Pins:
@@ -75,6 +76,21 @@ class WalPin:
             finally:
                 for descriptor in descriptors:
                     os.close(descriptor)
+
+
+def has_foreign_log(path: Path) -> bool:
+    """Return whether a database that is not in WAL mode has a log, which SQLite would apply to it all the same.
+
+    That happens when a backup has taken the place of a file that was in use. Raises `OSError`.
+    """
+    with _PINS.guard, suppress(FileNotFoundError):
+        status = path.stat()
+        if Path(f"{path}-wal").stat().st_size:
+            descriptors = _PINS.descriptors.setdefault((status.st_dev, status.st_ino), [])
+            if not descriptors:
+                descriptors.append(os.open(path, os.O_RDONLY))  # it is closed with the last pin
+            return os.pread(descriptors[0], 1, _READ_VERSION) == b"\1"
+    return False
 
 
 def _lock(descriptor: int, first: int, length: int, *, is_held: bool) -> None:

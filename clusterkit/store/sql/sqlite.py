@@ -30,7 +30,7 @@ from clusterkit.disk.sqlite import (
     sync_directory,
     transaction,
 )
-from clusterkit.disk.wal_pin import WalPin
+from clusterkit.disk.wal_pin import WalPin, has_foreign_log
 from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StoreError
 from clusterkit.forks import give_up_in_children, no_fork
@@ -50,8 +50,8 @@ _SLOW_READ, _VERY_SLOW_READ = 0.001, 0.05  # seconds
 _MAX_SLOW_READS = 3  # in a row: a single one may only have waited for a processor
 _PAUSE_FACTOR = 50  # the threads then read for this many times as long as the last read took
 _CLOSE = 2.0  # seconds to wait for a running statement when the node closes
+_TABLES = {"clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request"}
 _SCHEMA = (
-    f"PRAGMA application_id = {_APPLICATION}",
     "CREATE TABLE clusterkit_meta (schema_version INTEGER NOT NULL, id TEXT NOT NULL)",
     """CREATE TABLE clusterkit_entry (
         key BLOB PRIMARY KEY, version BLOB NOT NULL, expires REAL, value BLOB NOT NULL
@@ -115,8 +115,13 @@ class SqliteDialect:
         with suppress(FileExistsError):
             os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
         with no_fork:
+            if has_foreign_log(path):
+                raise StoreError(
+                    f"{path} was replaced, and the log of the former file would damage it. {_restore(path)}"
+                )
             db = self._db = self._connect()
-            is_ready = self._has_tables(db) and db.execute("PRAGMA journal_mode").fetchone()[0] == "wal"
+            marks = db.execute("SELECT * FROM pragma_application_id, pragma_journal_mode").fetchall()
+            is_ready = self._has_tables(db) and marks == [(_APPLICATION, "wal")]
         share_log(path)
         lock = self._lock = WriterLock(path)
         share_with_writers(lock.fileno(), lock.path, path)
@@ -150,15 +155,15 @@ class SqliteDialect:
 
     def _has_tables(self, db: sqlite3.Connection) -> bool:
         """Return whether the file has our tables, and False if it is empty. Raise `StoreError` for any other file."""
-        [(application, tables)] = db.execute(
-            "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
-        )
-        if application != _APPLICATION and (application or tables):
+        [(application,)] = db.execute("PRAGMA application_id")
+        tables = {name for (name,) in db.execute("SELECT tbl_name FROM sqlite_master WHERE name NOT GLOB 'sqlite_*'")}
+        is_unmarked = not application and tables in (set(), _TABLES)  # the shell's .dump leaves the id out
+        if application != _APPLICATION and not is_unmarked:
             raise StoreError(
                 f"{self._path} is the database of another program, whose writes would not take clusterkit's write lock:"
                 " give clusterkit its own file"
             )
-        return bool(application)
+        return bool(tables)
 
     def _prepare(self, db: sqlite3.Connection, new_id: str) -> None:
         if db.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
@@ -168,6 +173,7 @@ class SqliteDialect:
                 for statement in _SCHEMA:
                     db.execute(statement)
                 db.execute("INSERT INTO clusterkit_meta VALUES (?, ?)", (SCHEMA_VERSION, new_id))
+            db.execute(f"PRAGMA application_id = {_APPLICATION}")
         sync_directory(self._path.parent)
 
     # -- reading
@@ -269,7 +275,7 @@ class SqliteDialect:
         with suppress(FileNotFoundError):
             if self._path.stat().st_ino == self._inode:
                 return
-        raise StoreError(f"{self._path} was removed or replaced while it was in use: restart all workers")
+        raise StoreError(f"{self._path} was removed or replaced while it was in use. {_restore(self._path)}")
 
     def obstacle(self) -> str:
         """Name the process that holds the write lock, if this one waits for it."""
@@ -355,6 +361,13 @@ def _is_outdated(db: sqlite3.Connection, plan: Plan) -> bool:
         SELECT count(*) FROM (VALUES {guards}) AS guard LEFT JOIN clusterkit_entry ON key = guard.column1
         WHERE CASE guard.column2 WHEN ? THEN key IS NULL ELSE version IS NOT guard.column2 END"""  # noqa: S608
     return bool(db.execute(statement, [*chain.from_iterable(plan.guards.items()), ANY_VERSION]).fetchall()[0][0])
+
+
+def _restore(path: Path) -> str:
+    return (
+        f"Stop all workers. To continue with a backup, delete {path}-wal and {path}-shm before you start any. To"
+        " continue with the former file, put it back and keep those two, which have its latest writes"
+    )
 
 
 def _digest(text: str) -> str:
