@@ -108,8 +108,22 @@ def check_schema(version: int, where: object) -> None:
 # ruff: noqa: S608
 
 _NEWEST = "(SELECT coalesce(max(stamp), 0) FROM clusterkit_change)"
-_OLDEST = "(SELECT coalesce(min(stamp), 1) FROM clusterkit_change)"
+FIRST_KEPT = "(SELECT coalesce(min(stamp), 1) FROM clusterkit_change WHERE stamp >= $1)"
+"""The first stamp from ``$1`` on that is still in the log."""
 _LIVE = "(expires IS NULL OR expires > NOW)"
+
+
+def _oldest(table: str) -> str:
+    """Select the first stamp of a table by bisection, or 1 if it is empty.
+
+    While any transaction is open, PostgreSQL keeps the rows that were trimmed, and ``min`` would visit them all.
+    """
+    return f"""(
+        WITH RECURSIVE bisection (known, step) AS (
+            SELECT (SELECT max(stamp) FROM {table}), {1 << 30}
+            UNION ALL SELECT coalesce((SELECT stamp FROM {table} WHERE stamp = known - step), known), step / 2
+            FROM bisection WHERE step > 0
+        ) SELECT coalesce(min(known), 1) FROM bisection)"""
 
 
 def _first(table: str, order: str, condition: str) -> str:
@@ -143,7 +157,7 @@ PAGE = f"""
 CHANGES = f"""
     SELECT stamp, key, value, request, expired, 0 FROM clusterkit_change
     WHERE stamp IN ({_first("clusterkit_change", "stamp", "stamp > $1 AND key >= $2 AND key < $3")})
-    UNION ALL SELECT {_NEWEST}, NULL, NULL, NULL, NULL, {_OLDEST}"""
+    UNION ALL SELECT {_NEWEST}, NULL, NULL, NULL, NULL, {FIRST_KEPT}"""
 
 COUNT = f"SELECT count(*) FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND {_LIVE}"
 
@@ -153,9 +167,15 @@ USED_REGISTERS = f"""
 
 EXPIRED = f"SELECT key FROM clusterkit_entry WHERE expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}"
 
+EXPIRED_SINCE = f"""
+    SELECT * FROM (
+        SELECT key, expires FROM clusterkit_entry WHERE expires > $1 AND expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}
+    ) AS due UNION ALL SELECT NULL, NOW"""
+
 HISTORY = f"""
-    SELECT {_NEWEST}, {_OLDEST}, (SELECT coalesce(min(stamp), 1) FROM clusterkit_request),
-        (SELECT NOW - written FROM clusterkit_change ORDER BY stamp LIMIT 1)"""
+    WITH oldest (change) AS (SELECT {_oldest("clusterkit_change")})
+    SELECT {_NEWEST}, change, {_oldest("clusterkit_request")},
+        (SELECT NOW - written FROM clusterkit_change WHERE stamp = change) FROM oldest"""
 
 OLD_CHANGES = f"""
     SELECT coalesce(max(stamp) + 1, 0) FROM clusterkit_change
