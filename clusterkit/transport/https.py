@@ -1,6 +1,8 @@
 """TLS for connections to servers that are not nodes, whose certificates name a host."""
 
+import os
 import ssl
+from pathlib import Path
 
 from clusterkit.errors import ConfigError
 
@@ -28,3 +30,10 @@ def client_context(setting: str, ca: str, cert: str, key: str, public: ssl.SSLCo
             " they must be a PEM certificate and its unencrypted key"
         ) from None
     return context
+
+
+def system_certificates() -> str | None:
+    """Return the file with the authorities that this machine trusts, if it has one. SSL_CERT_FILE overrides it."""
+    paths = ssl.get_default_verify_paths()
+    bundle = Path(paths.openssl_capath, "ca-certificates.crt")
+    return paths.cafile or (str(bundle) if bundle.is_file() and paths.openssl_cafile_env not in os.environ else None)

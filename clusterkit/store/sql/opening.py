@@ -7,6 +7,7 @@ note that names the database.
 
 import asyncio
 import logging
+import re
 import shutil
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -31,30 +32,40 @@ from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
 logger = logging.getLogger("clusterkit.store")
 
 NOTE = "database.txt"
+_UNKNOWN_PARAMETER = re.compile(
+    r"(unrecognized configuration|unsupported startup) parameter.*"
+)  # the latter: PgBouncer
 _OPEN = 10.0  # seconds at least for a database to answer at first: many workers may start together
 
 
-async def open_database(url: DatabaseUrl, config: Config) -> Database:
-    """Open a database, and create its tables if they are missing. Raises `StoreError` and `ConfigError`."""
+async def open_database(url: DatabaseUrl, config: Config, ring: str | None = None) -> Database:
+    """Open a database, and create its tables if they are missing. Raises `StoreError` and `ConfigError`.
+
+    A node gives the name of its ring, or "" if it joins one later. A client gives None.
+    """
     timeout = max(_OPEN, config.call_timeout)
     deadline, delays, failure = now() + timeout, retry_delays(), "no answer"
     while now() < deadline:
         try:
-            return Database(url, await _open_dialect(url, config, deadline), config.call_timeout)
-        except (Unavailable, TimeoutError) as error:
+            return Database(url, await _open_dialect(url, config, ring, deadline), config.call_timeout)
+        except (Unavailable, TimeoutError, StoreError) as error:
+            if unknown := _UNKNOWN_PARAMETER.search(str(error)):
+                raise ConfigError(f"the server of {url} refuses a parameter of the URL: {unknown[0]}") from None
+            if isinstance(error, StoreError):
+                raise
             failure = str(error) or failure
         await asyncio.sleep(delays.next())
     raise StoreError(f"cannot open database {url} within {timeout:g} s: {failure}")
 
 
-async def _open_dialect(url: DatabaseUrl, config: Config, deadline: float) -> Dialect:
+async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, deadline: float) -> Dialect:
     if isinstance(url, SqliteUrl):
         return await SqliteDialect.open(url.path, deadline - now())
     try:
         postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres"))
     except ModuleNotFoundError as error:
         raise ConfigError(f"PostgreSQL needs the extra [postgres]: pip install {error.name}") from error
-    dialect: Dialect = await until(deadline, postgres.PostgresDialect.open(url, config.connect_timeout))
+    dialect: Dialect = await until(deadline, postgres.PostgresDialect.open(url, config.connect_timeout, ring))
     return dialect
 
 

@@ -9,7 +9,6 @@ No message of this module quotes a URL: one that cannot be parsed may have its p
 
 import os
 import re
-import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import cycle
@@ -18,6 +17,7 @@ from typing import TypeAlias
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from clusterkit.errors import ConfigError
+from clusterkit.transport.https import system_certificates
 
 VARIABLE = "CLUSTERKIT_DATABASE"
 _EXAMPLES = "write sqlite:///shop.db or postgresql://user:password@host/name"
@@ -72,11 +72,6 @@ class PostgresUrl:
 
     def __str__(self) -> str:
         return self.shown
-
-    @property
-    def dsn(self) -> str:
-        """The first of `dsns`."""
-        return self.dsns[0]
 
     def without_secrets(self, text: str) -> str:
         """Remove the passwords from a message of the driver or the server."""
@@ -146,8 +141,9 @@ def _parse_postgres(rest: str, environ: Mapping[str, str], *, is_sqlalchemy: boo
     _translate_security(options, environ)
     if options.get("target_session_attrs") in ("read-only", "standby", "prefer-standby"):
         raise ConfigError("target_session_attrs asks for a standby, and clusterkit needs the primary: remove it")
-    if (fallback := options.pop("fallback_application_name", "")) and not environ.get("PGAPPNAME"):
-        options.setdefault("application_name", fallback)
+    fallback = options.pop("fallback_application_name", "")
+    if application := environ.get("PGAPPNAME") or fallback:
+        options.setdefault("application_name", application)
     timeout, schema = options.pop("connect_timeout", "0"), options.pop("schema", "")
     if not re.fullmatch(r"-?\d{1,9}(\.\d+)?", timeout):
         raise ConfigError("connect_timeout must be a number of seconds")
@@ -219,9 +215,8 @@ def _translate_security(options: dict[str, str], environ: Mapping[str, str]) -> 
     if options.get("sslrootcert", environ.get("PGSSLROOTCERT")) == "system":
         if options.setdefault("sslmode", environ.get("PGSSLMODE") or "verify-full") != "verify-full":
             raise ConfigError("sslrootcert=system needs sslmode=verify-full: anybody can get a public certificate")
-        paths = ssl.get_default_verify_paths()
-        options["sslrootcert"] = paths.cafile or f"{paths.capath}/ca-certificates.crt"
-        if not Path(options["sslrootcert"]).is_file():
+        if (file := system_certificates()) is None:
             raise ConfigError("sslrootcert=system finds no file of certificates: name one, or set SSL_CERT_FILE")
+        options["sslrootcert"] = file
     if environ.get("PGREQUIRESSL") == "1" and not environ.get("PGSSLMODE"):
         options.setdefault("sslmode", "require")
