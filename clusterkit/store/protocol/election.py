@@ -9,7 +9,7 @@ An election ends in one of four ways. Only the last can lose data.
 - *Created*: a quorum of the committed first configuration has promised, and none of them knows the partition.
 - *Merged*: a quorum has promised, and some replicas have another branch. A new branch contains both.
 - *Forced*: a quorum is impossible, because the missing replicas are lost (`View.is_lost`). The candidate asks every member of
-  the ring, and a new branch continues from the best data that any of them has.
+  the ring, and a new branch continues from the best data that any of them has. That is complete if half of the voters survive.
 """
 
 from collections import defaultdict
@@ -55,6 +55,8 @@ class Candidate:
         self.is_won = False
         """Whether it has enough promises, and is reading the state or saving its own promise."""
         self.lost: tuple[str, ...] = ()
+        self.is_complete = False
+        """Whether no acknowledged write depends on the lost replicas."""
         self.survivors: tuple[str, ...] = ()
         """The voters of the new branch, if replicas are lost. The view may propose none by the time it leads."""
         self.others: list[Replica] = []
@@ -153,6 +155,7 @@ class Elections:
             context.wake_at(candidate.deadline)
         elif is_quorate or (lost and self._may_force(candidate, tally, lost)):
             candidate.lost, candidate.survivors = lost, self._forced_config(candidate, tally) if lost else ()
+            candidate.is_complete = bool(lost) and tally.is_complete and self._has_stayed(candidate, tally)
             self._win(candidate, tally)
         else:
             self.missing[candidate.part] = view.silent(candidate.promises) if lost else tally.missing()
@@ -181,6 +184,13 @@ class Elections:
             return True
         is_disk_silent = any(view.peers[replica].is_durable for replica in silent)
         return not (is_disk_silent or view.may_hide_quorum(silent, context.copies(candidate.part)))
+
+    def _has_stayed(self, candidate: Candidate, tally: Tally) -> bool:
+        """Return whether the survivors have not been stopped. Otherwise the others may have continued without them."""
+        context = self._context
+        survivors = [voter for voter in voters_of(tally.sets) if voter in candidate.promises]
+        is_running = context.me in survivors and context.replica(candidate.part).is_recent
+        return is_running or not any(map(context.view.is_durable, survivors))
 
     def _legacy(self, candidate: Candidate) -> list[str]:
         """Return the members that cannot know the partition."""
@@ -263,7 +273,7 @@ class Elections:
             leader.guests.update({voter: None for voter, status in candidate.promises.items() if status.has_data})
             leader.guests.update(voters_of(tally.sets))
         if candidate.lost:
-            context.effects.append(Forced(part, candidate.lost))
+            context.effects.append(Forced(part, candidate.lost, candidate.is_complete))
         context.effects += [Campaigned(token, part, context.me) for token in candidate.tokens]
 
     def _has_read(self, candidate: Candidate, tally: Tally) -> bool:

@@ -162,10 +162,12 @@ class Conflicted(NamedTuple):
 
 
 class Forced(NamedTuple):
-    """A partition continues without a quorum, so acknowledged writes may be lost."""
+    """A partition continues without a quorum, so acknowledged writes may be lost, unless it ``is_complete``."""
 
     part: int
     lost: tuple[str, ...]
+    is_complete: bool = False
+    """Whether every quorum had a replica that survives."""
 
 
 Effect: TypeAlias = Send | Respond | Decided | Campaigned | Save | Committed | CatalogChanged | Conflicted | Forced

@@ -58,10 +58,24 @@ class Tally:
         return [branch for branch in self.branches if branch.source and has_quorum(branch.sets, self._promises)]
 
     def lost(self, view: View) -> tuple[str, ...]:
-        """Return the replicas without which the partition may continue; empty if it has to wait for one."""
+        """Return the replicas without which the partition may continue; empty if it has to wait for one.
+
+        If all voters have answered and none has the data, their directories were restored from a time when they had none.
+        """
         if not has_all_survivors(self.sets, self._promises, view.is_lost):
             return ()
-        return tuple(voter for voter in voters_of(self.sets) if voter not in self._promises and view.is_lost(voter))
+        if self.branches and not self.missing() and not self.quorate:
+            return tuple(voters_of(self.sets))
+        return tuple(filter(view.is_lost, self.missing()))
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the sources have every committed change: each possible quorum includes a replica that has promised.
+
+        That takes less than a quorum if a set has an even size, such as one replica of two.
+        """
+        is_covered = all(2 * sum(voter in self._promises for voter in voters) >= len(voters) for voters in self.sets)
+        return is_covered and all(branch.source for branch in self.branches)
 
     def is_blocked(self, view: View) -> bool:
         """Return whether the partition has no quorum among these replicas, or only one that lacks its data."""

@@ -42,7 +42,7 @@ class Bookkeeper:
         self, node: Host, member: StoreMember, router: StoreRouter, registrar: Registrar, tasks: Tasks
     ) -> None:
         self.losses = 0
-        """How many partitions this member has continued without a quorum."""
+        """How many partitions this member has continued without a quorum, so that writes may be lost."""
         self.unrecorded: dict[str, catalog.Loss] = {}
         """The losses that are not in the catalog yet."""
         self._node = node
@@ -182,8 +182,12 @@ class Bookkeeper:
         self._forced.append(forced)
 
     def _report_loss(self) -> None:
-        forced, self._forced = self._forced, []
-        names = tuple(sorted({self._member.view.member_of(replica) for _, lost in forced for replica in lost}))
+        every, self._forced = self._forced, []
+        forced = [one for one in every if not one.is_complete]
+        names = tuple(sorted({self._member.view.member_of(replica) for one in forced or every for replica in one.lost}))
+        if not forced:
+            logger.info("%d partitions continue without %s, with all their writes", len(every), ", ".join(names))
+            return
         self.losses += len(forced)
         logger.error(
             "the store continues without a quorum in %d of its partitions, because the replicas of %s are"
