@@ -108,7 +108,8 @@ class RingBackend:
         if self._reaches_store():
             return ""
         silent = ", ".join(self.service.locator.waiting_for(CATALOG)) or "other members"
-        return f"cannot reach a majority of the store's replicas, and is waiting for {silent}"
+        remedy = self.service.locator.missing_directories(CATALOG)
+        return f"cannot reach a majority of the store's replicas, and is waiting for {silent}{remedy}"
 
     def _reaches_store(self) -> bool:
         return self._has_service and self.service.member.view.reaches_quorum(self.service.locator.config(CATALOG))
@@ -154,7 +155,7 @@ class RingBackend:
         service.member.on(Conflicted, self._conflicted)
         service.member.on(ViewChanged, self._view_changed)
         self._readers = Readers(self._node, service)
-        self._views = Views(service.member, self._kernel.config.message_limit // 2)
+        self._views = Views(self._node, service.member, self._kernel.config.message_limit // 2)
         self._node.spawn(self._views, VIEWS)
         self._has_service = True
         return service
@@ -281,6 +282,7 @@ class RingBackend:
         except NoQuorum as error:
             self.operations[operation.kind, SILENT] += 1
             self._check_disk(is_sent=error.executed == "maybe")
+            error.args = (f"{error}{self.service.locator.missing_directories(operation.part)}",)
             raise
         self.operations[operation.kind, outcome[0]] += 1
         return outcome

@@ -20,7 +20,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.direct_calls import OnResult, call_directly
 from clusterkit.kernel.request import Request as Incoming
 from clusterkit.kernel.waiter import Waiter
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, rng
 from clusterkit.store.protocol.lineage import Lineage
 from clusterkit.store.protocol.messages import Append, Download, Request
 from clusterkit.store.protocol.placement import View
@@ -50,7 +50,7 @@ class StoreCalls:
         self._view = view
         self._marks = marks
         self._timeout = max(_TIMEOUT, node.kernel.config.call_timeout)
-        self._detours = 0
+        self._rng = rng(f"store detours:{node.kernel.id.name}")
 
     def send(self, replica: str, request: Request, on_reply: Callable[[Any], object]) -> None:
         """Send a request of the protocol. ``on_reply`` later gets the reply, or None."""
@@ -77,20 +77,34 @@ class StoreCalls:
 
     async def call(self, name: str, method: Callable[..., Any], timeout: float, *arguments: Any) -> Any:
         """Call a method of a member's `StoreServer`, through another member if only that can reach it."""
-        view = self._view()
-        if not view.reaches_member(name):
-            others = [view.member_of(replica) for replica in view.reachable(view.peers)]
-            if others := [other for other in others if other != self._kernel.id.name]:
-                self._detours += 1
-                server = self.server(others[self._detours % len(others)], timeout)
-                return await server.call(StoreServer.relay, name, method.__name__, timeout, *arguments)
+        if detour := self.detour(name):
+            return await self.server(detour, timeout).call(
+                StoreServer.relay, name, method.__name__, timeout, *arguments
+            )
         return await self.server(name, timeout).call(method, *arguments)
+
+    def detour(self, name: str) -> str:
+        """Choose a member through which to call another. Empty if none is needed, or there is none."""
+        view = self._view()
+        reachable = () if view.reaches_member(name) else map(view.member_of, view.reachable(view.peers))
+        others = [other for other in reachable if other != self._kernel.id.name]
+        return self._rng.choice(others) if others else ""
+
+    def behind_broken_links(self) -> list[str]:
+        """Return the members that this one cannot reach, although the ring says that they are running."""
+        view, ring = self._view(), self._node.ring
+        members = (ring.member(peer.name) for peer in view.keepers if not view.reaches_member(peer.name))
+        return [member.name for member in members if member is not None and not member.is_out]
 
     async def relay(self, name: str, method: str, timeout: float, arguments: Sequence[Any]) -> Any:
         """Call a method of another member, for one that cannot reach it."""
+        self.check_relay(name)
+        return await self.server(name, timeout).call(method, *arguments)
+
+    def check_relay(self, name: str) -> None:
+        """Raise `NodeDown` unless this member can pass a call on to another."""
         if not self._view().reaches_member(name):
             raise NodeDown(f"{name} cannot be reached from {self._kernel.id.name} either", node=name)
-        return await self.server(name, timeout).call(method, *arguments)
 
     def server(self, name: str, timeout: float) -> Ref[StoreServer]:
         """Refer to the server of a member."""

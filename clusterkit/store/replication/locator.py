@@ -11,7 +11,7 @@ from clusterkit.store.protocol.catalog import first_record, records_of, unpack_r
 from clusterkit.store.protocol.entries import ReplicaSets
 from clusterkit.store.protocol.events import Seed
 from clusterkit.store.protocol.placement import CATALOG
-from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.quorum import name_of, voters_of
 from clusterkit.store.protocol.tally import Tally
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.server import StoreServer
@@ -143,6 +143,26 @@ class Locator:
             raise
         self._catalog_silent = ()
         return answer
+
+    @property
+    def exclusion(self) -> str:
+        """Why this node cannot use the store that it knows, however long it waits. Empty if it can."""
+        ring, member = self._ring, self._member
+        if not ring.id and (ring.exclusion or not member.view.reaches_quorum(self.config(CATALOG))):
+            return "this node is no longer in its ring"
+        return member.refusal
+
+    def missing_directories(self, part: int) -> str:
+        """Return a sentence about members that run without the state directory which a partition waits for; often empty."""
+        view = self._member.view
+        absent = [voter for voter in voters_of(self.config(part) or self.config(CATALOG)) if voter not in view.peers]
+        names = [name for name in map(name_of, filter(view.is_durable, absent)) if view.reaches_member(name)]
+        if not names:
+            return ""
+        return (
+            f". {', '.join(names)} no longer has the state directory with the replicas: start it with that directory,"
+            " or run `clusterkit store recover` to continue without the data in it"
+        )
 
     def waiting_for(self, part: int) -> tuple[str, ...]:
         """Return the members without which a partition cannot be used, as far as this member knows."""

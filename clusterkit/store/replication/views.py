@@ -6,13 +6,14 @@ of `changes` waits for the next ones, so it gets them without delay, and never m
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import Any
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call
+from clusterkit.actors.host import Host
 from clusterkit.errors import NodeDown
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import now, until
@@ -63,7 +64,8 @@ class Views(GenServer):
 
     mailbox = Mailbox(65_536)
 
-    def __init__(self, member: StoreMember, room: int) -> None:
+    def __init__(self, node: Host, member: StoreMember, room: int) -> None:
+        self._node = node
         self._member = member
         self._room = room
         self._polls: dict[Poll, None] = {}
@@ -84,6 +86,12 @@ class Views(GenServer):
         leaders = list(leaders)
         outcomes = await self._member.decide([KeyOperation("get", leader.part, "") for leader in leaders], seconds)
         return [leader for leader, outcome in zip(leaders, outcomes, strict=True) if outcome[0] == OK]
+
+    @call(concurrent=True, cancellable=True)
+    async def relay(self, name: str, method: str, seconds: float, *arguments: Any) -> Any:
+        """Call a method of another member, for one that cannot reach it."""
+        self._member.calls.check_relay(name)
+        return await self._node.ref(Views, VIEWS, on=name).with_(timeout=seconds).call(method, *arguments)
 
     # -- pages
 
@@ -137,7 +145,7 @@ class Views(GenServer):
         try:
             while not self._is_closed:
                 for leader in self._leaders(copies):
-                    if leader.committed_stamp > poll.answer.stamps.get(leader.part, 0):
+                    if leader.committed_stamp != poll.answer.stamps.get(leader.part, 0):
                         poll.touch(leader)
                 await self._look(poll, min(deadline, now() + _TICK))
                 if (news := poll.answer.news) or now() >= deadline:
@@ -184,6 +192,15 @@ class Views(GenServer):
         self._is_closed = True
         for poll in self._polls:
             poll.is_due.set()
+
+
+async def ask_views(
+    node: Host, member: StoreMember, name: str, method: Callable[..., Any], timeout: float, *arguments: Any
+) -> Any:
+    """Call the `Views` of a member, through another member if only that can reach it. Raises `ClusterError`."""
+    if detour := member.calls.detour(name):
+        name, method, arguments = detour, Views.relay, (name, method.__name__, timeout, *arguments)
+    return await node.ref(Views, VIEWS, on=name).with_(timeout=timeout).call(method, *arguments)
 
 
 def _count(replica: Replica, prefix: str) -> int:
