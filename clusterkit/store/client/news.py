@@ -2,7 +2,8 @@
 
 For each partition, a reader keeps the stamp of the last change that it has seen. Any leader can continue from there,
 because stamps only grow and each leader starts with all committed changes. The exception is a partition that
-permanently lost a majority of its replicas. It starts a new branch, in which earlier changes may be missing.
+lost its quorum, was merged or was restored from a backup. Its terms and stamps may then be lower than those that the
+reader has seen, so its news looks like that of a deposed leader. Only a page, which a quorum confirms, tells them apart.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -33,7 +34,7 @@ def covering(prefixes: Collection[str]) -> tuple[str, ...]:
 class StoreNews(NamedTuple):
     """The changes of a partition after the stamp ``since``, up to ``position``.
 
-    ``updates`` is flat, and None if the leader does not remember them all.
+    ``updates`` is flat, and None if the leader does not remember them all, or never had the change ``since``.
     """
 
     part: int
@@ -61,14 +62,17 @@ class NewsBuilder:
         """Add the changes of a partition up to ``settled``, the last one that a majority has."""
         since = self.stamps.get(part, 0)
         seen = self.news[part].position.stamp if part in self.news else since
-        if settled <= seen:
+        if 0 < settled < since:  # the reader is ahead, and has to find out why
+            self.news[part] = StoreNews(part, since, Position(term, settled), [])
+        if settled <= max(seen, since):
             return
-        if seen < replica.oldest.stamp:
+        seen = max(seen, since)
+        missing = list(takewhile(lambda change: change.stamp >= seen, reversed(replica.log)))
+        if seen != (missing.pop().stamp if missing and missing[-1].stamp == seen else replica.oldest.stamp):
             self.news[part] = StoreNews(part, since, Position(term, settled), None)
             self.is_urgent = True
             return
         updates: list[Any] = []
-        missing = list(takewhile(lambda change: change.stamp > seen, reversed(replica.log)))
         for change in reversed(missing):
             if change.stamp > settled:
                 break
@@ -108,6 +112,8 @@ class Progress:
         self._stamps = {part: position.stamp for part, position in positions.items()}  # every request carries them
         self.steps = 0
         """Counts how many times the reader has advanced."""
+        self.is_in_doubt = False
+        """Whether a leader has contradicted what the reader has seen."""
 
     @property
     def stamps(self) -> list[int]:
@@ -127,6 +133,20 @@ class Progress:
             self._advance(part, positions[part])
         return bool(later)
 
+    def copy(self) -> dict[int, Position]:
+        """Return the current positions."""
+        return dict(self._positions)
+
+    def rewind(self, before: Mapping[int, Position], confirmed: Mapping[int, Position]) -> bool:
+        """Go to the positions of a page that do not continue those from ``before`` it. Return whether there are any."""
+        broken = [part for part, at in before.items() if not _continues(confirmed.get(part, _NOTHING), at)]
+        for part in broken:
+            if part in confirmed:
+                self._advance(part, confirmed[part])
+            elif self._positions.pop(part, None):
+                del self._stamps[part]
+        return bool(broken)
+
     def _advance(self, part: int, position: Position) -> None:
         self._positions[part], self._stamps[part] = position, position.stamp
         self.steps += 1
@@ -142,9 +162,16 @@ class Progress:
             self._advance(part, position)
             return None
         known = self._positions.get(part, _NOTHING)
-        if position.stamp <= known.stamp or position.term.branch != (known.term.branch or position.term.branch):
-            return []  # from another leader, or before it was outvoted
+        if position.stamp < since or position.term.branch != (known.term.branch or position.term.branch):
+            self.is_in_doubt = True
+            return []
+        if not since <= known.stamp < position.stamp:
+            return []  # another leader has reported them, or the reader has gone back since it asked
         if updates is None and since != known.stamp:
             return []  # another leader has reported them in the meantime
         self._advance(part, position)
         return None if updates is None else [update for update in updates_in(updates) if update.stamp > known.stamp]
+
+
+def _continues(position: Position, before: Position) -> bool:
+    return position.term.branch == before.term.branch and position.stamp >= before.stamp

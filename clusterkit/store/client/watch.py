@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
 from typing import Protocol, Self
 
-from clusterkit.errors import UsageError
+from clusterkit.errors import NoQuorum, UsageError
 from clusterkit.runtime import uninterrupted
 from clusterkit.store.changes import KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.client.backlog import SYNCED, WatchBacklog
@@ -43,6 +43,8 @@ class Watcher:
     def __init__(self, feed: WatchedFeed, prefix: str) -> None:
         self.prefix = prefix
         self.backlog = WatchBacklog()
+        self.obstacle = ""
+        """Why this node cannot get changes, if waiting will not help."""
         self._feed = feed
         self._loop = asyncio.get_running_loop()
         self._readers: list[asyncio.Future[None]] = []
@@ -54,8 +56,11 @@ class Watcher:
                 reader.set_result(None)
 
     async def next(self) -> KeyUpdate | None:
-        """Return the next update as soon as there is one, or None when the node closes."""
+        """Return the next update as soon as there is one, or None when the node closes. Raises `NoQuorum`."""
         while (update := self.backlog.take()) is None and not self._feed.is_closed:
+            if obstacle := self.obstacle:
+                self.obstacle = ""
+                raise NoQuorum(f"{obstacle}; its watches get no changes")
             if self.backlog.needs_page:
                 await self._feed.read(self)
             else:
@@ -106,7 +111,8 @@ class RingWatch:
 
     A slow reader misses intermediate values, but never the latest value of a key. If changes were missed, the watch
     starts over with `Resynced`, a `KeyPut` for each existing key, and `Synced`. Any key that does not appear again was
-    deleted. The iteration waits while no majority answers, and stops when the node closes. Read it from one task only.
+    deleted. The iteration waits while no majority answers, and stops when the node closes. It raises `NoQuorum` if the
+    node is no longer in its ring. Read it from one task only.
     """
 
     def __init__(self, begin: Callable[[], Awaitable[Source]], event_of: Callable[[KeyUpdate], StoreEvent]) -> None:
