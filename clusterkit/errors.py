@@ -169,6 +169,7 @@ class NoQuorum(ClusterError, TimeoutError):
     silent: tuple[str, ...] = ()  # defaults for an error from another node, which is rebuilt without __init__
     executed: Executed = "maybe"
     request: bytes = b""
+    doubt: Any = None  # when the write was first sent; not part of the public interface
 
     def __init__(
         self, message: str, *, silent: tuple[str, ...] = (), executed: Executed = "no", request: bytes = b""

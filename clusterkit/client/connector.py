@@ -10,6 +10,7 @@ Rules:
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -54,6 +55,8 @@ _MAX_REQUESTS = 1_000  # under way; the others wait here, in order
 _REFRESH = 10.0  # seconds between two requests for the members
 _MAX_FORMER = 8  # addresses that are kept of members which seem to be down: they may be beyond a network split
 _MIN_TIMEOUT = 0.001  # seconds
+
+Settle = Callable[[float], Awaitable[Any]]
 
 
 class Connector:
@@ -197,25 +200,33 @@ class Connector:
 
     # -- requests
 
-    async def request(self, operation: str, *arguments: Any, timeout: float | None = None, urgent: bool = False) -> Any:
+    async def request(
+        self,
+        operation: str,
+        *arguments: Any,
+        timeout: float | None = None,
+        urgent: bool = False,
+        settle: Settle | None = None,
+    ) -> Any:
         """Let a member perform an operation. An ``urgent`` one does not wait behind the client's other requests.
 
+        If the connection is lost and the operation may have happened, ``settle`` gets the deadline, and repeats it.
         Raises the operation's error, or a `CallError` if no member has answered.
         """
         self.kernel.home.check()
         deadline = inherited(now() + (self.kernel.config.call_timeout if timeout is None else timeout))[0]
         if urgent:
-            return await self._request(operation, arguments, deadline)
+            return await self._request(operation, arguments, deadline, settle)
         try:
             await (until(deadline, self._window.acquire()) if self._window.locked() else self._window.acquire())
         except TimeoutError:
             raise CallTimeout(f"{_MAX_REQUESTS:,} earlier requests of this client were not answered in time") from None
         try:
-            return await self._request(operation, arguments, deadline)
+            return await self._request(operation, arguments, deadline, settle)
         finally:
             self._window.release()
 
-    async def _request(self, operation: str, arguments: tuple[Any, ...], deadline: float) -> Any:
+    async def _request(self, operation: str, arguments: tuple[Any, ...], deadline: float, settle: Settle | None) -> Any:
         may_repeat, is_in_doubt = operation in HARMLESS or operation in DEDUPLICATED, False
         try:
             while True:
@@ -227,6 +238,8 @@ class Connector:
                     is_in_doubt |= error.executed != "no"
                     if (is_in_doubt and not may_repeat) or now() >= deadline:
                         raise
+                    if is_in_doubt and settle is not None:
+                        return await settle(deadline)
                     if isinstance(error, MailboxFull):
                         await asyncio.sleep(PAUSE)
                     continue

@@ -2,8 +2,9 @@
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -11,10 +12,11 @@ from clusterkit.client.connector import Connector
 from clusterkit.client.feed import Feed
 from clusterkit.client.protocol import STATUS
 from clusterkit.errors import CallError, MessageTooLarge, NoQuorum
-from clusterkit.runtime import Tasks, entropy
+from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.client.backlog import RESYNCED
 from clusterkit.store.client.pages import KeyUpdate, Page, Scope
 from clusterkit.store.client.pending import OnOutcome, report_to
+from clusterkit.store.client.repeats import Doubt, in_doubt, repeat
 from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.client.watch import Source
 from clusterkit.store.protocol.fencing import NamedToken
@@ -57,16 +59,37 @@ class RemoteBackend:
         """Return an id for a write. It is the client's own, so it stays the same on another member."""
         return self._prefix + next(self._numbers).to_bytes(6)
 
-    async def _ask(self, operation: str, *arguments: Any, timeout: float | None = None, request: bytes = b"") -> Any:
-        with as_no_quorum(request):
+    async def _ask(self, operation: str, *arguments: Any, timeout: float | None = None) -> Any:
+        with as_no_quorum():
             return await self._connector.request(operation, *arguments, timeout=timeout)
 
     async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Read or write one key. Raises `NoQuorum` and `StoreError`."""
         name = "store.read" if operation.kind == "get" else "store.write"
-        outcome: Outcome = tuple(await self._ask(name, list(operation), timeout=timeout, request=operation.request))
+        # A database remembers far more writes than a partition, so there the connector simply sends a write again.
+        is_guarded = operation.kind in ("put", "delete") and not self._connector.hello.has_database
+        doubt = Doubt(now()) if is_guarded else None
+        settle = None if doubt is None else partial(self._settle, operation, doubt)
+        try:
+            with as_no_quorum(operation.request):
+                outcome: Outcome = tuple(
+                    await self._connector.request(name, list(operation), timeout=timeout, settle=settle)
+                )
+        except NoQuorum as error:
+            raise in_doubt(error, doubt if error.executed == "maybe" else None) from None
         self.operations[operation.kind, outcome[0]] += 1
         return outcome
+
+    async def _settle(self, write: KeyOperation, doubt: Doubt, deadline: float) -> Outcome:
+        """Repeat a write whose connection was lost."""
+
+        def send(operation: KeyOperation) -> Awaitable[Any]:
+            settle = partial(self._settle, write, doubt) if operation is write else None
+            return self._connector.request(
+                "store.write", list(operation), timeout=deadline - now(), urgent=True, settle=settle
+            )
+
+        return await repeat(send, write, doubt)
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
         """Start `do`; ``callback`` gets the outcome or the error."""

@@ -12,6 +12,7 @@ from clusterkit.store.backend import Backend
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
 from clusterkit.store.client.pages import KeyUpdate, Scope
 from clusterkit.store.client.places import key_places
+from clusterkit.store.client.repeats import in_doubt, repeat
 from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.client.watch import RingWatch, SharedUpdate, Source
 from clusterkit.store.copies_check import CopiesCheck
@@ -230,7 +231,7 @@ class Store:
 
         Raises `NoQuorum`. Pass that error as ``retry`` to repeat the write; it is applied exactly once, whether or not
         the first attempt succeeded. Retry soon, because the replicas remember only the last 1,000 writes of each
-        partition, and fewer if they are large.
+        partition. If they can no longer tell, it raises `NoQuorum` again, and a further retry raises `StoreError`.
         """
         request = self._request(retry)
         packed = pack(value, self._backend.max_value)
@@ -356,19 +357,29 @@ class Store:
         timeout: float | None,
     ) -> Awaitable[Outcome]:
         if fence is None:
-            return self._backend.do(operation, timeout)
-        return self._write_fenced(operation, *check_fence(fence), timeout, is_repeated=_is_repeated(retry))
+            return self._backend.do(operation, timeout) if retry is None else self._repeat(operation, timeout, retry)
+        return self._write_fenced(operation, *check_fence(fence), timeout, retry)
+
+    async def _repeat(
+        self, operation: KeyOperation, timeout: float | None, retry: NoQuorum | WriteId | None
+    ) -> Outcome:
+        if not isinstance(retry, NoQuorum) or not retry.request or retry.doubt is None:
+            return await self._backend.do(operation, timeout)
+        try:
+            return await repeat(partial(self._backend.do, timeout=timeout), operation, retry.doubt)
+        except NoQuorum as error:
+            raise in_doubt(error, retry.doubt) from None
 
     async def _write_fenced(
-        self, operation: KeyOperation, name: str, token: int, timeout: float | None, *, is_repeated: bool
+        self, operation: KeyOperation, name: str, token: int, timeout: float | None, retry: NoQuorum | WriteId | None
     ) -> Outcome:
         """Present a token to the partition of the lock's name, which sees the tokens for all keys, then with the write.
 
         A repeated write has already passed the first step, and only its own partition knows whether it was applied.
         """
         first = self._operation("fence", name)
-        for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
-            outcome = await self._backend.do(step._replace(fence=(MARK + first.key, token)), timeout)
+        for step in (operation,) if _is_repeated(retry) or first.part == operation.part else (first, operation):
+            outcome = await self._repeat(step._replace(fence=(MARK + first.key, token)), timeout, retry)
             if outcome[0] == STALE:
                 raise stale_token(name, token, int(outcome[2]))
         return outcome

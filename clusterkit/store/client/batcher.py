@@ -48,7 +48,7 @@ class Batcher:
     own outcomes arrive in the middle of a step of the protocol, where no code of the program may run.
     """
 
-    def __init__(self, work: Work, tasks: Tasks, limit: int, *, is_remote: bool) -> None:
+    def __init__(self, work: Work, tasks: Tasks, limit: Callable[[], int], *, is_remote: bool) -> None:
         self._work = work
         self._is_remote = is_remote
         self._context = tasks.context.copy()  # callbacks must not inherit the deadline of one caller
@@ -132,13 +132,13 @@ class Batcher:
 
     def _take(self) -> list[_Waiting]:
         batch: list[_Waiting] = []
-        size = 0
+        size, limit = 0, self._limit()
         while self._waiting and len(batch) < _MAX_BATCH:
             operation, _, done, slot = self._waiting[0]
-            size += _OPERATION + len(operation.key) + len(operation.packed or b"")
+            size += _OPERATION + len(operation.key.encode()) + len(operation.packed or b"")
             if operation.fence:
                 size += len(operation.fence[0].encode())
-            if size > self._limit and batch:
+            if size > limit and batch:
                 break
             waiting = self._waiting.popleft()
             if done.done():

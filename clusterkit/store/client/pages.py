@@ -52,7 +52,7 @@ class KeyUpdate(NamedTuple):
     @property
     def size(self) -> int:
         """Its approximate size in bytes."""
-        size = _UPDATE + len(self.key) + len(self.packed or b"")
+        size = _UPDATE + len(self.key.encode()) + len(self.packed or b"")
         if self.siblings:
             size += sum(len(packed) + (len(base[0]) if base else 0) for packed, *_, base in self.siblings)
         return size

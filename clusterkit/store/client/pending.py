@@ -29,7 +29,7 @@ class OutcomeWaiter(Waiter):
 class PendingOperation:
     """The `Recipient` of a first attempt. ``tried`` decides whether its outcome goes to ``callback``."""
 
-    __slots__ = ("_is_done", "_tried", "callback", "deadline", "operation")
+    __slots__ = ("_is_done", "_tried", "callback", "deadline", "operation", "sent_at")
 
     def __init__(
         self,
@@ -37,9 +37,11 @@ class PendingOperation:
         deadline: float,
         callback: OnOutcome,
         tried: Callable[["PendingOperation", Outcome], object],
+        sent_at: float | None = None,
     ) -> None:
         self.operation = operation
         self.deadline = deadline
+        self.sent_at = sent_at
         self.callback = callback
         self._tried = tried
         self._is_done = False

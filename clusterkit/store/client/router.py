@@ -8,9 +8,10 @@ from functools import partial
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum
-from clusterkit.runtime import Tasks, rng, until
+from clusterkit.runtime import Tasks, now, rng, until
 from clusterkit.store.client.batcher import LATE, NOBODY, Batcher, OnOutcomes, Recipient
-from clusterkit.store.protocol.operations import MOVED, KeyOperation, Outcome
+from clusterkit.store.client.repeats import Doubt, in_doubt, repeat
+from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome
 from clusterkit.store.protocol.placement import CATALOG
 
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
@@ -28,7 +29,7 @@ class StoreRouter:
         self,
         me: str,
         tasks: Tasks,
-        limit: int,
+        limit: Callable[[], int],
         claim: Callable[[str, list[int], bool], Awaitable[list[str]]],
         work: Callable[[str, Sequence[KeyOperation], float, OnOutcomes], object],
         waiting_for: Callable[[int], tuple[str, ...]],
@@ -73,15 +74,20 @@ class StoreRouter:
         for part in list(self._finding):
             self._found(part, "")
 
-    async def try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
-        """Retry an operation whose leader was wrong or unknown. ``outcome`` is the result of `send`.
+    async def try_again(
+        self, operation: KeyOperation, deadline: float, outcome: Outcome | None, sent_at: float | None = None
+    ) -> Outcome:
+        """Retry an operation whose leader was wrong or unknown. ``outcome`` is the result of a `send` at ``sent_at``.
 
-        Raises `NoQuorum` if no quorum of the replicas has answered by the deadline.
+        Raises `NoQuorum` if no quorum of the replicas has answered by the deadline, or if they cannot tell whether an
+        earlier attempt was applied.
         """
         silent: tuple[str, ...] = ()
         is_sent = outcome is not None
+        doubt = _doubt(operation, outcome, now() if sent_at is None else sent_at)
+        attempt = partial(self._attempt, deadline)
         backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
-        with suppress(TimeoutError):
+        try:
             while outcome is not LATE and not self._is_closed:
                 if outcome is not None:
                     silent = tuple(outcome[2].split()) or silent
@@ -90,14 +96,22 @@ class StoreRouter:
                 if operation.part not in self._leaders:
                     await until(deadline, asyncio.shield(self._search(operation.part)))
                 outcome = NOBODY
-                if self.send(operation, deadline, sent := asyncio.Future[Outcome]()):
-                    is_sent = True
-                    outcome = await sent
+                if self.knows(operation.part):
+                    is_sent, sent_at = True, now()
+                    outcome = await (attempt(operation) if doubt is None else repeat(attempt, operation, doubt))
                     if outcome[0] < MOVED:
                         return outcome
+                    doubt = doubt or _doubt(operation, outcome, sent_at)
+        except TimeoutError as error:
+            if isinstance(error, NoQuorum):
+                raise
         asked = self._leaders.pop(operation.part, self._me)
         silent = self._waiting_for(operation.part) or silent or ((asked,) if asked != self._me else ())
-        raise _no_quorum(operation, silent, is_sent=is_sent)
+        raise in_doubt(_no_quorum(operation, silent, is_sent=is_sent), doubt)
+
+    async def _attempt(self, deadline: float, operation: KeyOperation) -> Outcome:
+        sent = asyncio.Future[Outcome]()
+        return await sent if self.send(operation, deadline, sent) else NOBODY
 
     # -- leaders
 
@@ -160,6 +174,12 @@ class StoreRouter:
             self._leaders[part] = leader
         if (done := self._finding.pop(part, None)) is not None:
             done.set_result(None)
+
+
+def _doubt(operation: KeyOperation, outcome: Outcome | None, sent_at: float) -> Doubt | None:
+    """Return a doubt if an attempt has left it open whether a write was applied."""
+    is_open = outcome is not None and (outcome is NOBODY or outcome[0] == SILENT)
+    return Doubt(sent_at) if is_open and operation.request and operation.kind in ("put", "delete") else None
 
 
 def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:

@@ -12,6 +12,7 @@ from clusterkit.store.protocol.placement import CATALOG, View, copies_of
 from clusterkit.store.protocol.replica import Replica
 
 OnReply = Callable[[Any], object]
+_STATUS = 2_048  # bytes of a status with long names and a full clock
 
 
 class Context:
@@ -38,6 +39,11 @@ class Context:
         self._saved_at: dict[int, LogPosition] = {part: replica.last for part, replica in replicas.items()}
         self._after_next_save: list[Callable[[], object]] = []
         self._after_this_save: list[Callable[[], object]] | None = None  # None while no save is running
+
+    @property
+    def max_statuses(self) -> int:
+        """How many partitions one request may ask about, so that their statuses fit into the reply."""
+        return max(1, self.limit // _STATUS)
 
     def replica(self, part: int) -> Replica:
         """Return the replica of a partition; a new one if there is none."""

@@ -81,7 +81,7 @@ def append(context: Context, request: Append) -> tuple[list[int], bool]:
         if replica is None or replica.last.stamp != before or not replica.follows(number, leader):
             refused[part] = None
         elif rare is None and value is not None:
-            replica.put(key, value, stamp, None if ttl is None else now + ttl, write_id)
+            replica.put(key, value, stamp, None if ttl is None else now + ttl, write_id, now)
             context.changed(part, key)
         else:
             _apply(context, part, replica, change_of(record, replica.term, now))
@@ -100,7 +100,7 @@ def confirm_read(context: Context, operation: KeyOperation) -> KeyOperation:
 
 
 def _apply(context: Context, part: int, replica: Replica, change: Change) -> None:
-    replica.apply(change)
+    replica.apply(change, context.now)
     context.changed(part, change.key)
     if not change.key:
         context.to_review[part] = None

@@ -8,10 +8,13 @@ under a key that names its term. The term matters: a deposed leader may have unc
 lack the committed changes of the next term.
 """
 
+from collections.abc import Iterable
+
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.protocol.entries import LogPosition, Term
+from clusterkit.store.protocol.entries import LogPosition, StoreEntry, Term
 
 _SEPARATOR = "\n"
+MAX_BRANCHES = 16  # that a clock keeps although no value comes from them
 
 
 def clock_at(position: LogPosition) -> VectorClock:
@@ -20,6 +23,20 @@ def clock_at(position: LogPosition) -> VectorClock:
     if not stamp:
         return VectorClock()
     return VectorClock({branch: stamp, _SEPARATOR.join((branch, str(number), leader)): stamp})
+
+
+def trimmed(clock: VectorClock, before: VectorClock, entries: Iterable[StoreEntry]) -> VectorClock:
+    """Return the clock of a new branch without the old branches from which no value is left. O(entries) if it has many.
+
+    Branches that have just been merged stay, so that their replicas are overwritten. A replica of a forgotten branch is merged
+    like one of another ring. That loses nothing, but may bring back keys that were deleted since.
+    """
+    branches = sorted((key for key in clock if _SEPARATOR not in key), key=clock.get)
+    if clock == before or not (old := set(branches[:-MAX_BRANCHES])):
+        return clock
+    old -= {key.partition(_SEPARATOR)[0] for key in clock if clock.get(key) != before.get(key)}
+    old -= {value.term.branch for entry in entries for value in (entry, *entry.siblings)}
+    return clock.remove(*(key for key in clock if key.partition(_SEPARATOR)[0] in old))
 
 
 class History:

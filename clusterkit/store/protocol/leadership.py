@@ -9,6 +9,7 @@ from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.entries import Change, LogPosition, ReplicaSets, StoreEntry, Term
 from clusterkit.store.protocol.events import Committed, Decided, Submit
 from clusterkit.store.protocol.fencing import raise_mark
+from clusterkit.store.protocol.history import trimmed
 from clusterkit.store.protocol.leader import EVERYTHING, Leader, Round
 from clusterkit.store.protocol.messages import Refusal
 from clusterkit.store.protocol.operations import MOVED, SILENT, Outcome, decide
@@ -173,6 +174,7 @@ class Leadership:
 
     def reconfigure(self, leader: Leader, sets: ReplicaSets, clock: VectorClock) -> None:
         """Change the configuration. Each replica uses the new one as soon as it has the change, before the commit."""
+        clock = trimmed(clock, leader.replica.clock, leader.replica.entries.values())
         leader.guests.update(leader.voters)
         leader.voters = voters_of(sets)
         leader.config_index = leader.index + 1
@@ -194,7 +196,7 @@ class Leadership:
     def _apply(self, leader: Leader, change: Change) -> None:
         context, replica = self._context, leader.replica
         before = replica.last.stamp
-        replica.apply(change)
+        replica.apply(change, context.now)
         context.changed(leader.part, change.key)
         if context.is_durable:
             if leader.acknowledged.get(context.me) == EVERYTHING:

@@ -22,7 +22,10 @@ Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | Non
 
 
 class KeyOperation(NamedTuple):
-    """A read (``kind`` is "get") or a write ("put", "delete") of one key. "fence" only presents a token."""
+    """A read (``kind`` is "get") or a write ("put", "delete") of one key. "fence" only presents a token.
+
+    A "fence" with the ``request`` of a write and no token asks about that write: see `clusterkit.store.client.repeats`.
+    """
 
     kind: str
     part: int
@@ -96,7 +99,7 @@ def decide(
     if fence is not None and (highest := token_of(replica.entries.get(fence[0]))) > fence[1]:
         return (STALE, None, str(highest), None, None), late
     if kind == "fence":
-        return (OK, None, "", None, None), late
+        return (OK, None, "", now - replica.forgotten_at if request else None, None), late
     if version is not None and version != version_of(entry):
         return outcome_of(entry, now, CONFLICT), late
     if kind == "delete":

@@ -12,6 +12,7 @@
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice, takewhile
+from math import inf
 from typing import Any, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
@@ -117,7 +118,11 @@ class Replica:
         self.log = ChangeLog(self.last)
         self.requests: dict[bytes, int] = {}
         """The stamp of each of the last writes."""
-        self._request_order: deque[Any] = deque()  # each of them, then its term: flat, as the log is
+        self._request_order: deque[Any] = deque()  # each of them, its term and its time: flat, as the log is
+        self.forgotten_at = -inf
+        """The writes that are not among `requests` were applied no later than this."""
+        self.loaded_stamp = 0
+        """Values up to this stamp came from the disk: see `clusterkit.store.protocol.expiry`."""
         self.leader = ""
         """The leader that it follows now. This and the next three attributes are not saved."""
         self.candidate_seen_at = 0.0
@@ -152,7 +157,7 @@ class Replica:
 
     # -- changes
 
-    def apply(self, change: Change) -> None:
+    def apply(self, change: Change, now: float = 0.0) -> None:
         """Apply the change that follows the last one."""
         if change.key:
             self._set(change.key, change.entry)
@@ -160,15 +165,15 @@ class Replica:
             self.sets, self.clock = change.sets, change.clock
         self.last = from_fields(LogPosition, (change.term, change.stamp))
         self.log.append(change)
-        self._remember(change.request, change.term, change.stamp)
+        self._remember(change.request, change.term, change.stamp, now)
 
-    def put(self, key: str, packed: bytes, stamp: int, expires: float | None, request: bytes) -> None:
+    def put(self, key: str, packed: bytes, stamp: int, expires: float | None, request: bytes, now: float = 0.0) -> None:
         """Do what `apply` does for a plain put of the current term, without making a change object."""
         term = self.term
         self._set(key, from_fields(StoreEntry, (packed, term, stamp, expires, (), None)))
         self.last = from_fields(LogPosition, (term, stamp))
         self.log.add((RECORD + len(key) + len(packed), term, stamp, key, expires, request, packed))
-        self._remember(request, term, stamp)
+        self._remember(request, term, stamp, now)
 
     def _set(self, key: str, entry: StoreEntry | None) -> None:
         entries = self.entries
@@ -186,14 +191,15 @@ class Replica:
         if entry.expires is not None:
             self._expiries.add((entry.expires, key))
 
-    def _remember(self, request: bytes, term: Term, stamp: int) -> None:
+    def _remember(self, request: bytes, term: Term, stamp: int, now: float) -> None:
         if request:
             self.requests[request] = stamp
             order = self._request_order
-            order += request, term
-            if len(order) > 2 * MAX_LOG:
+            order += request, term, now
+            if len(order) > 3 * MAX_LOG:
                 self.requests.pop(order.popleft(), None)
                 order.popleft()
+                self.forgotten_at = order.popleft()
 
     def version_by(self, request: bytes) -> str:
         """Return the version that one of the `requests` has made. O(requests): few writes are repeated."""
@@ -214,6 +220,26 @@ class Replica:
             return []
         return [key for _, key in takewhile(lambda each: each[0] <= now, islice(self._expiries, _MAX_EXPIRED))]
 
+    def unchecked(self) -> list[str]:
+        """Return the keys whose expiry times came from the disk, the first to expire first."""
+        expiries = self._expiries if self.loaded_stamp else ()
+        return [key for _, key in expiries if self.entries[key].stamp <= self.loaded_stamp]
+
+    def postpone(self, seconds: float) -> list[str]:
+        """Let the `unchecked` values expire later, also in the log, and return their keys."""
+
+        def later(entry: StoreEntry | None) -> StoreEntry | None:
+            if entry is None or entry.expires is None or entry.stamp > self.loaded_stamp:
+                return entry
+            return entry._replace(expires=entry.expires + seconds)
+
+        for key in (keys := self.unchecked()):
+            self._set(key, later(self.entries[key]))
+        changes, self.log = self.log, ChangeLog(self.oldest)
+        for change in changes:
+            self.log.append(change._replace(entry=later(change.entry)))
+        return keys
+
     # -- the whole replica
 
     def replace(
@@ -222,6 +248,7 @@ class Replica:
         source: "ReplicaStatus",
         oldest: LogPosition | None = None,
         changes: Iterable[Change] = (),
+        now: float = 0.0,
     ) -> None:
         """Become equal to another replica, which differs by ``entries``; None stands for a missing key.
 
@@ -231,10 +258,10 @@ class Replica:
         for key, entry in entries.items():
             self._set(key, entry)
         self.sets, self.clock = source.sets, source.clock
-        self._begin_at(oldest or source.last)
+        self._begin_at(oldest or source.last, now)
         for change in changes:
             self.log.append(change)
-            self._remember(change.request, change.term, change.stamp)
+            self._remember(change.request, change.term, change.stamp, now)
         self.last = source.last
 
     def snapshot(self) -> "Replica":
@@ -249,12 +276,13 @@ class Replica:
         self.entries.clear()
         self._expiries.clear()
         self.clock = self.status.history
-        self._begin_at(LogPosition(NO_TERM, 0))
+        self._begin_at(LogPosition(NO_TERM, 0), -inf)
 
-    def _begin_at(self, last: LogPosition) -> None:
+    def _begin_at(self, last: LogPosition, now: float) -> None:
         """Forget the changes before this one."""
         self.last = last
         self.log = ChangeLog(last)
+        self.forgotten_at = now if last.stamp else -inf
         self.requests.clear()
         self._request_order.clear()
 

@@ -139,7 +139,7 @@ class Stream:
             self._adopt()
 
     def _prepare(self) -> None:
-        batch = list(islice(self._unknown, 4 * _MAX_PARTS))
+        batch = list(islice(self._unknown, min(4 * _MAX_PARTS, self._context.max_statuses)))
         for progress in batch:
             del self._unknown[progress]
         self._is_preparing = True
@@ -179,7 +179,8 @@ class Stream:
         for progress, last in list(self._behind.items()):
             leader = progress.leader
             changes = leader.replica.since(last)
-            needed = sum(map(size_of, changes or ()))
+            records = records_after(leader.part, last.stamp, changes or (), leader.term, context.now)
+            needed = max(len(pack(records)), sum(map(size_of, changes or ())))  # estimates leave room for the rest
             if changes is None or (needed > context.limit and len(changes) > 1):
                 self._download(progress)
                 continue
@@ -187,7 +188,6 @@ class Stream:
             if len(batch) >= _MAX_PARTS or (size > context.limit and batch):
                 break
             del self._behind[progress]
-            records = records_after(leader.part, last.stamp, changes, leader.term, context.now)
             suffixes.append(Suffix(leader.part, leader.term.number, leader.term.branch, last, records))
             batch.append((progress, leader.index))
         if batch:

@@ -4,8 +4,9 @@ The reader first asks for the changes after its own last position. If the source
 all keys, reads the values that differ, and then reads the whole log, which also brings whatever changed in the meantime.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import accumulate, chain, islice
 from typing import Any
 
 from clusterkit.store.protocol.context import Context
@@ -13,10 +14,10 @@ from clusterkit.store.protocol.entries import Change, LogPosition, StoreEntry, T
 from clusterkit.store.protocol.messages import LogPage, Read, ReadKeys, ReadLog, ReadOldest, ReadStatus, ReadValues
 from clusterkit.store.protocol.records import change_of, pack_entry, records_after, records_in, unpack_entry
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.wire.messages import pack
 
 _MAX_KEYS = 2_000  # in one reply
 _MAX_BYTES = 256 << 10  # in one reply
-_KEY_OVERHEAD = 64  # bytes of a version
 _KEY_FIELDS = 5
 
 
@@ -108,10 +109,10 @@ class Transfer:
         entries.update({change.key: change.entry for change in self._changes if change.key})
         if self._term is None:
             for change in self._changes:
-                target.apply(change)
+                target.apply(change, self._context.now)
             target.term = status.term
         else:
-            target.replace(entries, status, self._first, self._changes)
+            target.replace(entries, status, self._first, self._changes, self._context.now)
         target.promised = max(target.promised, status.term.ballot)
         if self._context.replicas.get(self._part) is target:
             for key in ("", *entries):
@@ -123,38 +124,30 @@ def read_log(part: int, replica: Replica, after: LogPosition, now: float, limit:
     """Answer `ReadLog`. Here and below, only a reply with a single change or value exceeds ``limit`` bytes."""
     if (changes := replica.since(after)) is None:
         return LogPage(None)
-    size = 0
-    for count, change in enumerate(changes):
-        size += size_of(change)
-        if size > min(limit, _MAX_BYTES) and count:
-            changes = changes[:count]
-            break
-    return LogPage(replica.status, records_after(part, after.stamp, changes, replica.term, now))
+    changes = changes[: max(1, sum(size <= min(limit, _MAX_BYTES) for size in accumulate(map(size_of, changes))))]
+    records = _first(records_in(records_after(part, after.stamp, changes, replica.term, now)), limit)
+    return LogPage(replica.status, [*chain.from_iterable(records)])
 
 
 def read_keys(replica: Replica, after: str, limit: int = _MAX_BYTES) -> list[Any]:
     """Answer `ReadKeys`."""
-    fields: list[Any] = []
-    size = 0
-    for key in replica.entries.irange(after, inclusive=(False, True)):
-        fields += [key, *_version(replica.entries[key])]
-        size += _KEY_OVERHEAD + len(key)
-        if len(fields) >= _KEY_FIELDS * _MAX_KEYS or size > min(limit, _MAX_BYTES):
-            break
-    return fields
+    keys = islice(replica.entries.irange(after, inclusive=(False, True)), _MAX_KEYS)
+    return [*chain.from_iterable(_first(([key, *_version(replica.entries[key])] for key in keys), limit))]
 
 
 def read_values(replica: Replica, keys: Sequence[str], now: float, limit: int = _MAX_BYTES) -> list[Any]:
     """Answer `ReadValues`."""
-    found: list[Any] = []
-    size = 0
-    for key in keys:
-        entry: StoreEntry | None = replica.entries.get(key)
-        size += 0 if entry is None else sum(len(value.packed) for value in (entry, *entry.siblings))
-        if size > min(limit, _MAX_BYTES) and found:
-            break
-        found.append(None if entry is None else pack_entry(entry, now))
-    return found
+    return [*_first((entry and pack_entry(entry, now) for entry in map(replica.entries.get, keys)), limit)]
+
+
+def _first(rows: Iterable[Any], limit: int) -> Iterator[Any]:
+    """Yield the rows that fit into a reply when they are packed, and at least one."""
+    left = min(limit, _MAX_BYTES)
+    for count, row in enumerate(rows):
+        left -= len(pack(row))
+        if left < 0 and count:
+            return
+        yield row
 
 
 def _version(entry: StoreEntry) -> list[Any]:

@@ -44,6 +44,7 @@ from clusterkit.store.replication.journal import Disk, Journal
 from clusterkit.store.replication.presence import StorePresence
 from clusterkit.store.replication.refresh import ViewRefresh
 from clusterkit.store.replication.replica_file import ReplicaFile
+from clusterkit.wire.channel import OVERHEAD
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -249,8 +250,15 @@ class StoreMember:
             admission = self.presence.admission
             self.refusal = admission.refusal(self._node.kernel.id.name)
             self._is_held = self._is_suspended or any(admission.rivals.values())
+            self.machine.context.limit = self._lowest_limit(event.view) // 2
             self.step(event)
             self._report(event)
+
+    def _lowest_limit(self, view: View) -> int:
+        """Return the lowest `Config.message_limit` of the members, which need not all have the same."""
+        kernel = self._node.kernel
+        links = (kernel.links.get(peer.name) for peer in view.peers.values())
+        return min([kernel.config.message_limit, *(link.max_body + OVERHEAD for link in links if link is not None)])
 
     def check_sender(self, name: str, marks: Sequence[tuple[int, str]] = ()) -> None:
         """Raise `UsageError` if this member does not work with another one, or lacks a commit that the other knows.

@@ -78,12 +78,13 @@ class Readers:
                 await until(deadline, self._service.router.find(missing))
                 await until(deadline, asyncio.sleep(backoff.next()))
         except TimeoutError:
-            silent = self._waiting_for(missing)
-            cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
             store = scope.prefix.partition("\0")[0]
-            raise NoQuorum(
-                f"no majority of all replicas of store {store!r} answered in time: {cause}", silent=silent
-            ) from None
+            raise self._no_quorum(f"store {store!r}" if store else "the stores", missing) from None
+
+    def _no_quorum(self, subject: str, parts: Collection[int]) -> NoQuorum:
+        silent = self._waiting_for(parts)
+        cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
+        return NoQuorum(f"no majority of all replicas of {subject} answered in time: {cause}", silent=silent)
 
     async def _existing(self, copies: int, backoff: Backoff) -> list[int]:
         """Return the partitions that may have keys. Only the catalog's leader can say that one does not exist."""
@@ -91,15 +92,27 @@ class Readers:
         records = () if catalog is None else catalog.entries.irange(record_key(every[0]), record_key(every[-1]))
         if len([*records]) == PARTITIONS:
             return list(every)
+        return list(filter(every.__contains__, await self._partitions(backoff)))
+
+    async def _partitions(self, backoff: Backoff) -> list[int]:
+        """Ask the catalog's leader which partitions exist, until it answers."""
         while True:
-            try:
-                parts = await self._service.locator.call_catalog(StoreServer.partitions, "")
-                return list(filter(every.__contains__, parts))
-            except ClusterError:
-                await asyncio.sleep(backoff.next())
+            with suppress(ClusterError):
+                parts: list[int] = await self._service.locator.call_catalog(StoreServer.partitions, "")
+                return parts
+            await asyncio.sleep(backoff.next())
+
+    async def confirmed_copies(self, timeout: float | None = None) -> list[int]:
+        """Return the numbers of copies that have partitions, as a quorum of the catalog confirms. Raises `NoQuorum`."""
+        deadline = now() + (self.timeout if timeout is None else timeout)
+        try:
+            parts = await until(deadline, self._partitions(Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)))
+        except TimeoutError:
+            raise self._no_quorum("the catalog of all stores", [CATALOG]) from None
+        return sorted(set(map(copies_of, parts)))
 
     async def copies_in_use(self) -> list[int]:
-        """Return the numbers of copies that have partitions. Without a quick answer, this member's own catalog tells."""
+        """Guess `confirmed_copies`: without a quick answer, from this member's own catalog, which may lack some."""
         member, locator = self._member, self._service.locator
         parts = [*recorded_parts(member.catalog), *(p for p, replica in member.replicas.items() if replica.term.number)]
         if member.view.reaches_quorum(locator.config(CATALOG)):
@@ -134,16 +147,19 @@ class Readers:
 
     async def status(self, scope: Scope) -> StoreStatus:
         """Return how well a scope is replicated. A member that does not answer soon counts as down."""
-        member = self._member
-        replies, of_catalog = await asyncio.gather(
+        member, locator, ring = self._member, self._service.locator, self._node.ring
+        replies, of_catalog, confirmed = await asyncio.gather(
             self._ask_all(Views.report, _REPORT_TIMEOUT, *scope),
             self._ask_all(Views.report, _REPORT_TIMEOUT, CATALOG_ONLY, ""),
+            self._confirmed_parts(),
         )
-        recorded = [part for part in recorded_parts(member.catalog) if scope.copies in (0, copies_of(part))]
+        parts = [*recorded_parts(member.catalog), *(confirmed or ())]
+        recorded = [part for part in parts if scope.copies in (0, copies_of(part))]
         health = dict.fromkeys(recorded) | health_of([Report(*reply) for reply in replies])
         catalog = health_of([Report(*reply) for reply in of_catalog])
         keepers = {peer.replica for peer in member.view.keepers}
-        if self._service.locator.config(CATALOG) or 2 * sum(reply[0] in keepers for reply in replies) <= len(keepers):
+        may_exist = locator.knows_store or ring.exclusion or locator.unformed or ring.has_former_ring
+        if may_exist or 2 * sum(reply[0] in keepers for reply in replies) <= len(keepers):
             catalog.setdefault(CATALOG, None)
         copies = {part: member.machine.context.copies(part) for part in (*health, CATALOG)}
         status, own = status_of(health, member.view, copies), status_of(catalog, member.view, copies)
@@ -157,12 +173,25 @@ class Readers:
             under_replicated=max(status.under_replicated, own.under_replicated),
             moving=max(status.moving, own.moving),
             unavailable=max(status.unavailable + unrecorded, own.unavailable),
-            can_stop=status.can_stop and (own.can_stop or is_upgrading),
+            can_stop=status.can_stop and (own.can_stop or is_upgrading) and confirmed is not None,
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
             waiting_for=self._waiting_for([*filter(self._lacks_voters, leaderless)]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
             refused=member.presence.admission.screening.refused,
         )
+
+    async def _confirmed_parts(self) -> list[int] | None:
+        """Return the partitions that exist, without creating the store. None if no quorum says so soon."""
+        locator = self._service.locator
+        if not locator.knows_store:
+            return []
+        if not (sets := locator.config(CATALOG)) or self._member.view.reaches_quorum(sets):
+            with suppress(ClusterError, TimeoutError):
+                parts: list[int] = await until(
+                    now() + _REPORT_TIMEOUT, locator.call_catalog(StoreServer.partitions, "")
+                )
+                return parts
+        return None
 
     def _lacks_voters(self, part: int) -> bool:
         """Return whether a partition without a leader waits for members, rather than only for its election."""

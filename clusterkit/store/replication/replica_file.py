@@ -213,7 +213,8 @@ class ReplicaFile:
         replica = Replica()
         replica.promised, status = self._heads[part]
         before, changes = self._remembered.get(part, (status.last, []))
-        replica.replace(entries, status, before, changes)
+        replica.replace(entries, status, before, changes, self.clock)
+        replica.loaded_stamp = status.last.stamp
         return replica
 
     def _rows(self, table: str) -> Iterator[Sequence[Any]]:

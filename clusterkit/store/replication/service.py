@@ -42,7 +42,6 @@ class RingService:
     def __init__(self, node: Host, disk: Disk | StoreError | None, before_close: Callable[[], Awaitable[None]]) -> None:
         self._node = node
         self._name = node.kernel.id.name
-        self._limit = node.kernel.config.message_limit // 2
         self._before_close = before_close
         self._tasks = Tasks(f"store/{self._name}")
         self.member = member = StoreMember(node, disk, self._tasks)
@@ -62,6 +61,9 @@ class RingService:
         member.update_view()
 
     # -- for the router
+
+    def _limit(self) -> int:
+        return self.member.machine.context.limit
 
     async def _claim_at(self, name: str, parts: list[int], insist: bool) -> list[str]:
         if name == self._name:
@@ -87,7 +89,7 @@ class RingService:
         self.member.submit(_unpack_operations(packed), timeout, partial(self._reply, reply), sender)
 
     def _reply(self, reply: Callable[[bytes], object], outcomes: list[Outcome]) -> None:
-        reply(pack_rows(*limited(outcomes, self._limit)))
+        reply(pack_rows(*limited(outcomes, self._limit())))
 
     def _append_fast(self, reply: Callable[[Any], object], sender: str, replica: str, leader: str, rows: bytes) -> None:
         if sender in self.member.presence.admission.hidden:  # a stream begins with requests that are checked in full
@@ -104,7 +106,7 @@ class RingService:
     async def work(self, timeout: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes."""
         outcomes = await self.member.decide(_unpack_operations(packed), timeout)
-        return pack_rows(*limited(outcomes, self._limit))
+        return pack_rows(*limited(outcomes, self._limit()))
 
     async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
         """Find the leaders of partitions, or become their leader."""

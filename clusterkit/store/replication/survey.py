@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict
 from typing import NamedTuple
 
+from clusterkit.errors import MessageTooLarge
 from clusterkit.store.protocol.catalog import recorded_parts, records_of
 from clusterkit.store.protocol.messages import Survey
 from clusterkit.store.protocol.placement import CATALOG, MAX_COPIES, PARTITIONS
@@ -26,14 +27,22 @@ class Census(NamedTuple):
     """The partitions that cannot elect a leader."""
 
 
+async def _survey(member: StoreMember, replica: str, parts: list[int]) -> dict[int, ReplicaStatus]:
+    """Return the statuses of a replica, asking for half of them at a time if they exceed the limit of a message."""
+    try:
+        return dict(await member.ask(replica, Survey(parts), _TIMEOUT))
+    except MessageTooLarge:
+        if len(parts) < 2:
+            raise
+        return await _survey(member, replica, parts[::2]) | await _survey(member, replica, parts[1::2])
+
+
 async def take_census(member: StoreMember, *, only_unrecorded: bool = False) -> Census:
     """Ask every member that can be reached about all partitions, or about those without a record. O(members + partitions)."""
     skipped = {CATALOG, *recorded_parts(member.catalog)} if only_unrecorded else set()
     asked = member.view.reachable(member.view.peers)
-    request = Survey([part for part in _ALL if part not in skipped])
-    replies = await asyncio.gather(
-        *(member.ask(replica, request, _TIMEOUT) for replica in asked), return_exceptions=True
-    )
+    wanted = [part for part in _ALL if part not in skipped]
+    replies = await asyncio.gather(*(_survey(member, replica, wanted) for replica in asked), return_exceptions=True)
     answers = {replica: reply for replica, reply in zip(asked, replies, strict=True) if isinstance(reply, dict)}
     found: defaultdict[int, dict[str, ReplicaStatus]] = defaultdict(dict)
     for replica, statuses in answers.items():

@@ -1,0 +1,50 @@
+"""Repeats a write whose outcome is unknown, without applying it twice.
+
+Replicas remember only the last writes of a partition. So the leader is asked first: it knows the write, or says for how many
+seconds it has forgotten none. If the first attempt is more recent than that, it was not applied. Both sides measure durations on
+their own clocks, and the caller measures after the reply, so a delayed message errs on the safe side.
+"""
+
+from collections.abc import Awaitable, Callable
+from math import inf
+
+from clusterkit.errors import NoQuorum, StoreError
+from clusterkit.runtime import now
+from clusterkit.store.protocol.operations import MOVED, OK, KeyOperation, Outcome
+
+_FORGOTTEN = "the write may have happened, and its replicas no longer remember: read the key instead of using `retry`"
+
+
+class Doubt:
+    """When a write was first sent. It is no plain value, so an error does not take it to a node with another clock."""
+
+    def __init__(self, since: float) -> None:
+        self.since = since
+
+
+async def repeat(do: Callable[[KeyOperation], Awaitable[Outcome]], write: KeyOperation, doubt: Doubt) -> Outcome:
+    """Return the outcome of a write, which ``do`` applies if that has not happened. Raises `NoQuorum` if nobody can tell."""
+    if doubt.since == -inf:  # another `NoQuorum` would keep a loop of retries running forever
+        raise StoreError(_FORGOTTEN, executed="maybe")
+    code, _, version, remembered, _ = answer = await do(
+        KeyOperation("fence", write.part, write.key, request=write.request)
+    )
+    if code >= MOVED or version:
+        return answer
+    is_new = remembered is None or now() - doubt.since < remembered  # earlier releases do not say
+    if is_new or write.version:  # a version that still matches also proves that the write is new
+        outcome = await do(write)
+        if is_new or outcome[0] == OK or outcome[0] >= MOVED:
+            return outcome
+    error = NoQuorum(_FORGOTTEN, executed="maybe", request=write.request)
+    error.doubt = Doubt(-inf)
+    raise error
+
+
+def in_doubt(error: NoQuorum, doubt: Doubt | None) -> NoQuorum:
+    """Record in an error that an attempt of its write may have been applied, for a later ``retry``."""
+    if doubt is not None:
+        error.executed = "maybe"
+        if error.doubt is None or doubt.since < error.doubt.since:
+            error.doubt = doubt
+    return error
