@@ -21,7 +21,7 @@ from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.copies_check import CopiesCheck
 from clusterkit.store.names import check_store
 from clusterkit.store.protocol.merging import Merge, check_merge
-from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.protocol.placement import PARTITIONS, USUAL_COPIES
 from clusterkit.store.replication.recovery import RecoveryPlan
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import SqlBackend
@@ -148,27 +148,29 @@ class Stores(StoreFactory):
     async def status(self) -> StoreStatus:
         """Return how well all stores are replicated, like `Store.status` but for every number of copies.
 
-        If no member has used a store yet, any one member may be stopped.
+        If no member has used a store yet, any one member may be stopped. A node that has not found its cluster cannot
+        know that, and reports all partitions as unavailable.
         """
         if not self.is_used:
-            return StoreStatus(0, 0, 0, 0, 0, can_stop=True)
+            is_unknown = self.may_have_data
+            return StoreStatus(0, 0, 0, 0, PARTITIONS if is_unknown else 0, can_stop=not is_unknown)
         return await self.backend.status(ALL)
 
     async def names(self, *, timeout: float | None = None) -> list[tuple[str, int]]:
         """Return the name and the number of copies of each store that has keys, in order. Raises `NoQuorum`."""
         return await list_stores(self.backend, timeout)
 
-    async def export(self, file: File, *, progress: Progress | None = None) -> BackupReport:
+    async def export(self, file: File, *, progress: Progress | None = None, allow_empty: bool = False) -> BackupReport:
         """Write a backup of all stores, actors by key, fences and `Node.once` records while the cluster is running.
 
         ``file`` is a path or a binary file. A path is replaced only once the archive is complete. ``progress`` is
         called with the number of keys so far and the expected total. The archive contains every write that returned
         before the call, unless a later write replaced it. Raises `ArchiveError`, and `NoQuorum` if any key cannot be
-        read.
+        read. An archive that has data is replaced by one without keys only with ``allow_empty``.
         """
         self._kernel.check_loop()
         async with aclosing(self.backup_source.blocks()) as blocks:
-            return _logged(await export_archive(file, blocks, progress))
+            return _logged(await export_archive(file, blocks, progress, allow_empty=allow_empty))
 
     async def import_(
         self,

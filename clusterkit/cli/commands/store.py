@@ -12,6 +12,7 @@ from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
 from clusterkit.cli.commands.actors import read_json, show_value
+from clusterkit.cli.commands.store_ddl import ddl
 from clusterkit.cli.commands.store_health import recover, status
 from clusterkit.cli.suggestions import SuggestingGroup
 
@@ -171,15 +172,16 @@ def watch(settings: Settings, /, store: str, prefix: str | None, count: int | No
 
 @store.command("export")
 @click.argument("file", metavar="FILE|-")
+@click.option("--allow-empty", is_flag=True, help="Replace an archive that has data even if the stores are empty.")
 @click.pass_obj
-def export_stores(settings: Settings, /, file: str) -> None:
+def export_stores(settings: Settings, /, file: str, allow_empty: bool) -> None:
     """Back up all stores, actors by key and once records to FILE while the cluster runs. Use - for stdout.
 
     If the file name ends in .gz, the archive is compressed.
     """
     from clusterkit.cli.commands import store_backup
 
-    store_backup.export_stores(settings, file)
+    store_backup.export_stores(settings, file, allow_empty=allow_empty)
 
 
 @store.command("import")
@@ -199,3 +201,4 @@ def import_stores(settings: Settings, /, file: str, keep_existing: bool, copies:
 
 store.add_command(status)
 store.add_command(recover)
+store.add_command(ddl)

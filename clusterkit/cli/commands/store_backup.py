@@ -23,13 +23,17 @@ from clusterkit.store.backup.transfer import Accepted, BackupReport, Progress, W
 _WAIT = 30.0  # seconds on top of the timeout: one request makes several rounds of reads or writes
 
 
-def export_stores(settings: Settings, path: str) -> None:
+def export_stores(settings: Settings, path: str, *, allow_empty: bool = False) -> None:
     """Write an archive to a path, or to stdout for "-"."""
     settings.speaks_json = path != "-" and wants_json(settings.output)
     if path == "-" and sys.stdout.isatty():
         raise usage("an archive is binary, and stdout is a terminal", "name a file, or redirect the output")
     file = sys.stdout.buffer if path == "-" else path
-    report = _run(settings, "exporting", lambda wire, progress: export_archive(file, _blocks(wire), progress))
+    report = _run(
+        settings,
+        "exporting",
+        lambda wire, progress: export_archive(file, _blocks(wire), progress, allow_empty=allow_empty),
+    )
     with redirect_stdout(sys.stderr if path == "-" else sys.stdout):
         print_answer(asdict(report), lambda data: f"exported {show_report(data)}", settings.output)
 

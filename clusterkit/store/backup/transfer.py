@@ -9,9 +9,11 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from os import PathLike
+from pathlib import Path
 from typing import IO, NamedTuple, Protocol, TypeAlias
 
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArchiveError, ConfigError
 from clusterkit.runtime import in_thread
 from clusterkit.store.backup.archive import ArchiveWriter, Block, Header, read_blocks, split
 from clusterkit.store.backup.files import File, explained, name_of, reading, writing
@@ -103,7 +105,9 @@ class _Contents:
         return BackupReport(*counts, expired, replaced, kept, tuple(self.warnings))
 
 
-async def export_archive(file: File, blocks: AsyncIterator[Block], progress: Progress | None) -> BackupReport:
+async def export_archive(
+    file: File, blocks: AsyncIterator[Block], progress: Progress | None, *, allow_empty: bool = False
+) -> BackupReport:
     """Write blocks to a file. Raises `ArchiveError`, and what reading the blocks raises."""
     name, contents = name_of(file, "write"), _Contents()
     async with _opened(writing(file), name, "write") as opened:
@@ -116,7 +120,23 @@ async def export_archive(file: File, blocks: AsyncIterator[Block], progress: Pro
             if progress is not None:
                 done = contents.rows["values"]
                 progress(done, done if block.kind == "end" else max(done, contents.header.keys))
+        if not (allow_empty or contents.rows["values"]) and await in_thread(partial(_has_more, file, contents)):
+            raise ArchiveError(
+                f"the stores are empty, and {name} is a backup with data, so it was not replaced. Check that this is the"
+                " right cluster. To replace it anyway, pass allow_empty=True, or --allow-empty on the command line"
+            )
     return contents.report()
+
+
+def _has_more(file: File, contents: _Contents) -> bool:
+    """Return whether a path has an archive with a kind of data that these contents lack. Blocks."""
+    if not isinstance(file, str | PathLike) or not Path(file).expanduser().is_file():
+        return False
+    try:
+        with explained(str(file), "read"), reading(file) as opened:
+            return any(kind in _MAX_ROWS and not contents.rows[kind] for kind, _ in read_blocks(opened, str(file)))
+    except ArchiveError as error:
+        return error.reason != "damaged"  # a file that is unreadable here may still be a good backup
 
 
 async def import_archive(

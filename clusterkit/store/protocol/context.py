@@ -13,6 +13,7 @@ from clusterkit.store.protocol.replica import Replica
 
 OnReply = Callable[[Any], object]
 _STATUS = 2_048  # bytes of a status with long names and a full clock
+_MIN_STATUSES = 16  # for the lowest `Config.message_limit`
 
 
 class Context:
@@ -43,7 +44,7 @@ class Context:
     @property
     def max_statuses(self) -> int:
         """How many partitions one request may ask about, so that their statuses fit into the reply."""
-        return max(1, self.limit // _STATUS)
+        return max(_MIN_STATUSES, self.limit // _STATUS)
 
     def replica(self, part: int) -> Replica:
         """Return the replica of a partition; a new one if there is none."""

@@ -18,7 +18,7 @@ from clusterkit.store.protocol.catalog import losses_of, record_key, recorded_pa
 from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of, parts_of
 from clusterkit.store.replication.server import StoreServer
 from clusterkit.store.replication.service import RingService
-from clusterkit.store.replication.views import CATALOG_ONLY, VIEWS, Views
+from clusterkit.store.replication.views import CATALOG_ONLY, Views, ask_views
 
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
 _GRACE = 0.5  # seconds for a reply to arrive
@@ -45,13 +45,23 @@ class Readers:
         view = self._member.view
         return [peer.name for peer in view.peers.values() if view.is_reachable(peer.replica) or peer.is_anonymous]
 
+    @property
+    def sources(self) -> list[str]:
+        """The members that can be reached, directly or through another member."""
+        return [*self.names, *self._member.calls.behind_broken_links()]
+
+    @property
+    def obstacle(self) -> str:
+        """Why this node may not use the store until an operator acts. Empty if it may."""
+        return self._service.locator.exclusion
+
     async def _ask(self, name: str, method: Callable[..., Any], seconds: float, *arguments: Any) -> Any:
-        views = self._node.ref(Views, VIEWS, on=name).with_(timeout=seconds + _GRACE)
-        return await views.call(method, *arguments)
+        return await ask_views(self._node, self._member, name, method, seconds + _GRACE, *arguments)
 
     async def _ask_all(self, method: Callable[..., Any], seconds: float, *arguments: Any) -> list[Any]:
         """Return the replies of the members that gave one."""
-        names = sorted(self.names, key=self._node.kernel.id.name.__eq__)  # this member last, while the others work
+        names = self.names if method is Views.report else self.sources  # the status shows a broken link
+        names = sorted(names, key=self._node.kernel.id.name.__eq__)  # this member last, while the others work
         asked = (self._ask(name, method, seconds, *arguments) for name in names)
         return [reply for reply in await asyncio.gather(*asked, return_exceptions=True) if isinstance(reply, list)]
 
