@@ -5,11 +5,15 @@ each partition independently of the leader, so a new leader continues where the 
 
 A new watcher reads the initial state in pages. The feed receives all changes from then on, so it has every change that
 a page lacks. The feed itself begins at the positions of its first watcher's first page.
+
+If a leader contradicts these positions, the feed checks them against a page. If the store has gone back, it sends the
+whole state again.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 from clusterkit.errors import ClusterError
@@ -21,6 +25,7 @@ from clusterkit.store.client.watch import Watcher, deliver
 logger = logging.getLogger("clusterkit.store")
 _POLL = 10.0  # seconds that a member may wait for changes
 _TICK = 0.25  # seconds between two checks for new members
+_CHECK = 1.0  # seconds between two checks of the positions
 _PAUSE = 0.01  # seconds before the next try when an answer had nothing new
 
 
@@ -31,8 +36,12 @@ class Members(Protocol):
     """Seconds that a majority may take to answer."""
 
     @property
-    def names(self) -> list[str]:
-        """The members that can be reached now."""
+    def sources(self) -> list[str]:
+        """The members that can be reached now, directly or through another member."""
+
+    @property
+    def obstacle(self) -> str:
+        """Why this node may not use the store until an operator acts. Empty if it may."""
 
     async def changes(self, name: str, seconds: float, copies: int, prefixes: list[str], stamps: Sequence[int]) -> Any:
         """Ask a member for the changes after some stamps, waiting up to ``seconds``. Raises `ClusterError`."""
@@ -72,6 +81,7 @@ class Feed:
                     watcher.backlog.end_page(page)
                     self._progress = Progress(page.positions)
                     self._tasks.spawn(self._follow_members(), "members")
+                    self._tasks.spawn(self._check_positions(self._progress), "positions")
         except BaseException:
             await self.leave(watcher)
             raise
@@ -97,9 +107,11 @@ class Feed:
         await self._tasks.aclose()
 
     def _wake(self) -> None:
-        for watchers in self._watchers.values():
-            for watcher in watchers:
-                watcher.wake()
+        for watcher in self._all_watchers():
+            watcher.wake()
+
+    def _all_watchers(self) -> list[Watcher]:
+        return [watcher for watchers in self._watchers.values() for watcher in watchers]
 
     # -- changes
 
@@ -108,8 +120,35 @@ class Feed:
             self._follow_new()
             await asyncio.sleep(_TICK)
 
+    async def _check_positions(self, progress: Progress) -> None:
+        """Resolve the doubts about the positions, and tell the watchers if this node stays excluded from the store."""
+        usable_at = now()
+        while True:
+            await asyncio.sleep(_CHECK)
+            if obstacle := self._members.obstacle:
+                progress.is_in_doubt = True  # it may continue with another store
+            else:
+                usable_at = now()
+            for watcher in self._all_watchers():
+                watcher.obstacle = obstacle if now() > usable_at + self._members.timeout else ""
+                if watcher.obstacle:
+                    watcher.wake()
+            if progress.is_in_doubt and not obstacle:
+                with suppress(ClusterError):
+                    await self._page(self._scope, self._scope.prefix[:-1] + "\1")  # after the last key
+                    progress.is_in_doubt = False
+
+    async def _page(self, scope: Scope, after: str) -> Page:
+        """Read a page, and continue from there if it contradicts the positions. Raises `NoQuorum`."""
+        assert self._progress is not None
+        before = self._progress.copy()
+        page = await self._members.page(scope, after)
+        if self._progress.rewind(before, page.positions):
+            self._lose()
+        return page
+
     def _follow_new(self) -> None:
-        for name in self._members.names:
+        for name in self._members.sources:
             if name not in self._polls:
                 self._polls[name] = self._tasks.spawn(self._follow(name), name)
 
@@ -154,9 +193,8 @@ class Feed:
 
     def _lose(self) -> None:
         """Send the whole state again, because changes were missed."""
-        for watchers in self._watchers.values():
-            for watcher in watchers:
-                watcher.backlog.lose()
+        for watcher in self._all_watchers():
+            watcher.backlog.lose()
         self._wake()
 
     # -- the state
@@ -165,7 +203,7 @@ class Feed:
         """Add the next page of the state to a watcher's backlog, unless no majority answers."""
         backlog = watcher.backlog
         try:
-            page = await self._members.page(self._scope._replace(prefix=watcher.prefix), backlog.begin_page())
+            page = await self._page(self._scope._replace(prefix=watcher.prefix), backlog.begin_page())
             await until(now() + self._members.timeout, self._reach(page.positions))
             backlog.end_page(page)
         except TimeoutError as error:
@@ -181,7 +219,7 @@ class Feed:
         if self._progress.enter_branches(positions):
             self._lose()
         while not self._progress.has_reached(positions):
-            asked = (self._ask(name, 0.0) for name in self._members.names)
+            asked = (self._ask(name, 0.0) for name in self._members.sources)
             await asyncio.gather(*asked, return_exceptions=True)
             if not self._progress.has_reached(positions):
                 await asyncio.sleep(_PAUSE)
