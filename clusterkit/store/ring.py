@@ -264,21 +264,24 @@ class RingBackend:
 
         Raises `NoQuorum`, or `StoreError` if the only replicas are on this node's failed disk.
         """
-        deadline = self._now() + (self._kernel.config.call_timeout if timeout is None else timeout)
+        began = self._now()
+        deadline = began + (self._kernel.config.call_timeout if timeout is None else timeout)
         if not self._is_open or get_ident() != self._kernel.home.thread or task_of(self._kernel.loop) is None:
             await self._ready(timeout)
         if not self.service.router.send(operation, deadline, sent := OutcomeWaiter(self._kernel.loop)):
-            return await self._try_again(operation, deadline, None)
+            return await self._try_again(operation, deadline, None, None)
         await sent
         if (outcome := sent.outcome)[0] >= MOVED:
-            return await self._try_again(operation, deadline, outcome)
+            return await self._try_again(operation, deadline, outcome, began)
         self.operations[operation.kind, outcome[0]] += 1
         return outcome
 
-    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
+    async def _try_again(
+        self, operation: KeyOperation, deadline: float, outcome: Outcome | None, sent_at: float | None
+    ) -> Outcome:
         self._check_disk(is_sent=outcome is not None)
         try:
-            outcome = await self.service.router.try_again(operation, deadline, outcome)
+            outcome = await self.service.router.try_again(operation, deadline, outcome, sent_at)
         except NoQuorum as error:
             self.operations[operation.kind, SILENT] += 1
             self._check_disk(is_sent=error.executed == "maybe")
@@ -300,7 +303,8 @@ class RingBackend:
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
         """Start `do` on the node's loop. ``callback`` later gets the outcome or the error, and must not raise."""
-        pending = PendingOperation(operation, self._now() + timeout, callback, self._tried)
+        began = self._now()
+        pending = PendingOperation(operation, began + timeout, callback, self._tried, began)
         if not (self._is_open and self.service.router.send(operation, pending.deadline, pending)):
             report_to(callback, self._retries.spawn(self.do(operation, timeout), "operation"))
 
@@ -309,7 +313,7 @@ class RingBackend:
             self.operations[pending.operation.kind, outcome[0]] += 1
             pending.callback(outcome)
         else:
-            again = self._try_again(pending.operation, pending.deadline, outcome)
+            again = self._try_again(pending.operation, pending.deadline, outcome, pending.sent_at)
             report_to(pending.callback, self._retries.spawn(again, "operation"))
 
     def own_entries(self, part: int) -> Mapping[str, StoreEntry] | None:
@@ -350,6 +354,11 @@ class RingBackend:
         """Return the values of ``copies`` under which keys may be stored."""
         await self._ready()
         return await self._readers.copies_in_use()
+
+    async def confirmed_copies(self, timeout: float | None = None) -> list[int]:
+        """Return `copies_in_use` as a quorum confirms it. Raises `NoQuorum`."""
+        await self._ready(timeout)
+        return await self._readers.confirmed_copies(timeout)
 
     # -- for operators
 

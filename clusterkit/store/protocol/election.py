@@ -20,6 +20,7 @@ from typing import Any
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.entries import NO_CLOCK, ReplicaSets, Term
 from clusterkit.store.protocol.events import Campaigned, Conflicted, Forced, Seed
+from clusterkit.store.protocol.expiry import check_expiry
 from clusterkit.store.protocol.follower import promise
 from clusterkit.store.protocol.history import History
 from clusterkit.store.protocol.leader import Leader
@@ -102,13 +103,15 @@ class Elections:
             self._count(candidate)
 
     def flush(self) -> None:
-        """Send the requests of this step, one to each replica."""
+        """Send the requests of this step, one to each replica unless its reply could be too large."""
         if not self._unsent:
             return
         unsent, self._unsent = self._unsent, defaultdict(list)
-        for (voter, insist), batch in unsent.items():
-            request = Prepare(self._context.me, [(candidate.part, candidate.number) for candidate in batch], insist)
-            self._context.send(voter, request, partial(self._prepared, voter, batch))
+        for (voter, insist), candidates in unsent.items():
+            for start in range(0, len(candidates), size := self._context.max_statuses):
+                batch = candidates[start : start + size]
+                request = Prepare(self._context.me, [(candidate.part, candidate.number) for candidate in batch], insist)
+                self._context.send(voter, request, partial(self._prepared, voter, batch))
 
     def tick(self) -> None:
         """Decide the elections that have waited long enough."""
@@ -235,7 +238,7 @@ class Elections:
             self._fail(candidate)
         elif not sources:
             # The promise must be on disk first. Otherwise this term could begin a second time after a crash.
-            context.after_save(partial(self._lead, candidate, tally))
+            check_expiry(context, candidate.part, candidate.promises, partial(self._lead, candidate, tally))
         else:
             *rest, source = sources
             then = partial(self._read, candidate, tally, rest)

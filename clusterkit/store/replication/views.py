@@ -72,6 +72,9 @@ class Views(GenServer):
         self._is_closed = False
         member.on(Committed, self._committed)
 
+    def _current_room(self) -> int:
+        return min(self._room, self._member.machine.context.limit)  # another member may accept less
+
     def _leaders(self, copies: int) -> list[Leader]:
         parts = parts_of(copies)
         return [leader for part, leader in self._member.leaders.items() if part in parts]
@@ -124,7 +127,7 @@ class Views(GenServer):
 
     def _keys(self, leaders: Iterable[Leader], prefix: str, after: str) -> tuple[list[KeyUpdate], str]:
         replicas = {leader.part: leader.replica for leader in leaders}
-        return page_of(replicas, prefix, after, self._member.now(), self._room)
+        return page_of(replicas, prefix, after, self._member.now(), self._current_room())
 
     async def _read(self, leaders: Iterable[Leader], seconds: float) -> list[Any]:
         """Return `MemberPage.read`: the current positions of the leaders that a quorum then confirms."""
@@ -139,7 +142,7 @@ class Views(GenServer):
 
         Each stamp comes after its partition.
         """
-        poll = Poll(copies, NewsBuilder(tuple(prefixes), stamps, self._room))
+        poll = Poll(copies, NewsBuilder(tuple(prefixes), stamps, self._current_room()))
         deadline = now() + seconds
         self._polls[poll] = None
         try:
