@@ -34,6 +34,7 @@ async def recover(node):
     await node.store.recover(await node.store.recovery_plan())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_marks", [True, False], ids=["recognized", "unrecognized"])
 @pytest.mark.parametrize(
     ("names", "restored"), [("ab", "ab"), ("abc", "abc"), ("abc", "b"), ("abcd", "abcd"), ("abcd", "acd")]
@@ -45,8 +46,8 @@ async def test_directories_that_were_copied_after_leaving_in_turn(tmp_path, monk
         await ring.form(names)
         await copy_in_turn(ring, names)
         await restore(ring, restored)
-        await recover(ring["b" if "b" in restored else "a"])
         name = restored[0]
+        await recover(ring[name])
         found = await ring.read(name)
         if len(names) <= 3:  # a member that leaves keeps its data, because there are too few other disks
             assert found == {"old"}
@@ -57,6 +58,7 @@ async def test_directories_that_were_copied_after_leaving_in_turn(tmp_path, monk
         assert not await ring[name].store.recovery_plan()
 
 
+@pytest.mark.slow
 async def test_directories_of_members_that_all_left_before_they_were_copied(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abcd")

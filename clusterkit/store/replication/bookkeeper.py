@@ -267,7 +267,10 @@ class Bookkeeper:
         member, view = self._member, self._member.view
         if CATALOG not in member.leaders:
             sets = member.catalog.sets if member.catalog is not None else ()
-            return self._is_abandoned(sets) and not await self._router.leader(CATALOG)
+            if not self._is_abandoned(sets):
+                return False
+            await self._router.find([CATALOG])  # the last known leader may be running under another replica id
+            return not self._router.knows(CATALOG)
         census = await self._registrar.prepare()
         orphans = {
             part: record.sets
