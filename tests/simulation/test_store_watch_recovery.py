@@ -103,6 +103,16 @@ async def test_watches_and_listings_work_across_a_broken_link(size):
             assert values == dict.fromkeys(keys[1:], 2)
 
 
+async def test_a_member_that_relays_a_watch_closes_without_waiting_for_it():
+    async with SimCluster(3) as sim:
+        await sim["a"].store("carts").put("ada", 1)
+        sim.partition("a", "b")
+        await asyncio.sleep(20)
+        async with mirror_of(sim["a"]):
+            await asyncio.sleep(1)
+            await asyncio.wait_for(sim["c"].aclose(leave=False), 2)  # virtual time
+
+
 @pytest.mark.parametrize("how", ["removed", "left"])
 async def test_a_watch_raises_when_its_node_is_no_longer_in_the_ring(how):
     async with SimCluster(3) as sim, sim["a"].store("carts").watch() as changes:

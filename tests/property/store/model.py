@@ -106,6 +106,7 @@ class Model(Cluster):
         self.check_disk(me, *before[0])
         for effect in effects:
             if type(effect) is Forced:
+                self.check_report(me, effect)
                 self.note(branches={self.replica(me).term.branch})
             elif type(effect) is Decided:
                 self.check_outcome(me, effect.token, *effect.outcomes)
@@ -144,6 +145,12 @@ class Model(Cluster):
         if term.branch not in self.facts.branches:
             require(len(self.facts.branches) > 1, "8: a branch has begun without a report or a merge")
         self.note(terms={term.ballot}, branches={term.branch})
+
+    def check_report(self, me, forced):
+        if forced.is_complete and len(self.facts.branches) == 1:
+            for key, value, _ in self.facts.committed:
+                found = {*versions(self.replica(me).entries.get(key)), *self.facts.replaced}
+                require(value in found, "8: a committed write is lost without a report")
 
     def check_leaders(self):
         for me in self.leaders():

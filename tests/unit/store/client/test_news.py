@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from clusterkit.store.client.news import NewsBuilder, Progress, StoreNews, covering, news_in, pack_news
 from clusterkit.store.client.pages import KeyUpdate, Position
 from clusterkit.store.protocol.entries import Change, Term
@@ -111,6 +113,31 @@ def test_another_branch_may_miss_changes() -> None:
     assert stamps(progress.take(news(2, 5, 5, term=branch))) == [5]
     assert not progress.enter_branches({PART: Position(REIGN, 9)})
     assert progress.enter_branches({PART: Position(Term(5, "a/1", "5.a/1"), 9)})
+
+
+def test_a_leader_answers_a_reader_that_has_seen_another_history() -> None:
+    replica = copy_of(ada=1, bob=2)
+    assert ask(replica, since=5, settled=2).news == {PART: StoreNews(PART, 5, Position(REIGN, 2), [])}
+    assert ask(replica, since=5, settled=0).news == {}  # a new leader has committed nothing yet
+    put(replica, 7, "carl", 3)
+    assert ask(replica, since=5, settled=7).news == {PART: StoreNews(PART, 5, Position(REIGN, 7), None)}
+
+
+@pytest.mark.parametrize("position", [Position(Term(0, "c/1", "x"), 9), Position(REIGN, 2)], ids=["branch", "stamp"])
+def test_only_a_page_takes_a_reader_back(position: Position) -> None:
+    progress = Progress({PART: Position(REIGN, 5)})
+    assert progress.take(StoreNews(PART, 5, position, [])) == []
+    assert (progress.is_in_doubt, progress.stamps) == (True, [PART, 5])
+    assert not progress.rewind(progress.copy(), {PART: Position(REIGN, 6)})  # that leader was deposed
+    assert progress.rewind(progress.copy(), {PART: position})
+    assert progress.copy() == {PART: position}
+    assert progress.rewind(progress.copy(), {})
+    assert progress.stamps == []
+
+
+def test_an_answer_that_would_leave_a_gap_is_ignored() -> None:
+    progress = Progress({PART: Position(REIGN, 2)})
+    assert (progress.take(news(5, 7, 7)), progress.stamps) == ([], [PART, 2])
 
 
 def test_news_cross_as_one_list() -> None:

@@ -71,6 +71,15 @@ def test_disks_continue_only_when_an_operator_gives_the_others_up(cluster):
     assert cluster.replica(C).sets == ((C, D, E),)
 
 
+def test_one_replica_of_two_has_every_committed_write():
+    cluster = Cluster(X, Y).create(X, Y)
+    cluster.put("ada")
+    cluster.stop(X)
+    cluster.gossip(ended=(X,))
+    cluster.run()
+    assert (cluster.get("ada"), cluster.seen(Forced)) == (b"1", [Forced(PART, (X,), is_complete=True)])
+
+
 def test_a_lost_minority_is_no_loss(cluster):
     give_up(cluster, A)
     cluster.run()
