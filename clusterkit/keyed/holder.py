@@ -50,6 +50,7 @@ NOTICES = "clusterkit.starts."
 NUMBERS = 10_000  # in one grant
 
 _SWEEP = 5.0  # maximum seconds between two searches for idle actors
+_DATABASE_CHECK = 0.5  # seconds between two looks at whether the database can be used
 _BATCH = 200
 _MAX_ALIASES = 128  # of one activation; further senders ask for its name
 _ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
@@ -157,6 +158,7 @@ class ClassHolder(GenServer):
         self._activation: Callable[..., Activation] = Activation
         self._lease: CacheLease | None = None
         if (database := database_of(node)) is not None and options.save != "never":
+            self._roster = database.roster
             self._lease = CacheLease(node.kernel, database, name, self._view, self._others_changed)
             self._locks = key_locks(node.kernel, database, self._tasks)
             self._activation = partial(SharedActivation, self._lease, self._locks, name)
@@ -169,8 +171,14 @@ class ClassHolder(GenServer):
         self.every(max(0.01, min(self._options.idle_timeout / 4, _SWEEP)), "sweep")
         if self._lease is not None:
             self._tasks.spawn(self._lease.run(), "lease")
+            self._tasks.spawn(self._follow_database(), "database")
         if self._has_alarms:
             self.create_task(self._alarm_clock.run())
+
+    async def _follow_database(self) -> None:
+        while True:
+            self._owners.note_database(is_usable=not self._roster.failure)
+            await asyncio.sleep(_DATABASE_CHECK)
 
     @property
     def alarm_clock(self) -> AlarmClock:

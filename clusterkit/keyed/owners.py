@@ -3,17 +3,26 @@
 A key has the same position on the hash ring as its partition of the store. Its actor therefore usually runs on the
 leader of that partition, and a save takes one round trip to the other replicas. Members announce the classes that they
 hold in their ring entries.
+
+A holder that cannot use its database says so in its entry. It gives up its keys while another holder can use the database.
+If none can, each keeps its keys, so that callers get the database's error and nothing moves.
 """
 
 from collections.abc import Callable
+from math import inf
 from zlib import crc32
 
 from clusterkit.actors.host import Host
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member
 from clusterkit.kernel.address import Address
+from clusterkit.runtime import now
 
 SERVER_PREFIX = "clusterkit.actors."
+_NO_DATABASE = 2  # in place of True in a holder's entry; earlier releases look only at the key
+_GRACE = (
+    3.0  # seconds for the other holders to notice an outage that affects them too, or for this one to notice its end
+)
 
 
 class ActorOwners:
@@ -31,14 +40,28 @@ class ActorOwners:
         self._ring = node.ring
         self._ring_key = ring_key
         self._owners: dict[str, NodeId | None] = {}  # by ring position
+        self._wants_keys = False
+        self._entry: int | None = True  # what this node announces while it wants keys
+        self._give_up_at = inf
         self._ring.presence.follow(self._look)
         for member in self._ring.members:
             self._look(member.name)
 
     def announce(self, *, holds: bool) -> None:
         """Publish whether this node runs actors of the class."""
-        self._ring.presence.put(self.server, holds or None)
+        self._wants_keys = holds
+        self._ring.presence.put(self.server, self._entry if holds else None)
         self._look(self._kernel.id.name)
+
+    def note_database(self, *, is_usable: bool) -> None:
+        """Give up this node's keys or take them back, depending on its database. Call it periodically."""
+        others = (self._ring.member(name) for name in self.holders if name != self._kernel.id.name)
+        should_move = not is_usable and any(other and other.meta.get(self.server) != _NO_DATABASE for other in others)
+        self._give_up_at = min(self._give_up_at, now() + _GRACE) if should_move else inf
+        entry = True if is_usable else _NO_DATABASE if now() < self._give_up_at else None
+        if entry != self._entry:
+            self._entry = entry
+            self.announce(holds=self._wants_keys)
 
     def _look(self, name: str) -> None:
         member = self._ring.member(name)
