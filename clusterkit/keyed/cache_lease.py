@@ -82,6 +82,7 @@ class CacheLease:
         self._used_at = self._listed_until = -inf  # on the same clock; nobody acts without its entry until the latter
         self._is_listed = False  # whether its entry has stayed in the register since it had a lease
         self._stamp = -_MAX_CHANGES - 1  # up to which the change log has been checked
+        self._epoch: bytes | None = None  # of the database; see `Database.epoch`
         self._failure = ""
         self._waiting: list[asyncio.Future[None]] = []
         self._is_due = asyncio.Event()
@@ -141,6 +142,9 @@ class CacheLease:
 
     async def _refresh(self, *, is_busy: bool) -> bool:
         """Read the register, and correct it if necessary. Return False if it has to be read again."""
+        former, self._epoch = self._epoch, await self._database.epoch()
+        if former not in (None, self._epoch):  # a failover may have lost states and alarms
+            self._on_change(True)
         sent, seen = waking_time(), await self._registers.read(self._key)
         views, view = Views.unpack(seen.value), self._view()
         self._note(views)
