@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
-from clusterkit.admin.problems import Thresholds, command_line
+from clusterkit.admin.problems import REMEDIES, Thresholds, command_line
 from clusterkit.admin.store_health import judge_copies
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import counted, span
@@ -185,6 +185,7 @@ def _checked(report: Any) -> Fields:
                     "ago": None if problem["ago"] is None else float(problem["ago"]),
                     "harmless": bool(problem["harmless"]),
                     "command": [str(word) for word in problem.get("command", ())],
+                    "remedy": str(problem.get("remedy", "")),
                 }
                 for problem in row["problems"]
             ],
@@ -225,10 +226,17 @@ def judge(
         for member in members
     ]
     for row in rows:
+        row["remedy"] = _remedy(row) if row["state"] == "fail" else None
         row["problems"] = [problem | {"command": _next(problem, options)} for problem in row["problems"]]
     well = all(row["state"] in _HEALTHY for row in rows)
     attention = [row["name"] for row in rows if row["name"] in _URGENT and row["problems"]]
     return {"well": well, "attention": attention, "ring": ring, "members": listed, "rows": rows}
+
+
+def _remedy(row: Fields) -> str:
+    """Return what to do about the first problem of a failing row."""
+    own = row["problems"] and row["problems"][0].get("remedy")
+    return str(own or REMEDIES.get(row["name"], "see the logs of these members"))
 
 
 def _next(problem: Fields, options: Sequence[str]) -> str | None:
@@ -246,7 +254,8 @@ def _problem(node: str, what: str, why: str = "") -> Fields:
 def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
     """List the members that are not up, not ready, or silent."""
     if not ring:
-        return _row("members", "fail", f"{name} is not in a ring", [_problem(name, "use `clusterkit join RING`")])
+        alone = _problem(name, "use `clusterkit join RING`") | {"remedy": "join a ring, or ask a member of one"}
+        return _row("members", "fail", f"{name} is not in a ring", [alone])
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
     ill = {problem["node"] for problem in problems}
@@ -266,7 +275,7 @@ def _of_member(member: Fields) -> Fields | None:
     if silent is not None:
         return _problem(name, "silent", silent)
     if not member["ready"]:
-        return _problem(name, "not ready", "its health check fails")
+        return _problem(name, "not ready", "its health check fails") | {"remedy": "see its log for why the check fails"}
     return None
 
 

@@ -128,6 +128,8 @@ class Metrics:
         yield "clusterkit_process_memory_bytes", memory()
         for code, letters in self._node.kernel.dead_letters.items():
             yield "clusterkit_dead_letters_total", str(code), letters
+        for error, count in self._node.kernel.telemetry.call_failures.totals.items():
+            yield "clusterkit_calls_failed_total", error, count
         for which, calls in self._calls.items():
             yield "clusterkit_call_duration_seconds", *which, [*calls.buckets, calls.seconds]
             yield "clusterkit_call_errors_total", *which, calls.errors

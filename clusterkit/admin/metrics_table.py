@@ -35,6 +35,7 @@ METRICS: Final = (
     Metric(
         "clusterkit_call_errors_total", "counter", "Calls whose handler raised or is missing.", ("actor", "handler")
     ),
+    Metric("clusterkit_calls_failed_total", "counter", "Calls from this node that ended in an error.", ("error",)),
     Metric("clusterkit_calls_expired_total", "counter", "Calls not started because their deadline had passed."),
     Metric("clusterkit_calls_cancelled_total", "counter", "Calls cancelled by their callers."),
     Metric("clusterkit_late_replies_total", "counter", "Replies that arrived after their caller had given up."),

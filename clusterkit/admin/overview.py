@@ -5,6 +5,7 @@ command      options                     answer
 ===========  ==========================  =====================================================================
 ``pulse``                                ``at``, ``incarnation``, ``actors``, ``memory``, and running totals:
                                          ``handled``, ``errors``, ``cpu``, and ``durations`` by `bucket_of`
+``token``                                ``token``: a random text, by which a page proves that it is the dashboard's
 ``holding``                              ``holding``: the fields of `Holding`, or None on a node without replicas
 ``locate``   ``key``, ``store``,         ``exists`` (None if unknown), ``replicas``, ``leader``, ``database``;
              ``copies``                  for the store of a class of actors also ``runs_on``
@@ -24,12 +25,14 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.admin.arguments import checked_text, show
 from clusterkit.errors import ConfigError, NoQuorum
+from clusterkit.kernel.failed_calls import RAISED
 from clusterkit.keyed.classes import ActorClasses
 from clusterkit.keyed.owners import SERVER_PREFIX
 from clusterkit.keyed.storage import STATES
-from clusterkit.runtime import memory, now, processor_time
+from clusterkit.runtime import entropy, memory, now, processor_time
 from clusterkit.store.client.places import key_places
 from clusterkit.store.limits import check_key
+from clusterkit.store.protocol.operations import SILENT
 from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.ring import RingBackend
@@ -77,7 +80,7 @@ def bound_of(bucket: int) -> float:
 class Pulse:
     """The running totals of the program's own actors, and a histogram of a sample of their calls."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: OverviewNode) -> None:
         self._node = node
         self._telemetry = node.kernel.telemetry
         self._durations: Counter[int] = Counter()  # by bucket
@@ -91,7 +94,10 @@ class Pulse:
         """Return the totals, and time the next calls. O(actors)."""
         self._refill()
         stats = self._node.stats()
-        failures = sum(stats[name] for name in ("crashes", "restarts", "expired", "dead_letters"))
+        failures = sum(stats[name] for name in ("crashes", "restarts", "dead_letters"))
+        seen = self._telemetry.call_failures.totals
+        failures += seen.total() - seen[RAISED]  # those are counted where the handler runs
+        failures += sum(count for (_, outcome), count in self._node.store.operations.items() if outcome == SILENT)
         return {
             "at": now(),
             "incarnation": self._node.kernel.id.incarnation,
@@ -141,6 +147,7 @@ class Overview:
     def __init__(self, node: OverviewNode) -> None:
         self._node = node
         self._pulse = Pulse(node)
+        self._token = ""
 
     def close(self) -> None:
         """Stop timing calls."""
@@ -152,13 +159,16 @@ class Overview:
             raise ConfigError(f"options is {show(options)}: it must be a map of key, store and copies")
         if checked_text(command, "command") == "pulse":
             return self._pulse.read()
+        if command == "token":
+            self._token = self._token or entropy(16).hex()
+            return {"token": self._token}
         if command == "holding":
             holding = self._node.store.holding()
             return {"holding": None if holding is None else holding._asdict()}
         if command == "locate":
             store, key = checked_text(options.get("store"), "store"), check_key(options.get("key", ""))
             return await self._locate(store, options.get("copies", USUAL_COPIES), key)
-        raise ConfigError(f"command is {show(command)}: it must be pulse, holding or locate")
+        raise ConfigError(f"command is {show(command)}: it must be pulse, token, holding or locate")
 
     async def _locate(self, name: str, copies: int, key: str) -> Answer:
         stores = self._node.store

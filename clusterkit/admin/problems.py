@@ -29,6 +29,22 @@ class Problem:
     command: tuple[str, ...] = ()
     """The arguments of the ``clusterkit`` command to run next, unquoted. See `command_line`."""
 
+    remedy: str = ""
+    """What to do, in one line, if the usual remedy of the row does not fit. See `REMEDIES`."""
+
+
+REMEDIES = {
+    "members": "start or reconnect these members; remove one that is gone for good with `clusterkit remove NAME`",
+    "cluster": "start the other members, or correct this member's seeds",
+    "database": "check that the database is running, and that these members can reach it and write to it",
+    "certificates": "renew the certificates, and restart the members that do not reload them from files",
+    "actors": "correct the error, whose traceback is in that member's log; a supervisor restarts a crashed actor",
+    "dead letters": "start the actor or member that the messages are for, or correct their sender",
+    "event loop": "move blocking work to a thread with asyncio.to_thread; give a paused process more CPU or memory",
+    "stores": "start the missing members; `clusterkit store recover` shows what else can be done",
+}
+"""What to do about a failing row, by its name."""
+
 
 class Thresholds(NamedTuple):
     """The seconds after which something that is slow is reported."""

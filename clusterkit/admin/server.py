@@ -77,6 +77,7 @@ _MAX_CHECK, _MAX_ASK = 10.0, 300.0  # seconds
 _MAX_JOIN = 10.0
 _MAX_PERIOD = 7 * 86_400.0
 _ROOM = 0.5  # seconds of the caller's timeout that are reserved for sending the reply
+_MAX_CHECK, _CHECK_SHARE = 1.5, 0.7  # for the lock backend to answer: seconds, and the fraction of the time left
 _MAX_KEY = 64 << 10  # characters
 
 
@@ -106,6 +107,7 @@ class CommandServer(GenServer):
         """Stop logging events and close the watches. Callers that are still waiting get `ServerDown`."""
         self._reporter.close()
         self._overview.close()
+        await self._status.lock_backend.aclose()
         await self._stores.aclose()
         await self._messages.aclose()
 
@@ -319,8 +321,18 @@ class CommandServer(GenServer):
     @call
     async def status(self, period: float = 600.0, thresholds: dict[str, float] | None = None) -> Answer:
         """Report this node's current problems and any that occurred in the last ``period`` seconds."""
-        rows = self._status.report(checked_wait(period, "period", _MAX_PERIOD), checked_thresholds(thresholds))
-        return self._describe_self() | {"unreached": describe_unreached(self._kernel, self._ring), "rows": rows}
+        period, limits = checked_wait(period, "period", _MAX_PERIOD), checked_thresholds(thresholds)
+        backend, timeout = self._status.lock_backend, min(_MAX_CHECK, _CHECK_SHARE * self._time_left())
+
+        async def report() -> Answer:
+            if backend.is_used:
+                await backend.check(timeout)
+            rows = self._status.report(period, limits)
+            return self._describe_self() | {"unreached": describe_unreached(self._kernel, self._ring), "rows": rows}
+
+        if backend.is_used:
+            self._answer_with(report())
+        return await report()
 
     @call
     async def actors(self, most: int = 1_000) -> list[Answer]:

@@ -10,8 +10,9 @@ from typing import Any, Protocol
 
 from clusterkit.admin.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
 from clusterkit.admin.problems import Thresholds
+from clusterkit.admin.status_access import Certificates, LockBackend
 from clusterkit.admin.status_cluster import DatabaseMembers, Isolation
-from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters
+from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters, FailingCalls
 from clusterkit.admin.status_warnings import HeldLocks, SlowSubscribers, StatusNode, StuckHandlers, UnsavedState
 from clusterkit.runtime import now
 
@@ -39,6 +40,9 @@ class Row(Protocol):
 ROWS: tuple[type[Row], ...] = (
     Isolation,
     DatabaseMembers,
+    LockBackend,
+    Certificates,
+    FailingCalls,
     Crashes,
     StuckHandlers,
     DeadLetters,
@@ -55,6 +59,7 @@ class StatusRows:
 
     def __init__(self, node: StatusNode) -> None:
         self._rows = [row(node) for row in ROWS]
+        self.lock_backend = next(row for row in self._rows if isinstance(row, LockBackend))
 
     def report(self, period: float, thresholds: Thresholds) -> list[dict[str, Any]]:
         """Return all rows as plain types, with the problems of the last ``period`` seconds."""
@@ -76,6 +81,7 @@ def _report_row(row: Row, since: float, thresholds: Thresholds) -> dict[str, Any
             "ago": None if problem.at is None else now() - problem.at,
             "harmless": problem.harmless,
             "command": list(problem.command),
+            "remedy": problem.remedy,
         }
         for problem in sorted(problems, key=lambda problem: problem.harmless)[:_MAX_PROBLEMS]
     ]

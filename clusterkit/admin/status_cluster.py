@@ -42,9 +42,11 @@ class DatabaseMembers:
         if roster.failure:
             yield Problem(roster.failure, "")
         for text in attendance.on_copies.values():
-            yield Problem(text, "")
+            yield Problem(text, "", remedy="give all members the same database, and stop those that use a copy")
         for record in attendance.unreached:
             if roster.is_overdue(record):
                 yield Problem(f"{record.node} no longer renews its record", "it may have crashed", harmless=True)
             else:
-                yield Problem(f"cannot reach {record.node}, which misses its messages", attendance.explain(record))
+                what = f"cannot reach {record.node}, which misses its messages"
+                remedy = "let the members reach each other's addresses, with the same cookie, and give them seeds"
+                yield Problem(what, attendance.explain(record), remedy=remedy)

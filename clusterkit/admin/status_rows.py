@@ -95,6 +95,26 @@ def _who(name: str | None, kind: str) -> str:
     return f"{name} ({kind})" if name is not None else f"a {kind} without a name"
 
 
+class FailingCalls:
+    """Calls from this node that failed for another reason than the program's own exception.
+
+    They are warnings, because a program may expect a timeout. A lasting cause fails a row of its own.
+    """
+
+    name = "calls"
+    fine = ""
+
+    def __init__(self, node: Host) -> None:
+        self._seen = node.kernel.telemetry.call_failures.recent
+
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """List recent failures by actor and error."""
+        for seen in self._seen:
+            if seen.at >= since:
+                actor, error = seen.kind
+                yield Problem(f"a call to {actor} failed with {error}", seen.text, seen.count, seen.at, harmless=True)
+
+
 class DeadLetters:
     """Undeliverable messages."""
 

@@ -1,7 +1,12 @@
-"""Decides whether a request is answered: its Host, the page that sent it, and the application's own check."""
+"""Decides whether a request is answered: its Host, the page that sent it, and the application's own check.
+
+Over plain HTTP, a browser sends no Sec-Fetch-Site, and a proxy usually changes Host, so that no Origin matches it. The
+page's own requests for data have no Origin. Those that have one are for its scripts, which hold no data, and for changes.
+A change then needs a token, which only the page can read. Ignoring the port instead would trust every server on that host.
+"""
 
 import inspect
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
@@ -12,6 +17,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 Check = Callable[[Request], Any]
+
+_OTHER_SITE = "Requests from other sites are refused."
 
 
 class Refused(Exception):
@@ -29,17 +36,23 @@ class Access:
         self._allow_changes = allow_changes
         self._hosts = None if hosts is None else {_host_name(f"//{host}") or host for host in hosts}
 
-    async def check(self, request: Request) -> None:
+    async def check(self, request: Request, is_token: Callable[[str], Awaitable[bool]]) -> None:
         """Raise `HTTPException` or `Refused` unless the request may be answered."""
         if not self._is_own_host(_host_name(f"//{request.headers.get('host', '')}")):
             raise HTTPException(403, "The Host header does not name this dashboard.")
-        if not self._is_from_own_page(request):
-            raise HTTPException(403, "Requests from other sites are refused.")
+        is_plain = "sec-fetch-site" not in request.headers
+        is_script = is_plain and request.method == "GET" and request.scope["path"].endswith(".js")
+        token = request.headers.get("x-clusterkit-token", "") if is_plain and request.method == "POST" else ""
+        needs_token = not (is_script or self._is_from_own_page(request))
+        if needs_token and not token:
+            raise HTTPException(403, _OTHER_SITE)
         verdict = await _run(self._authorize, request)
         if isinstance(verdict, Response):
             raise Refused(verdict)
         if not verdict:
             raise HTTPException(403, "You are not authorized to see this dashboard.")
+        if needs_token and not await is_token(token):  # last, because it asks the cluster
+            raise HTTPException(403, _OTHER_SITE)
 
     async def may_change(self, request: Request) -> bool:
         """Return whether the sender of an authorized request may change the cluster."""

@@ -7,7 +7,9 @@ less often as the cluster grows, so that their share of each member's time stays
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
+from hmac import compare_digest
 from typing import Any, NamedTuple
+from urllib.parse import quote, unquote
 
 from clusterkit.admin.client import is_unknown_request
 from clusterkit.admin.health import ask_status
@@ -15,7 +17,7 @@ from clusterkit.dashboard.connection import Connection
 from clusterkit.dashboard.events import Events
 from clusterkit.dashboard.history import SPAN, History
 from clusterkit.dashboard.readings import Reading, Readings
-from clusterkit.errors import NodeDown
+from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.jobs.info import STATES
 from clusterkit.runtime import Tasks, now, wall_time
 
@@ -105,6 +107,29 @@ class Cluster:
             return await change(self, subject)
         finally:
             self.readings.expire()
+
+    async def token(self, member: str = "") -> str:
+        """Return the token of a member, by default the connected one; empty if it gives none.
+
+        A member keeps the token, because the workers that serve one page share nothing else.
+        """
+        await self._heartbeat()
+        member = member or self._connection.name
+        try:
+            answer = await self._connection.member(member, "overview", "token")
+        except (OSError, ClusterError):
+            return ""
+        return f"{quote(member)}/{answer['token']}"
+
+    async def is_token(self, token: str) -> bool:
+        """Return whether a member has given out this token."""
+        expected = await self.token(unquote(token.rpartition("/")[0]))
+        return bool(expected) and compare_digest(token.encode(), expected.encode())
+
+    async def find_members(self) -> None:
+        """Read the members, unless a page is doing so."""
+        if not self._tasks:
+            await self.readings.get("members", self._read_members, _HEARTBEAT, rests=False, wait=_STATUS_TIMEOUT)
 
     async def aclose(self) -> None:
         """Disconnect, and forget everything apart from the charts and the events."""

@@ -75,9 +75,13 @@ class Dashboard:
         if self._cluster is not None:
             await self._cluster.aclose()
 
+    async def find_members(self) -> None:
+        """Learn who the members are, so that a tab that is opened later does not depend on the first one."""
+        await self._cluster_of_loop().find_members()
+
     async def _respond(self, request: Request) -> Response:
         try:
-            await self._access.check(request)
+            await self._access.check(request, lambda token: self._cluster_for(request).is_token(token))
             response = await self._route(request)
         except Refused as refused:
             return refused.response
@@ -96,6 +100,9 @@ class Dashboard:
         _check_method(request, "GET", "HEAD")
         if name.startswith("api/") and (view := name.removeprefix("api/")) in VIEWS:
             return await self._view(request, view)
+        if name == "api/token":
+            may_change = await self._access.may_change(request)
+            return _json({"token": await self._cluster_for(request).token() if may_change else ""})
         if not rest:  # relative URLs need the trailing slash
             return RedirectResponse(f"./{quote(path.rpartition('/')[2])}/")
         if (name := name or "index.html") not in self._files:
@@ -121,6 +128,9 @@ class Dashboard:
     def _cluster_for(self, request: Request) -> Cluster:
         if isinstance(self._connection, NodeConnection) and self._connection.uses_application_node:
             self._connection.node = _application_node(request.scope)
+        return self._cluster_of_loop()
+
+    def _cluster_of_loop(self) -> Cluster:
         if self._cluster is None or self._cluster.loop is not asyncio.get_running_loop():
             # Its tasks serve all requests, so they must not inherit the context of the first one.
             self._cluster = Context().run(Cluster, self._connection, self._settings)

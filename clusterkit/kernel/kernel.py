@@ -126,6 +126,7 @@ class Kernel:
         """A completed future, shared by all actors that have started."""
         self.done.set_result(None)
         self.inbound = Inbound(self)
+        self.network = network
         self.links = Links(party, keys, network, config, self.inbound)
         self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))
         self.dead_letters: Counter[str] = Counter(dict.fromkeys(_DEAD, 0))
@@ -227,7 +228,8 @@ class Kernel:
                     await self._wait_for_place(*unsent, deadline)
             elif (rest := self._call_there(call, address.node, args, kwargs, now, deadline, signature)) is not None:
                 await rest
-        except CallError:
+        except CallError as error:
+            self.telemetry.call_failures.add(address.to, error)
             await asyncio.sleep(0)  # so that a caller which retries in a loop does not starve the event loop
             raise
         if not call.is_done:
@@ -239,6 +241,7 @@ class Kernel:
                 raise
         packed, ok, value = call.outcome
         if not ok:
+            self.telemetry.call_failures.add(address.to, value)
             raise value
         if not packed:
             del call.request  # break the reference cycle, so that the result is not kept until the next collection

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from clusterkit.errors import UsageError
 from clusterkit.kernel.callbacks import Callbacks, CallbackTasks
+from clusterkit.kernel.failed_calls import FailedCalls
 
 logger = logging.getLogger("clusterkit.telemetry")
 
@@ -70,6 +71,8 @@ class Telemetry:
         """Whether any listener or timer observes calls. Every call reads this attribute."""
         self.failed_calls = 0
         """The number of calls to the program's own actors that ended in an exception of the handler."""
+        self.call_failures = FailedCalls()
+        """The failures that callers on this node have seen, wherever the actor runs."""
         self.sampler: CallTimer | None = None
         """Like `timer`, but gets the actor's name, and only the calls that started while calls were observed."""
         self._is_sampling = False

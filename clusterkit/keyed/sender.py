@@ -125,25 +125,29 @@ class KeySender:
             ticket, address = ticket or self.reserve(key), None
         else:
             ticket = next(self._tickets)
-        while True:
-            if address is None:
-                address = await self._take_turn(key, route, ticket, inherited(deadline)[0], refused_since)
-                left = deadline - self._now()
-            route.in_flight += 1
-            try:
-                if address.node is None:  # the actor may keep the arguments in its state
-                    args, kwargs = copied(args, kwargs, signature)
-                return await self._kernel.call(address, handler, args, kwargs, left, signature)
-            except _GONE as error:
-                if error.executed != "no":
-                    raise
-                route.close()
-                route.enqueue(ticket)
-                address, refused_since = None, began
-            finally:
-                route.in_flight -= 1
-                if route.queue:
-                    route.advance()
+        try:
+            while True:
+                if address is None:
+                    address = await self._take_turn(key, route, ticket, inherited(deadline)[0], refused_since)
+                    left = deadline - self._now()
+                route.in_flight += 1
+                try:
+                    if address.node is None:  # the actor may keep the arguments in its state
+                        args, kwargs = copied(args, kwargs, signature)
+                    return await self._kernel.call(address, handler, args, kwargs, left, signature)
+                except _GONE as error:
+                    if error.executed != "no":
+                        raise
+                    route.close()
+                    route.enqueue(ticket)
+                    address, refused_since = None, began
+                finally:
+                    route.in_flight -= 1
+                    if route.queue:
+                        route.advance()
+        except Exception as error:
+            self._kernel.telemetry.call_failures.add(self.name, error)
+            raise
 
     def reserve(self, key: str) -> int:
         """Reserve the last position in a key's queue. `call` must then use it. Raises `MailboxFull`."""

@@ -14,12 +14,13 @@ from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
 from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.locks.session import FAILURES
 from clusterkit.locks.voter import SERVER as VOTER
 from clusterkit.locks.voter import Voter
 from clusterkit.locks.voter_names import VoterNames
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot, parse_vote
-from clusterkit.runtime import Threads, in_thread
+from clusterkit.runtime import Threads, in_thread, now, until
 from clusterkit.store.sql.database import database_of
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ SERVER = "clusterkit.locks"
 META_KEY = "clusterkit.locks"
 ETCD_KEY = "clusterkit.locks.etcd"  # a separate key, because members of earlier releases expect "an etcd" in META_KEY
 _ASK = 1.0  # seconds for another member to name its backend
+_CHECKED = "check"  # the key of a register that is never written
 is_on_this_machine = is_loopback  # its name in earlier releases
 _REMEDY = """. On several machines, give all members three or five voters, each with a state_dir, or an etcd, or PostgreSQL:
     Config(voters=["a", "b", "c"])
@@ -136,7 +138,29 @@ class LockPlace:
             return theirs
         return {}
 
+    async def check_etcd(self) -> None:
+        """After `open`, raise the error that a lock would get from etcd.
+
+        No key ever has version 1, so nothing is written. Unlike a read, this fails if etcd is full or read-only.
+        """
+        assert self._etcd is not None
+        await self.agree()
+        await self._etcd.change(_CHECKED, Versioned(1, None), b"", durable=False)
+
     # -- voters
+
+    async def missing_voters(self, timeout: float) -> list[tuple[str, str]]:
+        """List the voters that do not vote for this node within ``timeout`` seconds, each with the reason."""
+
+        async def ask(voter: str) -> tuple[str, str]:
+            try:
+                await until(now() + timeout, self._vote(voter, "peek", _CHECKED, Ballot(), Versioned(0, None)))
+            except FAILURES as error:
+                return voter, str(error) or f"no answer within {timeout:.2g} s"
+            return voter, ""
+
+        answers = await asyncio.gather(*map(ask, self._node.kernel.config.voters))
+        return [(voter, why) for voter, why in answers if why]
 
     async def _ask_voter(self, voter: str, handler: str, *arguments: Any) -> Any:
         """Call the actor of a voter. Raises the errors of `VoterNames.find`."""

@@ -92,13 +92,15 @@ def _entries(row: Mapping[str, Any], room: int) -> Iterator[str]:
             yield f"  next: {without_controls(command)}"
     if more := len(problems) - len(shown) + row["left_out"]:
         yield f"and {more} more"
+    if remedy := row.get("remedy"):
+        yield from _wrapped(f"  fix: {one_line(remedy)}", room)
 
 
 def _grouped(problems: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Combine the warnings that several members report in the same words."""
     groups: dict[object, list[Mapping[str, Any]]] = {}
     for number, problem in enumerate(problems):
-        is_shared = problem.get("command") and problem["ago"] is None
+        is_shared = (problem.get("command") or problem.get("remedy")) and problem["ago"] is None
         groups.setdefault((problem["what"], problem["why"], problem["command"]) if is_shared else number, []).append(
             problem
         )

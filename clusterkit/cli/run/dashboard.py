@@ -29,6 +29,7 @@ from clusterkit.runtime import Tasks, entropy
 from clusterkit.signals import wait_for_signal
 
 _TOKEN_SIZE = 16  # bytes
+_FIND_MEMBERS = 5.0  # seconds between two readings of the members while no tab is open
 _LOOPBACK = ("127.", "::1", "localhost")
 
 
@@ -83,6 +84,12 @@ async def serving(
     async def anyone(_request: object) -> bool:
         return True
 
+    async def follow_members() -> None:
+        while True:
+            await asyncio.sleep(_FIND_MEMBERS)
+            await dashboard.find_members()
+
+    tasks = Tasks("dashboard")
     token = entropy(_TOKEN_SIZE).hex()
     dashboard = Dashboard(RemoteConnection(find), Access(anyone, allow_changes, [host]), status)
     server = HttpServer(_behind_token(dashboard, token), host, port)
@@ -91,8 +98,11 @@ async def serving(
     except ListenError as error:
         raise of_start(error) from error
     try:
+        await dashboard.find_members()
+        tasks.spawn(follow_members(), "members")
         yield f"http://{format_host_port('localhost' if is_wildcard(host) else host, bound)}/{token}/"
     finally:
+        await tasks.aclose()
         await dashboard.aclose()  # answers the requests that are waiting for the cluster
         await server.stop(0.5)
         await server.aclose()

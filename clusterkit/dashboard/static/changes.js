@@ -43,7 +43,11 @@ export async function confirmChange({ change, subject }) {
 
 async function send(change, subject) {
   try {
-    const request = { method: "POST", headers: { "content-type": "application/json" }, redirect: "manual" };
+    // Behind a proxy without HTTPS, only this token shows the server that the change comes from its own page.
+    const given = await fetch("api/token", { redirect: "manual" });
+    if (!given.ok) return [capital(await refusal(given)), "fail"];
+    const headers = { "content-type": "application/json", "x-clusterkit-token": (await given.json()).token };
+    const request = { method: "POST", headers, redirect: "manual" };
     const response = await fetch(`api/changes/${change}`, { ...request, body: JSON.stringify({ subject }) });
     return response.ok ? [(await response.json()).message, "ok"] : [capital(await refusal(response)), "fail"];
   } catch {

@@ -142,6 +142,7 @@ export function checksCard(health) {
         row.text && h("p.muted", withCommands(row.text)),
         problems.slice(0, 5).map(problemText),
         more > 0 && muted(`and ${more} more`),
+        row.remedy && h("p", h("strong", "Fix:"), " ", withCommands(row.remedy)),
       ),
     );
   };

@@ -7,6 +7,7 @@ import click
 import pytest
 
 from clusterkit.admin.health import ask_status, judge
+from clusterkit.admin.problems import REMEDIES
 from clusterkit.cli.commands.status import show_status
 from clusterkit.errors import CallTimeout, NodeDown, NoSuchMethod
 from clusterkit.runtime import now
@@ -50,6 +51,7 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
     assert shown(told) == [
         "fail  members   1 of 2 are up and responding",
         "                b: silent: no answer within 2 s",
+        f"                  fix: {REMEDIES['members']}",
         "part  actors    none crashed on 1 of 2 members",
         "ok    versions  1.0",
         "",
@@ -69,6 +71,21 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
 def test_a_member_that_is_not_well_is_named_with_the_reason(ill: dict[str, Any], line: str) -> None:
     told = judge("r", "a", [member("a"), ill])
     assert (told["well"], shown(told)[1].strip()) == (False, line)
+
+
+@pytest.mark.parametrize("name", ["actors", "dead letters", "event loop", "database", "cluster", "of a later release"])
+def test_each_failing_row_has_a_remedy_in_one_line(name: str) -> None:
+    told = judge("r", "a", [member("a", row(problem("x"), name=name))])
+    members, failing, versions = told["rows"]
+    assert (members["remedy"], versions["remedy"]) == (None, None)
+    assert failing["remedy"] == REMEDIES.get(name, "see the logs of these members")
+    assert shown(told)[2].strip() == f"fix: {failing['remedy']}"
+
+
+def test_the_remedy_of_a_problem_replaces_that_of_its_row() -> None:
+    told = judge("r", "a", [member("a", row(problem("x", harmless=True), problem("y") | {"remedy": "do\nthis"}))])
+    assert told["rows"][1]["remedy"] == "do\nthis"
+    assert all(line.isprintable() for line in shown(told))
 
 
 def test_the_latest_fault_comes_first_and_what_is_harmless_last() -> None:

@@ -1,0 +1,113 @@
+"""The rows of ``clusterkit status`` about what a node needs to serve requests: its lock backend and its certificate.
+
+They are printed only when they have a problem, so members of an earlier release are not missed in them.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Iterator
+
+from clusterkit.admin.problems import Problem, Thresholds
+from clusterkit.admin.status_warnings import StatusNode
+from clusterkit.errors import ConfigError
+from clusterkit.locks.session import FAILURES
+from clusterkit.runtime import Tasks, wall_time
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import accepted_certificate
+
+_DAY = 86_400.0
+_WARN_BEFORE = 21 * _DAY  # tools that renew a certificate of 90 days do so when 30 are left
+_EXPIRED = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
+_VOTERS = "start the voters under their names in Config.voters, each with its state_dir, and check the network to them"
+_ETCD = "check `etcdctl endpoint health`, the network from these members to etcd, and their etcd settings"
+
+
+class LockBackend:
+    """Whether this node can use its voters or its etcd. It finds that out for each report, and takes no lock."""
+
+    name = "lock backend"
+    fine = ""
+
+    def __init__(self, node: StatusNode) -> None:
+        self._node = node
+        self._config = node.kernel.config
+        self._found: list[Problem] = []
+        self._tasks = Tasks("status")
+        self._etcd_check: asyncio.Task[str] | None = None
+        self._is_open = False
+
+    @property
+    def is_used(self) -> bool:
+        """Whether there is a backend to `check`."""
+        return bool(self._node.ring.id and (self._config.voters or self._config.etcd))
+
+    async def check(self, timeout: float) -> None:
+        """Ask the backend, for at most ``timeout`` seconds."""
+        try:
+            self._node.locks.place.check()
+        except ConfigError as error:
+            remedy = "give all members the same voters or etcd in their Config"
+            self._found = [Problem("cannot take locks", str(error), remedy=remedy)]
+        else:
+            self._found = await (self._of_etcd if self._config.etcd else self._of_voters)(timeout)
+
+    async def _of_voters(self, timeout: float) -> list[Problem]:
+        missing, total = await self._node.locks.place.missing_voters(timeout), len(self._config.voters)
+        has_majority = total - len(missing) > total // 2
+        effect = "locks still work" if has_majority else "cannot take locks"
+        what = f"{effect}: {total - len(missing)} of {total} voters vote"
+        return [Problem(f"{what}, not {voter}", why, harmless=has_majority, remedy=_VOTERS) for voter, why in missing]
+
+    async def _of_etcd(self, timeout: float) -> list[Problem]:
+        if self._etcd_check is None or self._etcd_check.done():  # it outlives the report, to try every endpoint
+            self._etcd_check = self._tasks.spawn(self._ask_etcd(), "etcd")
+        done, _ = await asyncio.wait({self._etcd_check}, timeout=timeout)
+        if not done and not self._is_open:
+            return [Problem("has not checked etcd yet", "it is still loading the client", harmless=True)]
+        why = done.pop().result() if done else f"etcd does not answer within {timeout:.2g} s"
+        return [Problem("cannot take locks", why, remedy=_ETCD)] if why else []
+
+    async def _ask_etcd(self) -> str:
+        try:
+            await self._node.locks.client()
+            self._is_open = True
+            await self._node.locks.place.check_etcd()
+        except FAILURES as error:
+            return str(error) or type(error).__name__
+        return ""
+
+    def problems(self, _since: float, _thresholds: Thresholds) -> list[Problem]:
+        """List what the last `check` found."""
+        return self._found if self.is_used else []
+
+    async def aclose(self) -> None:
+        """Cancel a check of etcd."""
+        await self._tasks.aclose()
+
+
+class Certificates:
+    """The certificate that this node presents to new connections, and the authority that issued it."""
+
+    name = "certificates"
+    fine = ""
+
+    def __init__(self, node: StatusNode) -> None:
+        self._network = node.kernel.network
+
+    def problems(self, _since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """Warn before either expires, and fail afterwards."""
+        if not isinstance(self._network, TcpNetwork) or (tls := self._network.tls) is None:
+            return
+        try:
+            own = accepted_certificate(tls.server, tls.client)
+        except (ssl.SSLError, ValueError) as error:  # ValueError: the client context wants a host name
+            if getattr(error, "verify_code", None) == _EXPIRED:
+                yield Problem("its certificate or that of an authority has expired", "new connections are refused")
+            return
+        trusted = tls.server.get_ca_certs()
+        issuers = [authority for authority in trusted if authority["subject"] == own["issuer"]] or trusted
+        for what, certificates in (("its certificate", [own]), ("the certificate of its authority", issuers)):
+            ends = [ssl.cert_time_to_seconds(str(certificate["notAfter"])) for certificate in certificates]
+            if ends and (left := max(ends) - wall_time()) < _WARN_BEFORE:
+                why = "renew it, or new connections will be refused"
+                yield Problem(f"{what} expires in {left / _DAY:.1f} days", why, harmless=True)
