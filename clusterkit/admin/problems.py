@@ -34,7 +34,7 @@ class Problem:
 
 
 REMEDIES = {
-    "members": "start or reconnect these members; remove one that is gone for good with `clusterkit remove NAME`",
+    "members": "start or reconnect these members; remove one that will not return with `clusterkit remove NAME`",
     "cluster": "start the other members, or correct this member's seeds",
     "database": "check that the database is running, and that these members can reach it and write to it",
     "certificates": "renew the certificates, and restart the members that do not reload them from files",

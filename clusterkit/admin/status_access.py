@@ -4,7 +4,6 @@ They are printed only when they have a problem, so members of an earlier release
 """
 
 import asyncio
-import ssl
 from collections.abc import Iterator
 
 from clusterkit.admin.problems import Problem, Thresholds
@@ -13,11 +12,9 @@ from clusterkit.errors import ConfigError
 from clusterkit.locks.session import FAILURES
 from clusterkit.runtime import Tasks, wall_time
 from clusterkit.transport.tcp import TcpNetwork
-from clusterkit.transport.tls import accepted_certificate
 
 _DAY = 86_400.0
 _WARN_BEFORE = 21 * _DAY  # tools that renew a certificate of 90 days do so when 30 are left
-_EXPIRED = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 _VOTERS = "start the voters under their names in Config.voters, each with its state_dir, and check the network to them"
 _ETCD = "check `etcdctl endpoint health`, the network from these members to etcd, and their etcd settings"
 
@@ -98,16 +95,10 @@ class Certificates:
         """Warn before either expires, and fail afterwards."""
         if not isinstance(self._network, TcpNetwork) or (tls := self._network.tls) is None:
             return
-        try:
-            own = accepted_certificate(tls.server, tls.client)
-        except (ssl.SSLError, ValueError) as error:  # ValueError: the client context wants a host name
-            if getattr(error, "verify_code", None) == _EXPIRED:
-                yield Problem("its certificate or that of an authority has expired", "new connections are refused")
+        if (ends := tls.expiry()) is None:
+            yield Problem("its own or an authority's certificate has expired", "new connections are refused")
             return
-        trusted = tls.server.get_ca_certs()
-        issuers = [authority for authority in trusted if authority["subject"] == own["issuer"]] or trusted
-        for what, certificates in (("its certificate", [own]), ("the certificate of its authority", issuers)):
-            ends = [ssl.cert_time_to_seconds(str(certificate["notAfter"])) for certificate in certificates]
-            if ends and (left := max(ends) - wall_time()) < _WARN_BEFORE:
+        for what, end in zip(("its certificate", "the certificate of its authority"), ends, strict=True):
+            if (left := end - wall_time()) < _WARN_BEFORE:
                 why = "renew it, or new connections will be refused"
                 yield Problem(f"{what} expires in {left / _DAY:.1f} days", why, harmless=True)

@@ -32,7 +32,7 @@ from clusterkit.runtime import now, until, waking_time
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.protocol.operations import Outcome
 from clusterkit.store.sql.database import Database, key_range
-from clusterkit.store.sql.dialect import NEWEST
+from clusterkit.store.sql.dialect import FIRST_KEPT, NEWEST
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -46,7 +46,7 @@ _MAX_CHANGES = 10_000  # a holder that is further behind assumes that its keys w
 _WRITERS = f"""
     SELECT substr(request, 1, {_WRITER}), 0 FROM clusterkit_change
     WHERE stamp > $1 AND stamp <= $1 + {_MAX_CHANGES} AND key >= $2 AND key < $3
-    UNION SELECT NULL, ({NEWEST}) UNION SELECT NULL, (SELECT coalesce(min(stamp), 1) - 1 FROM clusterkit_change)"""  # noqa: S608 - constants
+    UNION SELECT NULL, ({NEWEST}) UNION SELECT NULL, {FIRST_KEPT} - 1"""  # noqa: S608 - constants
 
 
 class CacheLease:

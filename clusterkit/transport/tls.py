@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from clusterkit.transport.secret_files import FileVersions, exposed_mode
 
 _CHUNK = 64 << 10  # bytes of ciphertext in one read
 _FLIGHTS = 4  # the most that a TLS 1.3 handshake needs in each direction
+_EXPIRED = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 TLS_VARIABLES = ("CLUSTERKIT_TLS_CERT", "CLUSTERKIT_TLS_KEY", "CLUSTERKIT_TLS_CA")
 
 
@@ -74,6 +76,20 @@ class TLS:
         with suppress(ssl.SSLError, ValueError):  # ValueError: the client context wants a host name
             return _dns_names(accepted_certificate(self.server, self.client))
         return frozenset()
+
+    def expiry(self) -> tuple[float, float] | None:
+        """Return when this side's certificate and its trusted authority expire, as Unix times; infinite if unknown.
+
+        Return None if a certificate in the chain has expired already.
+        """
+        try:
+            own = accepted_certificate(self.server, self.client)
+        except (ssl.SSLError, ValueError) as error:  # ValueError: the client context wants a host name
+            return None if getattr(error, "verify_code", None) == _EXPIRED else (inf, inf)
+        trusted = self.server.get_ca_certs()
+        issuers = [authority for authority in trusted if authority["subject"] == own["issuer"]] or trusted
+        ends = (ssl.cert_time_to_seconds(str(issuer["notAfter"])) for issuer in issuers)
+        return ssl.cert_time_to_seconds(own["notAfter"]), max(ends, default=inf)
 
     def check_own(self, name: str, ring: str) -> None:
         """Raise `ConfigError` unless a peer with the same settings would accept the certificate for this node."""
