@@ -34,11 +34,11 @@ class Problem:
 
 
 REMEDIES = {
-    "members": "start or reconnect these members; remove one that will not return with `clusterkit remove NAME`",
+    "members": "start these members, or `clusterkit remove NAME` if one will not return",
     "cluster": "start the other members, or correct this member's seeds",
     "database": "check that the database is running, and that these members can reach it and write to it",
     "certificates": "renew the certificates, and restart the members that do not reload them from files",
-    "actors": "correct the error, whose traceback is in that member's log; a supervisor restarts a crashed actor",
+    "actors": "correct the error; its traceback is in that member's log",
     "dead letters": "start the actor or member that the messages are for, or correct their sender",
     "event loop": "move blocking work to a thread with asyncio.to_thread; give a paused process more CPU or memory",
     "stores": "start the missing members; `clusterkit store recover` shows what else can be done",

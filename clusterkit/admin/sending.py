@@ -11,6 +11,7 @@ from clusterkit.actors.ref import plain_result
 from clusterkit.admin.arguments import show
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
 from clusterkit.kernel.events import Refused
+from clusterkit.kernel.failed_calls import IS_OPERATOR
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now
 
@@ -36,7 +37,8 @@ def checked_arguments(data: Any, args: Any, kwargs: Any) -> tuple[Sequence[Any],
 async def call_actor(
     node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
 ) -> dict[str, Any]:
-    """Call an actor on a member, and return its reply or error as data."""
+    """Call an actor on a member, and return its reply or error as data. Run it in a task of its own."""
+    IS_OPERATOR.set(True)
     started = now()
     ref: Any = node.ref(GenServer, server, on=on).with_(timeout=timeout)
     here = node.whereis(server) if ref.address.node is None else None

@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from contextvars import ContextVar
 
 from clusterkit.core.tally import Tally
 from clusterkit.errors import ClusterError, RemoteError
@@ -9,6 +10,8 @@ from clusterkit.runtime import now
 
 RAISED = "raised"
 """The kind of all errors that are not clusterkit's own, which the handler has raised."""
+IS_OPERATOR = ContextVar("clusterkit.is_operator", default=False)
+"""Set in the task of ``clusterkit call``, where a mistyped name is no failure of the program."""
 _MAX_RECENT = 64
 _NOT_COUNTED = re.compile(r"""^clusterkit\.|['"]\]#\d+$""")
 
@@ -27,7 +30,7 @@ class FailedCalls:
 
         The sender to a key may try the next activation, so it adds the final error under the name of the class.
         """
-        if _NOT_COUNTED.search(name := str(actor)):
+        if _NOT_COUNTED.search(name := str(actor)) or IS_OPERATOR.get():
             return
         is_own = type(error).__module__ == ClusterError.__module__ and not isinstance(error, RemoteError)
         self.totals[type(error).__name__ if is_own else RAISED] += 1

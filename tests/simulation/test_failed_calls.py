@@ -6,6 +6,7 @@ import pytest
 
 from clusterkit import CallTimeout, NoQuorum, NoSuchServer
 from clusterkit.admin.problems import Thresholds
+from clusterkit.admin.sending import call_actor
 from clusterkit.admin.server import metrics_of
 from clusterkit.admin.status_rows import FailingCalls
 from clusterkit.testing import SimCluster
@@ -33,6 +34,8 @@ async def test_the_caller_counts_each_failure_once():
         assert [(await overview(node, "pulse"))["errors"] for node in (a, b)] == [1, 1]
         with pytest.raises(NoSuchServer):
             await a.actors(Cart, hold=False)["ada"].add("tea")
+        by_operator = await asyncio.create_task(call_actor(a, "b", "mistyped", "work", [], {}, 5.0))
+        assert by_operator["error"] == "NoSuchServer"
         assert (failures(a), failures(b)) == ({"CallTimeout": 1, "raised": 1, "NoSuchServer": 1}, {})
         assert [problem.what for problem in FailingCalls(a).problems(-1.0, Thresholds())] == [
             "a call to Cart failed with NoSuchServer",
