@@ -107,9 +107,11 @@ def check_schema(version: int, where: object) -> None:
 # The statements are made of the constants in this file alone. Keys, names and values are always parameters.
 # ruff: noqa: S608
 
-_NEWEST = "(SELECT coalesce(max(stamp), 0) FROM clusterkit_change)"
-FIRST_KEPT = "(SELECT coalesce(min(stamp), 1) FROM clusterkit_change WHERE stamp >= $1)"
+# They have no joins, and no min or max of a table: PostgreSQL may plan those as full scans while the table is small.
+_NEWEST = "coalesce((SELECT stamp FROM clusterkit_change ORDER BY stamp DESC LIMIT 1), 0)"
+FIRST_KEPT = "coalesce((SELECT stamp FROM clusterkit_change WHERE stamp >= $1 ORDER BY stamp LIMIT 1), 1)"
 """The first stamp from ``$1`` on that is still in the log."""
+_LATER = f"stamp > $1 AND stamp <= {_NEWEST}"  # without statistics, only a range with two ends is taken to be narrow
 _LIVE = "(expires IS NULL OR expires > NOW)"
 
 
@@ -120,7 +122,7 @@ def _oldest(table: str) -> str:
     """
     return f"""(
         WITH RECURSIVE bisection (known, step) AS (
-            SELECT (SELECT max(stamp) FROM {table}), {1 << 30}
+            SELECT (SELECT stamp FROM {table} ORDER BY stamp DESC LIMIT 1), {1 << 30}
             UNION ALL SELECT coalesce((SELECT stamp FROM {table} WHERE stamp = known - step), known), step / 2
             FROM bisection WHERE step > 0
         ) SELECT coalesce(min(known), 1) FROM bisection)"""
@@ -151,12 +153,12 @@ LOAD = """
 
 PAGE = f"""
     SELECT key, value, version, 0 FROM clusterkit_entry
-    WHERE key IN ({_first("clusterkit_entry", "key", f"key >= $1 AND key < $2 AND {_LIVE}")})
+    WHERE key = ANY(ARRAY({_first("clusterkit_entry", "key", f"key >= $1 AND key < $2 AND {_LIVE}")}))
     UNION ALL SELECT NULL, NULL, NULL, {_NEWEST}"""
 
 CHANGES = f"""
     SELECT stamp, key, value, request, expired, 0 FROM clusterkit_change
-    WHERE stamp IN ({_first("clusterkit_change", "stamp", "stamp > $1 AND key >= $2 AND key < $3")})
+    WHERE stamp = ANY(ARRAY({_first("clusterkit_change", "stamp", f"{_LATER} AND key >= $2 AND key < $3")}))
     UNION ALL SELECT {_NEWEST}, NULL, NULL, NULL, NULL, {FIRST_KEPT}"""
 
 COUNT = f"SELECT count(*) FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND {_LIVE}"

@@ -56,13 +56,15 @@ BEGIN
     IF cardinality(guard_keys) > 0 THEN
         IF locked_at >= valid_until OR EXISTS (SELECT FROM clusterkit_request WHERE id = attempt) OR EXISTS (
             SELECT FROM unnest(guard_keys, guard_versions) AS guard (key, version)
-            LEFT JOIN clusterkit_entry AS entry ON entry.key = guard.key
-            WHERE CASE guard.version WHEN '' THEN entry.key IS NULL ELSE entry.version IS DISTINCT FROM guard.version END
+            WHERE guard.version IS DISTINCT FROM (
+                SELECT CASE guard.version WHEN '' THEN guard.version ELSE entry.version END
+                FROM clusterkit_entry AS entry WHERE entry.key = guard.key
+            )
         ) THEN
             RETURN false;
         END IF;
     END IF;
-    SELECT coalesce(max(stamp), 0) INTO newest FROM clusterkit_change;
+    newest := coalesce((SELECT stamp FROM clusterkit_change ORDER BY stamp DESC LIMIT 1), 0);
     -- A request that was applied before violates the unique index, which rolls everything back.
     INSERT INTO clusterkit_request SELECT newest + generate_subscripts(requests, 1), unnest(requests);
     INSERT INTO clusterkit_change SELECT newest + generate_subscripts(requests, 1), locked_at,
@@ -87,6 +89,10 @@ _OBJECTS = f"""
         UNION ALL SELECT pronamespace, proname FROM pg_proc WHERE proname = 'clusterkit_commit'
     ) AS object (namespace, name) ON namespace = oid
     WHERE nspname = ANY(current_schemas(false)) ORDER BY array_position(current_schemas(false), nspname)"""
+# The function of earlier releases gives the same results, but its join can be planned as a scan of all keys.
+_HAS_SLOW_FUNCTION = """
+    SELECT prosrc LIKE '%LEFT JOIN clusterkit_entry%' AND pg_has_role(proowner, 'USAGE')
+    FROM pg_proc WHERE oid = to_regproc('clusterkit_commit') AND pronamespace = to_regnamespace(quote_ident(current_schema()))"""
 _USED_BY = "\0\0u"
 _HAS_KEYS = "SELECT EXISTS (SELECT FROM clusterkit_entry WHERE key >= $1 AND key < $2)"
 _IS_EMPTY = """
@@ -99,11 +105,11 @@ _META = "SELECT schema_version, id, tableoid::bigint, current_database()::text F
 # A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
 _PLANNER = """
 SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
-SET jit = off; SET plan_cache_mode = force_generic_plan;
+SET enable_material = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 """
 _CREATED_MEANWHILE = ("23505", "42P07")
 _NOT_ALLOWED = ("42501", "3F000")  # a privilege is missing, or the search path has no schema that exists
-_NOT_WRITABLE = ("25006", "42501", "53100")  # read-only, without the privilege, or full
+_NOT_WRITABLE = ("25006", "42501", "53100", "P0001")  # read-only, without the privilege, full, or a trigger refuses
 
 
 class Tables:
@@ -143,6 +149,8 @@ class Tables:
                 f" {home!r} are in use, and nothing shows that this ring has used them. If they are this application's,"
                 f" add schema={home} to the parameters of the URL. For tables of its own, add schema={first}"
             )
+        if self._ring is not None and await raw.fetchval(_HAS_SLOW_FUNCTION):
+            await _execute_unless(_NOT_WRITABLE, raw, _TAKE_TURNS + _FUNCTION)
         if self._ring or (self._ring is not None and is_borrowed):
             await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, f"{_USED_BY}{self._ring}\0".encode())
         # A copy has the same id. One that was restored has another table oid, and one from a template another name.

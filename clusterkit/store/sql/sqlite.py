@@ -339,7 +339,7 @@ def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]
     >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, 1))
     ('SELECT ? WHERE a IN (?, ?) AND b < ?', (0, 1, 2))
     """
-    places = []
+    sql, places = sql.replace("= ANY(ARRAY(", "IN (SELECT * FROM ("), []
 
     def replace(match: re.Match[str]) -> str:
         places.append(place := int(match["list"] or match["single"] or 0))
