@@ -175,7 +175,8 @@ class Lifecycle:
                 " Remove the seeds, or use database='postgresql://...', or use state_dir= without a database"
             )
         if url is not None:
-            self.database = await open_database(url, self._plan.config)
+            ring = group.name if group is not None else self._plan.ring or ""
+            self.database = await open_database(url, self._plan.config, ring)
         if isinstance(url, SqliteUrl) and not self._plan.has_cookie:
             self.database_secret = await in_thread(partial(read_secret, url, entropy(32).hex().encode()))
         if directory is not None:

@@ -98,9 +98,7 @@ _HAS_KEYS = "SELECT EXISTS (SELECT FROM clusterkit_entry WHERE key >= $1 AND key
 _IS_EMPTY = """
     SELECT NOT EXISTS (SELECT FROM clusterkit_change)
         AND NOT EXISTS (SELECT FROM clusterkit_entry WHERE key < $1 OR key >= $2)"""
-_NOTE_USE = """
-    INSERT INTO clusterkit_entry SELECT $1::bytea, '', NULL, ''
-    WHERE NOT EXISTS (SELECT FROM clusterkit_entry WHERE key = $1) ON CONFLICT DO NOTHING"""
+_NOTE_USE = "INSERT INTO clusterkit_entry VALUES ($1, '', NULL, '') ON CONFLICT DO NOTHING"
 _META = "SELECT schema_version, id, tableoid::bigint, current_database()::text FROM clusterkit_meta"
 # A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
 _PLANNER = """
@@ -152,7 +150,9 @@ class Tables:
         if self._ring is not None and await raw.fetchval(_HAS_SLOW_FUNCTION):
             await _execute_unless(_NOT_WRITABLE, raw, _TAKE_TURNS + _FUNCTION)
         if self._ring or (self._ring is not None and is_borrowed):
-            await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, f"{_USED_BY}{self._ring}\0".encode())
+            key, end = key_range(f"{_USED_BY}{self._ring}\0")
+            if not await raw.fetchval(_HAS_KEYS, key, end):  # so later starts need no write, which might have to wait
+                await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, key)
         # A copy has the same id. One that was restored has another table oid, and one from a template another name.
         return f"postgresql-{sha256(f'{self._id} {table} {name}'.encode()).hexdigest()[:12]}"
 
