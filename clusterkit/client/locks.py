@@ -25,6 +25,8 @@ _POLL_SHARE = 0.1  # of the time since a lock last changed
 class RemoteRegisters:
     """Implements `clusterkit.locks.registers.Registers`."""
 
+    may_go_back = True  # if the cluster has a database
+
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
         self._ended = ""  # the register of the last session that was read and whose process has ended

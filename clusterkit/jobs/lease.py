@@ -15,6 +15,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import filterfalse
 
 from clusterkit.errors import ClusterError, Conflict
 from clusterkit.jobs.records import FORMAT, LIMIT, WORKER, WorkerRecord, dump_worker, load_holders, worker_of
@@ -132,6 +133,10 @@ class ClusterLimit:
     async def release(self, token: str) -> None:
         """Give a slot back. It always writes, so that an `acquire` whose outcome is unknown cannot take effect later."""
         await self._change(lambda holders: [holder for holder in holders if holder != token])
+
+    async def free(self, is_abandoned: Callable[[str], bool]) -> None:
+        """Give back the slots of the tokens that meet a condition."""
+        await self._change(lambda holders: list(filterfalse(is_abandoned, holders)))
 
     async def _change(self, decide: Callable[[list[str]], list[str] | None]) -> list[str]:
         """Replace the holders by what ``decide`` returns, unless that is None. Return the holders afterwards."""

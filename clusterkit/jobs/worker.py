@@ -7,13 +7,16 @@ from itertools import count
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.jobs import transitions
 from clusterkit.jobs.attempt import LAPSED, STOPPED, Attempt, JobStats, Workplace
 from clusterkit.jobs.backlog import Demand, Offer, is_suspect
 from clusterkit.jobs.definition import JobType
 from clusterkit.jobs.dispatcher import Dispatchers
-from clusterkit.jobs.lease import Lease
+from clusterkit.jobs.lease import ClusterLimit, Lease
+from clusterkit.jobs.records import RUNNING, JobRecord, worker_of
 from clusterkit.jobs.table import JobTable
 from clusterkit.runtime import Tasks, Threads, now, rng, until
+from clusterkit.store.sql.database import Database, database_of
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -58,7 +61,7 @@ class Worker:
         self._all_recorded = asyncio.Event()
         self._suspects = 0
         self._numbers = count(1)
-        self._is_started = self._is_closing = False
+        self._is_started = self._is_closing = self._has_worked = False
         dispatchers.on_change = self._ask_again
 
     def add(self, kinds: list[JobType], concurrency: int, *, is_implicit: bool = False) -> None:
@@ -88,6 +91,8 @@ class Worker:
         self._is_started = True
         self._upkeep.spawn(self.lease.keep(), "lease")
         self._upkeep.spawn(self._check_attempts(), "checks")
+        if (database := database_of(self._node)) is not None:
+            self._upkeep.spawn(self._follow_failovers(database), "failovers")
 
     # -- asking for jobs
 
@@ -118,6 +123,7 @@ class Worker:
         attempt = self._attempts[token] = Attempt(self._place, pool.kinds[name], offer, token, self.stats[name])
         suspect = is_suspect(offer.record)
         pool.used += 1
+        self._has_worked = True
         self._suspects += suspect
         self._unrecorded.add(attempt)
         self._tasks.spawn(self._run(pool, attempt, suspect=suspect), "attempt")
@@ -155,6 +161,33 @@ class Worker:
             await asyncio.sleep(self.lease.interval)
             for token in attempts:
                 self.check(token)
+
+    async def _follow_failovers(self, database: Database) -> None:
+        """Give back the jobs and slots of attempts whose end a failover has lost. Others do so only for dead workers."""
+        known = None
+        while True:
+            with suppress(ClusterError):
+                if (epoch := await database.epoch()) is None:
+                    return
+                if epoch != known and self._has_worked:
+                    await self._give_back()
+                known = epoch
+            await asyncio.sleep(self.lease.interval)
+
+    async def _give_back(self) -> None:
+        def is_abandoned(token: str) -> bool:
+            return worker_of(token) == self.lease.worker and token not in self._attempts
+
+        def release(record: JobRecord) -> JobRecord | None:
+            return transitions.release(record) if record.state == RUNNING and is_abandoned(record.token) else None
+
+        table = self._place.table
+        for name, pool in list(self._pools.items()):
+            if limit := pool.kinds[name].options.limit:
+                await ClusterLimit(table.store, name, limit, self.lease.turns[name]).free(is_abandoned)
+        async for job_id, record in table.scan():
+            if release(record) and await table.change(job_id, release):
+                logger.warning("job %s (%s) will run again: a failover has lost its outcome", job_id, record.name)
 
     def _lapsed(self) -> None:
         for attempt in self._attempts.values():

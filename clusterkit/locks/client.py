@@ -27,7 +27,8 @@ from math import inf
 from typing import TypeVar
 
 from clusterkit.errors import LockTimeout, NoQuorum, StateError, UsageError
-from clusterkit.locks.lease import Observer
+from clusterkit.locks.audit import Audit, compare
+from clusterkit.locks.lease import RENEW, Observer
 from clusterkit.locks.record import LockRecord, LockRequest, node_of
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import FAILURES, LockSession, lease_of, register_of, timeout_as_no_quorum, within
@@ -83,6 +84,7 @@ class LockClient:
         self._watched: dict[str, asyncio.Task[None]] = {}
         self._free: OrderedDict[str, Versioned] = OrderedDict()  # locks that were free when they were last read
         self._observer = Observer()
+        self._audit = Audit(registers, self._tickets, self._read, self._change)
         self._session: LockSession | None = None
         self._beginning = asyncio.Lock()
         self._warn_at: float | None = None  # None while the backend answers
@@ -203,7 +205,7 @@ class LockClient:
         if may_refuse or not ticket.seen.version:
             ticket.look(await self._read(ticket.key))
         while ticket.is_held:
-            record = LockRecord.unpack(ticket.seen.value)
+            record = ticket.record()
             if (place := record.place(ticket.session.id, ticket.number)) is not None:
                 ticket.token = record.entries[place].token  # the change that added it had appeared to fail
                 break
@@ -311,7 +313,7 @@ class LockClient:
 
     async def _erase(self, ticket: Ticket) -> None:
         while ticket.is_recorded and ticket.session.is_valid:
-            await self._write_without(ticket, LockRecord.unpack(ticket.seen.value), [ticket])
+            await self._write_without(ticket, ticket.record(), [ticket])
 
     def _leaving(self, key: str) -> list[Ticket]:
         return [ticket for ticket in self._tickets[key].values() if ticket.is_leaving and ticket.is_recorded]
@@ -360,10 +362,15 @@ class LockClient:
     # -- registers and the session
 
     async def _read(self, key: str) -> Versioned:
-        return await self._within(self.registers.read(key))
+        known = self._audit.known(key)
+        seen = await self._within(self.registers.read(key))
+        compare(known, seen)
+        return seen
 
     async def _change(self, key: str, seen: Versioned, record: LockRecord, *, durable: bool) -> tuple[bool, Versioned]:
+        known = self._audit.known(key)
         changed, seen = await self._within(self.registers.change(key, seen, record.pack(), durable=durable))
+        compare(known, seen)
         self.look(key, seen)
         return changed, seen
 
@@ -385,11 +392,14 @@ class LockClient:
             if self._session is None or not self._session.is_valid:
                 if self._prepare is not None:
                     await self._prepare()
+                needs_audit = await self._audit.prepare()
                 former = self._session.id if self._session is not None and self._session.is_reusable else ""
                 session = LockSession(self._node, self.registers, self._lease, self._session_ended, former)
                 with timeout_as_no_quorum(self._lease):
                     await session.begin(self._tasks)
                 self._session = session
+                if needs_audit:
+                    self._tasks.spawn(self._audit.run(session, self._lease * RENEW), "audit")
                 if self._is_closed:
                     session.end("its node is closing")
             return self._session

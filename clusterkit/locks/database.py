@@ -12,14 +12,14 @@ from typing import TypeVar
 from clusterkit.core.identity import NodeId
 from clusterkit.disk.sqlite import FileErrors
 from clusterkit.locks.processes import label_of, process_in
-from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.locks.registers import EPOCH, Registers, Versioned
 from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.sql.database import Database, key_range
 from clusterkit.store.sql.dialect import USED_REGISTERS
-from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER
+from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER, register_state
 from clusterkit.store.sql.records import Record
 from clusterkit.store.sql.url import SqliteUrl
 
@@ -30,6 +30,7 @@ class DatabaseRegisters:
     """Registers in a database that the node opens and closes."""
 
     def __init__(self, database: Database) -> None:
+        self.may_go_back = not isinstance(database.url, SqliteUrl)
         self._database = database
         url = database.url
         self._files = SessionFiles(Path(f"{url.path}-sessions"), url.path) if isinstance(url, SqliteUrl) else None
@@ -43,12 +44,14 @@ class DatabaseRegisters:
 
     async def read(self, key: str) -> Versioned:
         """Return the state of a register."""
+        if key == EPOCH:
+            return Versioned(0, await self._database.epoch())
         _, value, version, *_ = await self._database.submit(KeyOperation(READ_REGISTER, 0, REGISTER + key))
         return Versioned(int(version), value)
 
     async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002
-        """Replace a value if its version is still the one that was seen."""
-        operation = KeyOperation(CHANGE_REGISTER, 0, REGISTER + key, value, version=str(seen.version))
+        """Replace a value if the register is still as it was seen."""
+        operation = KeyOperation(CHANGE_REGISTER, 0, REGISTER + key, value, version=register_state(*seen))
         code, value, version, *_ = await self._database.submit(operation)
         return code == OK, Versioned(int(version), value)
 

@@ -5,6 +5,12 @@ All locking rules are built on this interface, so they are the same for every ba
 
 from typing import NamedTuple, Protocol
 
+EPOCH = "epoch"
+"""A register that is only read, and only from a backend with a true attribute ``may_go_back``.
+
+It has a value if a failover can undo changes that have returned, and another value after each failover.
+"""
+
 
 class Versioned(NamedTuple):
     """The state of a register. ``value`` is None if it is free. Every change gives it a higher version."""

@@ -2,7 +2,10 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
+from clusterkit.errors import StateError
+from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import LockSession
 
@@ -27,6 +30,8 @@ class Ticket:
         """The latest known state of the register."""
         self.turn: asyncio.Lock = earlier.turn if earlier else asyncio.Lock()
         """Held while a request of this node is added to the record, or removed."""
+        self.undone: int = earlier.undone if earlier else 0
+        """The highest token that may have been given out in changes which a failover has undone."""
         self.news = asyncio.Event()
         self.is_recorded = False  # it may be in the record
         self.is_waiting = True
@@ -44,6 +49,18 @@ class Ticket:
             self.seen = seen
             if not is_queued:
                 self.news.set()
+
+    def go_back(self, seen: Versioned) -> None:
+        """Replace the known state of the register, which a failover has undone."""
+        with suppress(StateError):
+            self.undone = max(self.undone, LockRecord.unpack(self.seen.value).next_token(self.seen.version) - 1)
+        self.seen = seen
+        self.news.set()
+
+    def record(self) -> LockRecord:
+        """Return the known record, such that it gives out no undone token again. Raises `StateError`."""
+        record = LockRecord.unpack(self.seen.value)
+        return record.with_tokens_above(self.undone, self.seen.version) if self.undone else record
 
     def lose(self, reason: str) -> None:
         """Lose the lock, or the place in the queue."""

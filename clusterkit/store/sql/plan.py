@@ -16,6 +16,7 @@ again, even after the database was restored from a backup.
 """
 
 from collections.abc import Collection, Iterable, Mapping
+from hashlib import sha256
 from math import inf
 from typing import Final, NamedTuple
 
@@ -30,7 +31,7 @@ ANY_VERSION: Final = b""
 # The kinds of operation that a database has besides "get", "put", "delete" and "fence":
 EXPIRE: Final = "expire"  # removes the row of a key if it has expired
 READ_REGISTER: Final = "read register"
-CHANGE_REGISTER: Final = "change register"  # its `version` is the register's number, in decimal
+CHANGE_REGISTER: Final = "change register"  # its `version` is the register's number in decimal, or a `register_state`
 
 _KEEP_FREE = 3_600.0  # seconds for which a free register keeps its row
 _DONE: Outcome = OK, None, "", None, None
@@ -63,6 +64,11 @@ class RowChange(NamedTuple):
     request: bytes
     expires: float | None = None
     expired: bool = False
+
+
+def register_state(version: int, value: bytes | None) -> str:
+    """Identify the state of a register. Its version alone is given out again if a failover loses changes."""
+    return f"{version} {sha256(value or b'').hexdigest()}"
 
 
 def keys_to_read(operations: Iterable[KeyOperation]) -> set[str]:
@@ -149,9 +155,9 @@ class Plan:
         current = (row.value[VERSION_SIZE:] or None) if row else None
         if operation.version is None:
             return OK, current, str(version), None, None
-        expected = int(operation.version)
+        expected = int(operation.version.partition(" ")[0])
         if operation.request not in self._applied:
-            if expected != version:
+            if operation.version not in (str(version), register_state(version, current)):
                 return CONFLICT, current, str(version), None, None
             self._guard(key)
             if row is None:

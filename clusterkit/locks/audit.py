@@ -1,0 +1,97 @@
+"""Repairs the locks of one node after a failover to a standby that lacked their last changes.
+
+=====================================  ======================================================================
+an acquisition was lost                the holder reads its locks as often as it renews, and loses this one
+a release was lost                     after each failover, a node removes the requests that it no longer has
+a request knows a state that was lost  it takes the older state from the next answer of the backend
+=====================================  ======================================================================
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from clusterkit.locks.record import LockRecord
+from clusterkit.locks.registers import EPOCH, Registers, Versioned
+from clusterkit.locks.session import FAILURES, LockSession
+from clusterkit.locks.ticket import Ticket
+from clusterkit.runtime import wall_time
+
+_AT_ONCE = 100  # reads
+_MAX_REGISTERS = 100_000  # that are searched for lost releases
+
+
+def compare(known: Sequence[tuple[Ticket, Versioned]], answer: Versioned) -> None:
+    """Correct the requests that knew a state, before the backend was asked, which its answer does not continue."""
+    for ticket, seen in known:
+        if ticket.seen is seen and answer.version <= seen.version and answer != seen:
+            ticket.go_back(answer)
+
+
+class Audit:
+    """The checks of one `clusterkit.locks.client.LockClient`, which passes its requests and its access to registers."""
+
+    def __init__(
+        self,
+        registers: Registers,
+        tickets: Mapping[str, Mapping[int, Ticket]],
+        read: Callable[[str], Awaitable[Versioned]],
+        change: Callable[..., Awaitable[tuple[bool, Versioned]]],
+    ) -> None:
+        self._registers = registers
+        self._tickets = tickets
+        self._read = read
+        self._change = change
+        self._epoch: bytes | None = None  # in which the releases were last checked
+
+    async def prepare(self) -> bool:
+        """Call this before a session begins. Return whether the backend can lose changes, so that `run` is needed."""
+        if self._epoch is None and getattr(self._registers, "may_go_back", False):
+            self._epoch = (await self._read(EPOCH)).value
+        return self._epoch is not None
+
+    def known(self, key: str) -> list[tuple[Ticket, Versioned]]:
+        """Return what the requests for a lock know now, for `compare`."""
+        return [(ticket, ticket.seen) for ticket in self._tickets.get(key, {}).values()] if self._epoch else []
+
+    async def run(self, session: LockSession, interval: float) -> None:
+        """Check the locks every ``interval`` seconds until the session ends."""
+        while True:
+            await asyncio.sleep(interval)
+            if session.lost:
+                return
+            with suppress(*FAILURES):
+                await _each(self._check_holders, list(self._tickets))
+                if (epoch := (await self._read(EPOCH)).value) not in (None, self._epoch):
+                    await _each(partial(self._release, session.id), await self._registers.keys("", _MAX_REGISTERS))
+                    self._epoch = epoch
+
+    async def _check_holders(self, key: str) -> None:
+        """Revoke the requests that the record lacks. One that is back in the queue is behind only lost releases."""
+        if holders := [ticket for ticket in self._tickets.get(key, {}).values() if not ticket.is_waiting]:
+            record = LockRecord.unpack((await self._read(key)).value)
+            for ticket in holders:
+                is_missing = record.place(ticket.session.id, ticket.number) is None and record.done is None
+                if is_missing and ticket.is_recorded and not ticket.is_leaving:
+                    ticket.lose("the database has lost it, probably in a failover to a lagging standby")
+
+    async def _release(self, session: str, key: str) -> None:
+        seen = await self._read(key)
+        while session.encode() in (seen.value or b""):
+            record = left = LockRecord.unpack(seen.value)
+            wanted = {number for number, ticket in self._tickets.get(key, {}).items() if ticket.is_recorded}
+            for entry in record.entries:
+                if entry.session == session and entry.number not in wanted:
+                    left = left.leave(session, entry.number, wall_time())
+            if left == record:
+                return
+            _, seen = await self._change(key, seen, left, durable=False)
+
+
+async def _each(check: Callable[[str], Awaitable[None]], keys: Sequence[str]) -> None:
+    """Check some registers at a time. A failure is raised when the other checks of its group have ended."""
+    for first in range(0, len(keys), _AT_ONCE):
+        for failure in await asyncio.gather(*map(check, keys[first : first + _AT_ONCE]), return_exceptions=True):
+            if failure is not None:
+                raise failure
