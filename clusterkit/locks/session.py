@@ -158,7 +158,8 @@ class LockSession:
                 await asyncio.sleep(self._lease * _RETRY)
                 continue
             if self._seen.value is None:
-                self.end("another node took over its locks, because this node did not renew its lease in time")
+                undone = ", or a failover has lost the lease" if getattr(self._registers, "may_go_back", False) else ""
+                self.end(f"another node took over its locks, because this node did not renew its lease in time{undone}")
             elif changed and self.is_valid:  # otherwise an earlier renewal was applied late; the next one counts
                 self._sent, self._deadline = sent, began + self._lease * HOLD
 

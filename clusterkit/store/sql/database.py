@@ -28,6 +28,8 @@ logger = logging.getLogger("clusterkit.store")
 T = TypeVar("T")
 
 _NO_KEY = b"\0"  # of a change that only records a request id
+_EXPIRY_OVERLAP = 10.0  # seconds by which a look for expired keys overlaps the one before: a commit takes time
+_FULL_LOOK = 60.0  # seconds between two looks that begin at the oldest key
 EPOCH_AGE = 1.0  # seconds
 _SERVER_START = "SELECT date_part('epoch', pg_postmaster_start_time())"
 
@@ -53,6 +55,7 @@ class Database:
         self._was_tidied = True
         self._epoch: bytes | None = None
         self._epoch_until = -inf
+        self._expired_until = self._full_look_at = -inf  # on the database's clock, and on ours
         self._reads = Lane(self._read, self._explain, self._tasks)
         self._writes = Lane(self._write, self._explain, self._tasks)
         self._locks = Lane(self._write, self._explain, self._tasks)  # a lease is renewed however many puts wait
@@ -220,9 +223,15 @@ class Database:
         return has_more
 
     async def _expire(self) -> bool:
-        keys = [key.decode() for (key,) in await self.query(sql.EXPIRED)]
+        """Most looks skip the past, whose removed rows PostgreSQL has to visit while any transaction is open."""
+        if now() >= self._full_look_at:
+            self._expired_until, self._full_look_at = -inf, now() + _FULL_LOOK
+        rows = await self.query(sql.EXPIRED_SINCE, self._expired_until)
+        keys = [key.decode() for key, _ in rows if key is not None]
         await asyncio.gather(*(self.submit(KeyOperation(EXPIRE, 0, key)) for key in keys))
-        return len(keys) == sql.MAX_ROWS
+        has_more = len(keys) == sql.MAX_ROWS
+        self._expired_until = max(time for key, time in rows if key is not None or not has_more) - _EXPIRY_OVERLAP
+        return has_more
 
     async def _trim(self) -> bool:
         [(newest, first_change, first_request, age)] = await self._dialect.query(sql.HISTORY)

@@ -1,15 +1,17 @@
 """Members that move to an older copy of their database, as in a failover to a lagging standby."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
-from clusterkit import KeyPut, LockLost, Resynced, Synced, job
+from clusterkit import KeyPut, LockLost, Resynced, Synced, connect, job
 from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.registers import Versioned
+from tests.integration.storages.test_apart_actors import Account
 from tests.integration.storages.test_copies import at_port, copy_of, member, movable_member
-from tests.support.nodes import eventually
-from tests.support.postgres import PATIENCE, run_postgres
+from tests.support.nodes import COOKIE, QUICK, eventually
+from tests.support.postgres import PATIENCE, name_of, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +26,7 @@ def server():
 def url(server):
     url = server.new_database(options="?sslmode=disable")
     yield url
-    server.sql(f"DROP DATABASE {url.partition('?')[0].rpartition('/')[2]} WITH (FORCE)")  # keeps the next copy small
+    server.sql(f"DROP DATABASE {name_of(url)} WITH (FORCE)")  # keeps the next copy small
 
 
 async def alone(node):
@@ -50,7 +52,8 @@ async def test_a_watch_starts_again_however_far_the_new_history_is(server, url, 
             assert await anext(changes) == Synced()
 
 
-async def test_locks_are_repaired(server, url):
+@pytest.mark.parametrize("holder", ["member", "client"])
+async def test_locks_are_repaired(server, url, holder):
     tokens = {}
 
     async def hold(node, name):
@@ -58,8 +61,10 @@ async def test_locks_are_repaired(server, url):
             tokens[name] = lock.token
             await asyncio.Event().wait()
 
-    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE):
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE), AsyncExitStack() as stack:
         await alone(node)
+        if holder == "client":
+            node = await stack.enter_async_context(connect(node.id.address, cookie=COOKIE, config=QUICK))  # noqa: PLW2901
         kept, released = (asyncio.create_task(hold(node, name)) for name in ("kept", "released"))
         await eventually(lambda: len(tokens) == 2)
         async with copy_of(server) as copy:
@@ -107,3 +112,17 @@ async def test_a_job_whose_outcome_was_lost_runs_again_and_gives_its_slot_back(s
             assert await handle.result() == 1
             move(copy)
             assert await handle.result() == 2
+
+
+async def test_an_actor_continues_from_the_stored_state(server, url):
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE):
+        account = (await alone(node)).actors(Account)["ada"]
+        await account.set(1)
+        async with copy_of(server) as copy:
+            await account.set(2)
+            async with member("b", at_port(url, server, copy.port)) as other:
+                await (await alone(other)).store("s").put_many(dict.fromkeys("abcdefgh", "overtakes the lost history"))
+            move(copy)
+            while await account.read() != 1:
+                await asyncio.sleep(0.05)
+            assert await account.add() == 2
