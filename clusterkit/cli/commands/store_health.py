@@ -87,7 +87,7 @@ def _show_result(result: Mapping[str, Any]) -> str:
         return "nothing was changed: use --yes to give up these members"
     return (
         f"recovered: the store continues without {', '.join(result['members'])}\n"
-        "`clusterkit status` fails for a day, or until `clusterkit store recover --acknowledge`"
+        "if writes may be lost, `clusterkit status` fails for a day, or until `clusterkit store recover --acknowledge`"
     )
 
 

@@ -3,7 +3,7 @@
 For each partition, a reader keeps the stamp of the last change that it has seen. Any leader can continue from there,
 because stamps only grow and each leader starts with all committed changes. The exception is a partition that
 lost its quorum, was merged or was restored from a backup. Its terms and stamps may then be lower than those that the
-reader has seen, so its news looks like that of a deposed leader. Only a page, which a quorum confirms, tells them apart.
+reader has seen, so its leader looks like a deposed one. Only a page, which a quorum confirms, tells them apart.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
