@@ -5,6 +5,7 @@ operation that would work. It refuses only when it is certain, and only the firs
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
 
@@ -19,12 +20,13 @@ _MAX_WAIT = 1.0  # seconds
 _SHARE = 0.2  # of an operation's timeout, if that is less
 
 
-async def find_other_copies(backend: Backend, name: str, copies: int) -> list[int]:
+async def find_other_copies(backend: Backend, name: str, copies: int, in_use: Sequence[int] | None = None) -> list[int]:
     """Return the other numbers of copies under which a store has data, unless it has data under ``copies``.
 
-    Raises `NoQuorum`.
+    ``in_use`` replaces the backend's quick guess of all numbers. Raises `NoQuorum`.
     """
-    others = [number for number in await backend.copies_in_use() if number != copies]
+    in_use = await backend.copies_in_use() if in_use is None else in_use
+    others = [number for number in in_use if number != copies]
     if not others or await _has_data(backend, name, copies):
         return []
     answers = await asyncio.gather(*(_has_data(backend, name, number) for number in others), return_exceptions=True)

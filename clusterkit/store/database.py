@@ -110,6 +110,22 @@ class Database:
         if commit is not None and self._witness is not None:
             self._witness.record(commit)
 
+    def usage(self) -> tuple[int, int]:
+        """Return the size of the file, and how much of it is free, in bytes."""
+        [(pages, free, size)] = self.rows("SELECT * FROM pragma_page_count, pragma_freelist_count, pragma_page_size")
+        return pages * size, free * size
+
+    def vacuum(self) -> None:
+        """Rewrite the file without its free space, unless the disk has no room for that. O(content)."""
+        with self._kind.explained(self.path):
+            self._db.execute("PRAGMA temp_store = MEMORY")  # values must not pass through a temporary directory
+            for statement in ("VACUUM", "PRAGMA wal_checkpoint(TRUNCATE)"):
+                try:
+                    self._db.execute(statement).fetchall()
+                except sqlite3.Error as error:
+                    if find_fault(error) != "full":
+                        raise
+
     def upgrade(self, *statements: Statement) -> None:
         """Migrate the file to the next format, atomically."""
         with self._kind.explained(self.path), transaction(self._db):

@@ -18,6 +18,7 @@ from clusterkit.store.client.pages import ALL, KeyUpdate, Scope
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.ring import RingBackend
 from clusterkit.store.store import item_of
 from clusterkit.store.updates import TURNS
 
@@ -26,10 +27,15 @@ _MAX_ROWS = 1_000  # of a block
 _MAX_BYTES = 512 << 10
 
 
+async def confirmed_copies(backend: Backend, timeout: float | None = None) -> list[int]:
+    """Return every number of copies that has data. On the ring, `Backend.copies_in_use` is only a guess."""
+    return await (backend.confirmed_copies(timeout) if isinstance(backend, RingBackend) else backend.copies_in_use())
+
+
 async def list_stores(backend: Backend, timeout: float | None = None) -> list[tuple[str, int]]:
     """Return the name and the number of copies of each store that has keys, in order. Raises `NoQuorum`."""
     found: set[tuple[str, int]] = set()
-    for copies in await backend.copies_in_use():
+    for copies in await confirmed_copies(backend, timeout):
         after = _FIRST
         while after:
             page = await backend.page(Scope(copies, ""), after, timeout)
@@ -55,7 +61,7 @@ class Source:
 
     async def blocks(self) -> AsyncGenerator[Block]:
         """Read everything. Raises `NoQuorum` instead of leaving anything out. A block may have no rows."""
-        numbers = await self._backend.copies_in_use()
+        numbers = await confirmed_copies(self._backend)
         yield Block("header", [Header(float(wall_time()), self._node.ring.id, (await self._backend.status(ALL)).keys)])
         async for block in self._jobs():
             yield block

@@ -10,7 +10,7 @@ from clusterkit.runtime import wall_time
 from clusterkit.store.backend import Backend
 from clusterkit.store.backup.archive import Block, Fence, Value
 from clusterkit.store.backup.host import BackupHost
-from clusterkit.store.backup.source import block_size
+from clusterkit.store.backup.source import block_size, confirmed_copies
 from clusterkit.store.backup.transfer import Accepted, Written
 from clusterkit.store.client.places import key_places
 from clusterkit.store.copies_check import find_other_copies
@@ -37,7 +37,8 @@ class NodeTarget:
             )
         for name, copies in stores:
             check_store(name, copies)
-        others = await _all(find_other_copies(self._backend, name, copies) for name, copies in stores)
+        in_use = await confirmed_copies(self._backend)
+        others = await _all(find_other_copies(self._backend, name, copies, in_use) for name, copies in stores)
         for (name, copies), found in zip(stores, others, strict=True):
             if found and not any((name, number) in stores for number in found):
                 raise ConfigError(

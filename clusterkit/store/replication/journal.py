@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Protocol
 
@@ -11,9 +11,11 @@ from clusterkit.runtime import Tasks, Threads, clock, in_thread, is_simulated, u
 from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Header, Save
 from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication.replica_file import ReplicaFile
 
 _IDLE = 10.0  # seconds that the thread waits for more work
 _CLOSE_TIMEOUT = 10.0  # seconds for the last transactions
+_TIDY_DELAY = 2.0  # seconds
 _MANY = 1_000  # entries that would block the loop for too long while they are packed
 
 
@@ -63,6 +65,9 @@ class Journal:
         self._idle.set()
         self._needs_flush = self._is_flushing = self._is_closed = False
         self._waiting: Save | None = None  # for the end of a flush
+        self._file = disk if isinstance(disk, ReplicaFile) else None  # None once it must not be tidied
+        self._tidy_timer: asyncio.TimerHandle | None = None
+        self._plan_tidying()
 
     def save(self, save: Save) -> None:
         """Begin a transaction. The previous one must have been reported, and this one is reported later."""
@@ -78,18 +83,32 @@ class Journal:
             self._is_flushing = True
             self._begin(Save({}, {}))
 
-    def _begin(self, save: Save) -> None:
+    def _plan_tidying(self) -> None:
+        if self._tidy_timer is None and self._file is not None and self._file.is_untidy:
+            self._tidy_timer = self._loop.call_later(_TIDY_DELAY, self._tidy, context=self._context)
+
+    def _tidy(self) -> None:
+        """Let the file give space back. If a transaction is running, its end plans another attempt."""
+        self._tidy_timer = None
+        if self._file is not None and self._idle.is_set():
+            self._is_flushing = True
+            self._begin(partial(self._file.tidy, self._now() + self.offset))
+
+    def _begin(self, work: Save | Callable[[], object]) -> None:
         self._idle.clear()
-        self._needs_flush = False
-        disk, written = self._disk, (save.entries, save.headers, self._now() + self.offset)
         try:
-            transaction = partial(disk.write, *written) if len(save.entries) > _MANY else disk.pack(*written)
+            transaction = self._transaction(work) if isinstance(work, Save) else work
             if self._is_simulated:
                 self._tasks.spawn(self._simulate(transaction), "disk")
             else:  # a task that awaited the thread would add two loop iterations to every write
                 self._threads.start(partial(self._write, transaction))
         except Exception as error:  # noqa: BLE001 - whatever it is, these changes are not on disk
             self._loop.call_soon(self._ended, error, context=self._context)
+
+    def _transaction(self, save: Save) -> Callable[[], object]:
+        self._needs_flush = False
+        disk, written = self._disk, (save.entries, save.headers, self._now() + self.offset)
+        return partial(disk.write, *written) if len(save.entries) > _MANY else disk.pack(*written)
 
     def _write(self, transaction: Callable[[], object]) -> None:
         """Run in the thread."""
@@ -104,6 +123,9 @@ class Journal:
         self._idle.set()
         if error is not None and not isinstance(error, StoreError):
             error = StoreError(f"the replicas of this node cannot be written: {error!r}")
+        if error is not None:
+            self._file = None
+        self._plan_tidying()
         was_flush, self._is_flushing = self._is_flushing, False
         waiting, self._waiting = self._waiting, None
         if error is not None or not was_flush:
@@ -124,8 +146,19 @@ class Journal:
         finally:
             self._is_closed = True
             self._on_saved = lambda _: None  # a transaction that is still running must not begin another one
-        await self._threads.run(self._disk.close)
+            file, self._file = self._file, None
+            if self._tidy_timer is not None:
+                self._tidy_timer.cancel()
+        if file is not None and file.is_untidy and self._idle.is_set():
+            await self._threads.run(partial(_tidy_and_close, file, self._now() + self.offset))
+        else:
+            await self._threads.run(self._disk.close)
         self._threads.close()
+
+
+def _tidy_and_close(file: ReplicaFile, clock: float) -> None:
+    with closing(file), suppress(StoreError):  # no data depends on it
+        file.tidy(clock, is_closing=True)
 
 
 def _error_of(work: Callable[[], object]) -> Exception | None:

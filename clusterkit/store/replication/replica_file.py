@@ -6,6 +6,7 @@ It implements `clusterkit.store.replication.journal.Disk`. Rules:
   to the tables, one partition at a time, so no write takes long. Reading applies the log to the tables.
 - Changes that have been moved stay in the log until the next ones have been moved too, because a replica must remember
   its latest changes.
+- Deleted values stay in the log and in free pages until `ReplicaFile.tidy` finds it worthwhile to rewrite the file.
 - The replica id is created once and belongs to the file, whichever member opens it. A new file is a new replica, and
   so is a file that turns out to be a copy: see `ReplicaFile.rename`.
 - Each row has a checksum. After a failed write, nothing more may be written until the file is reopened.
@@ -37,6 +38,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeAlias
 
@@ -96,6 +98,9 @@ _ADD_LOG = "INSERT INTO log VALUES (?, ?, ?)"
 _CUT_LOG = "DELETE FROM log WHERE number <= ?"
 _MARK = "INSERT OR REPLACE INTO store VALUES (?, ?, ?, ?, ?, ?, ?)"
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
+_MIN_WASTE = 1 << 20  # bytes of the log and of free pages, before the file is rewritten
+_MAX_REWRITE = 64 << 20  # bytes of content; more would hold up writes for too long, and waits for the next opening
+_BUSY = 256 << 10  # bytes written since the last `tidy`, from which it waits: the writes reuse the space anyway
 _FIELDS = 7  # of an entry in the log
 
 _Entries: TypeAlias = dict[str, StoreEntry | None]
@@ -115,6 +120,9 @@ class ReplicaFile:
         """How many times the file has been opened, including this time."""
         self.relied_on = 0
         """The last commit of this run that is on disk and that others may rely on; 0 for none."""
+        self.is_untidy = False
+        """Whether `tidy` may find space to give back."""
+        self._written = 0  # bytes of the log since the last `tidy`
         self._database = database
         self._wall_time = wall_time
         self._saved_at = modified  # the wall time that belongs to `clock`
@@ -140,6 +148,10 @@ class ReplicaFile:
         stamp = max((replica.last.stamp for replica in self._copies.values()), default=0)
         self.tables = LineageTables(database, self._rows, token, self._last, stamp)
         database.write((_MARK, [self._mark()]), *self.tables.begin_run())  # detects a read-only file or a full disk now
+        size, free = database.usage()
+        if free > max(size // 4, _MAX_REWRITE):
+            database.vacuum()
+        self.is_untidy = free > _MIN_WASTE or bool(self._pending_deletes())
 
     @classmethod
     def open(cls, directory: Path, name: str, new_id: str, wall_time: Callable[[], float]) -> Self:
@@ -278,7 +290,12 @@ class ReplicaFile:
         self.relied_on = relied_on
 
     def _statements(
-        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+        self,
+        entries: dict[tuple[int, str], StoreEntry | None],
+        headers: dict[int, Header],
+        clock: float,
+        *,
+        move_all: bool = False,
     ) -> list[Rows]:
         self.clock, self._saved_at = clock, self._wall_time()
         if len(self._numbers) > _MAX_TERMS:
@@ -287,7 +304,8 @@ class ReplicaFile:
         log = self._pack_log(entries, headers)
         self._last += 1
         self._size += len(log)
-        statements = [(_ADD_LOG, [_checked(self._last, log)]), *self._move(2 * len(entries))]
+        self._written += len(log)
+        statements = [(_ADD_LOG, [_checked(self._last, log)]), *self._move(inf if move_all else 2 * len(entries))]
         if len(self._numbers) > known:
             terms = islice(self._numbers.items(), known, None)
             statements.append((_ADD_TERM, [_checked(number, *term) for term, number in terms]))
@@ -317,6 +335,8 @@ class ReplicaFile:
         for place, entry in entries.items():
             part, key = place
             self._logged[part][key] = entry
+            if entry is None:
+                self.is_untidy = True
             if changed.get(place, False) == entry:
                 continue
             if entry is None:
@@ -339,7 +359,7 @@ class ReplicaFile:
             self._next_number += 1
         return number
 
-    def _move(self, least: int) -> Iterator[Rows]:
+    def _move(self, least: float) -> Iterator[Rows]:
         """Move changes from the log to the tables once it is long: as many as given, and whole partitions."""
         if not self._moving:
             if self._size <= _MAX_LOG:
@@ -355,6 +375,29 @@ class ReplicaFile:
             yield _PUT_REPLICA, [_checked(part, pack(_pack_head(*self._heads[part])))]
         if not self._moving:
             yield _CUT_LOG, [(self._former,)]
+
+    def tidy(self, clock: float, *, is_closing: bool = False) -> None:
+        """Rewrite the file without deleted values and without the log, if that saves a quarter of it. Blocks."""
+        written, self._written = self._written, 0
+        if written > _BUSY and not is_closing:
+            return
+        self.is_untidy = False
+        self._database.write((_DELETE, self._pending_deletes()))
+        size, waste = self._database.usage()
+        waste += sum(length for (length,) in self._database.rows("SELECT length(changes) FROM log"))
+        if waste > max(size // 4, _MIN_WASTE) and size - waste < _MAX_REWRITE:
+            for part, entries in self._logged.items():
+                self._moving.setdefault(part, {}).update(entries)
+            self._logged, self._size = {}, 0
+            self._former = self._begun = self._last
+            statements = self._statements({}, {}, clock, move_all=True)
+            self._database.write(*statements, (_CUT_LOG, [(self._former,)]), commit=self._last)
+            self._database.vacuum()
+
+    def _pending_deletes(self) -> list[tuple[int, bytes]]:
+        """Return the deleted keys that the tables may still have. The log has any later value of such a key."""
+        pending = (*self._moving.items(), *self._logged.items())
+        return [(part, key.encode()) for part, entries in pending for key, entry in entries.items() if entry is None]
 
     def _row(self, part: int, key: str, entry: StoreEntry) -> tuple[Any, ...]:
         term = self._number(entry.term)
