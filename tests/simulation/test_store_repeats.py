@@ -57,8 +57,8 @@ async def test_a_write_is_not_applied_again_after_its_leader_has_died(kind, thro
         await store.get(key)
         write = store.delete(key) if kind == "delete" else getattr(store, kind)(key, 1)
         task = await lose_reply(sim, key, write, later_writes, to="client" if through == "client" else "x")
+        sim.partition("a", ["x", "client"], reset=True)
         sim.crash("a", reset=True)
-        sim.heal()
         if later_writes < REMEMBERED:
             await task
         else:

@@ -49,7 +49,7 @@ async def test_long_names_and_keys_fit_the_lowest_limit():
         assert not await node.store.recovery_plan()
 
 
-@pytest.mark.parametrize("stopped", ["c", "abc"])
+@pytest.mark.parametrize("stopped", ["c", pytest.param("abc", marks=pytest.mark.slow)])
 async def test_a_member_that_restarts_with_its_clock_ahead_expires_nothing_early(tmp_path, stopped):
     async with machines_in(tmp_path) as machines:
         await machines.form("abc")

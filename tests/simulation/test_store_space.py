@@ -12,7 +12,7 @@ VALUE = b"a deleted value " * 32_000
 
 
 @pytest.mark.parametrize("how", ["running", "stop", "crash"])
-@pytest.mark.parametrize("count", [4, 24])
+@pytest.mark.parametrize("count", [4, pytest.param(24, marks=pytest.mark.slow)])
 async def test_deleted_values_leave_the_files(tmp_path, count, how):
     async with machines_in(tmp_path) as machines:
         await machines.form("ab")

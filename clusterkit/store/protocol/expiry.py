@@ -27,8 +27,10 @@ def check_expiry(context: Context, part: int, replicas: Iterable[str], then: Cal
     def replied(other: str, found: Sequence[Any] | None) -> None:
         del awaited[other]
         for key, fields in zip(keys, found or (), strict=False):
-            own, theirs = replica.entries.get(key), fields and unpack_entry(fields, context.now)
-            if own and theirs and (own.term, own.stamp) == (theirs.term, theirs.stamp) and theirs.expires > context.now:
+            own, theirs = replica.entries.get(key), unpack_entry(fields, context.now) if fields else None
+            if own is None or theirs is None or (own.term, own.stamp) != (theirs.term, theirs.stamp):
+                continue
+            if own.expires is not None and theirs.expires is not None and theirs.expires > context.now:
                 errors.append(theirs.expires - own.expires)
         if not awaited:
             finish()
