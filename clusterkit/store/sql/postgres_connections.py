@@ -6,6 +6,7 @@ Rules:
   Closing the socket is not enough: a server that waits for a lock does not notice that.
 - Each host has its own timeout. A search begins at the host that worked last, or after the one that failed last. So it
   reaches every host even if its callers have less time than that timeout.
+- All connections lead to one server. Finding another one ends the statements that still wait for the former.
 - A connection that was idle for long is never used, because a firewall may have dropped it silently.
 
 Errors of the driver are never chained to ours, and their text is searched for the password.
@@ -17,6 +18,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from traceback import walk_tb
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 import asyncpg
 
@@ -32,7 +34,7 @@ _IDLE = 10.0  # seconds
 _CLOSE = 1.0  # seconds
 _GREETING = """
     SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',
-        $1::bytea[], $2::float8[], $3::boolean[]"""
+        date_part('epoch', pg_postmaster_start_time()), $1::bytea[], $2::float8[], $3::boolean[]"""
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
 _PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
 
@@ -64,6 +66,8 @@ class Connections:
         self._timeout = url.connect_timeout or timeout
         self._set_up = set_up
         self._first = 0  # the host at which the next search begins
+        self._server_start = 0.0  # tells one server from another, also behind one address
+        self._all: WeakSet[Connection] = WeakSet()
         self._idle: list[Connection] = []
         self._places = asyncio.Semaphore(_CONNECTIONS)
         self._closing = Tasks("connections")
@@ -91,7 +95,9 @@ class Connections:
                 self._discard(connection).add_done_callback(lambda _: self._places.release())
             if isinstance(error, ClusterError) or not isinstance(error, Exception):
                 raise
-            failure = self._explain(error)
+            # The driver has no error of its own for a connection that is terminated between two steps of a statement.
+            was_ended = isinstance(error, AttributeError) and connection is not None and connection.raw.is_closed()
+            failure = Unavailable("the connection was closed") if was_ended else self._explain(error)
         else:
             connection.idle_since = waking_time()
             self._idle.append(connection)
@@ -128,7 +134,7 @@ class Connections:
             # from sending those statements to different server connections. `raw.transaction` would wait for a silent
             # server after a cancellation.
             await raw.execute("BEGIN")
-            pid, is_standby, is_read_only, *_ = await raw.fetchrow(_GREETING, None, None, None)
+            pid, is_standby, is_read_only, started, *_ = await raw.fetchrow(_GREETING, None, None, None)
             await raw.execute("COMMIT")
             if is_standby or (is_read_only and len(self._url.dsns) > 1):
                 kind = "a standby" if is_standby else "read-only"
@@ -136,7 +142,12 @@ class Connections:
         except BaseException:
             raw.terminate()
             raise
-        return Connection(raw, is_direct=pid == raw.get_server_pid())
+        if started != self._server_start:
+            for former in self._all:
+                former.raw.terminate()
+            self._server_start = started
+        self._all.add(connection := Connection(raw, is_direct=pid == raw.get_server_pid()))
+        return connection
 
     def _explain(self, error: Exception, where: str = "") -> ClusterError:
         text = str(error) or ("no answer" if isinstance(error, TimeoutError) else type(error).__name__)

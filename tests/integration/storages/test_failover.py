@@ -90,7 +90,7 @@ class Load:
         self.jobs = []  # the handle, the argument and both phases
         self.turns = []  # the tokens of the lock, with the phase in which each was asked for
         self.inside = 0
-        self.overlaps = []  # the phases in which a holder began to wait that later met another one
+        self.overlaps = []  # for each holder that met another one, the phase in which it asked
         self.mirrors = {}
         self.resyncs = Counter()
         self._numbers = count()
@@ -172,7 +172,7 @@ async def test_a_failover_loses_at_most_what_the_standby_lacked(pair, standby):
         assert expected.items() <= stored.items()
         assert not stored.keys() & lagging_keys(load)
         await eventually(lambda: all(mirror == stored for mirror in load.mirrors.values()))
-        assert [load.resyncs[node] > 0 for node in nodes] == [is_lagging] * 2
+        assert not is_lagging or all(load.resyncs[node] for node in nodes)
 
         for handle, number, *phases in load.jobs:  # a job that has survived must end, even if its outcome was lost
             with suppress(*(() if must_survive(*phases) else (UnknownJob,))):

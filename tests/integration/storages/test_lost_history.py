@@ -1,15 +1,16 @@
 """Members that move to an older copy of their database, as in a failover to a lagging standby."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from clusterkit import KeyPut, LockLost, Resynced, Synced, connect, job
+from clusterkit import KeyPut, LockLost, NoQuorum, Resynced, Synced, connect, job
 from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.registers import Versioned
 from tests.integration.storages.test_apart_actors import Account
 from tests.integration.storages.test_copies import at_port, copy_of, member, movable_member
+from tests.integration.storages.test_postgres import Wire
 from tests.support.nodes import COOKIE, QUICK, eventually
 from tests.support.postgres import PATIENCE, name_of, run_postgres
 
@@ -126,3 +127,24 @@ async def test_an_actor_continues_from_the_stored_state(server, url):
             while await account.read() != 1:
                 await asyncio.sleep(0.05)
             assert await account.add() == 2
+
+
+async def test_a_write_that_waits_for_the_former_server_moves_to_the_new_one(server, url):
+    wire = Wire(server.port)
+    async with await asyncio.start_server(wire.serve, "127.0.0.1", 0) as listener, asyncio.timeout(PATIENCE):
+        try:
+            async with member("a", at_port(url, server, listener.sockets[0].getsockname()[1])) as node:
+                store = (await alone(node)).store.find("s", None, 10 * PATIENCE)
+                async with copy_of(server) as copy:
+                    wire.fault = "silence"
+                    writing = asyncio.create_task(store.put("trigger", "payload"))
+                    await eventually(lambda: wire.is_answered)
+                    wire.port = copy.port
+                    while not writing.done():  # each abandoned statement leads to a new connection
+                        with suppress(NoQuorum):
+                            await node.database.query("SELECT pg_sleep(5)", timeout=1)
+                    assert await writing == (await store.item("trigger")).version
+        finally:
+            for task in wire.tasks:
+                task.cancel()
+            await asyncio.wait(wire.tasks)
