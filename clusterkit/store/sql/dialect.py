@@ -167,8 +167,6 @@ USED_REGISTERS = f"""
     SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND length(value) > {VERSION_SIZE}
     ORDER BY key LIMIT $3"""
 
-EXPIRED = f"SELECT key FROM clusterkit_entry WHERE expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}"
-
 EXPIRED_SINCE = f"""
     SELECT * FROM (
         SELECT key, expires FROM clusterkit_entry WHERE expires > $1 AND expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}

@@ -110,7 +110,7 @@ async def test_tokens_keep_growing_after_free_locks_are_removed(database, monkey
             tokens.append(lock.token)
 
         async def is_removed():
-            return not (await one.database.query(dialect.EXPIRED))
+            return all(key is None for key, _ in await one.database.query(dialect.EXPIRED_SINCE, 0.0))
 
         await until_true(is_removed)
     assert tokens == sorted(set(tokens))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import StoreError, Synced
-from tests.support.postgres import find_program, name_of
+from tests.support.postgres import name_of
 
 TABLES = "clusterkit_meta, clusterkit_entry, clusterkit_change, clusterkit_request"
 MANUAL = (Path(__file__).parents[3] / "docs" / "storage.md").read_text()
@@ -36,7 +36,8 @@ async def check_restored(storage):
 
 def shell(command, folder):
     assert command in MANUAL
-    find_program("sqlite3", "sqlite3")
+    if not shutil.which("sqlite3"):
+        pytest.skip("needs the sqlite3 shell: apt-get install sqlite3")
     subprocess.run(["/bin/sh", "-c", command], cwd=folder, check=True)
 
 
