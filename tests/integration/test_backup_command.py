@@ -54,3 +54,10 @@ def test_a_backup_moves_to_another_ring_through_files_and_pipes(ports, tmp_path)
     assert store(two, "list") == store(one, "list")
     assert store(two, "get", "orders", "7")["data"]["value"] == {"plums": 1}
     assert store(two, "import", tmp_path / "backup.gz", "--keep-existing")["data"]["kept"] >= 1
+
+
+def test_an_empty_ring_replaces_a_backup_only_on_request(ports, tmp_path):
+    (backup := tmp_path / "backup").write_bytes(SAMPLE.read_bytes())
+    assert store(ports[0], "export", backup)["error"]["code"] == "archive"
+    assert backup.read_bytes() == SAMPLE.read_bytes()
+    assert store(ports[0], "export", backup, "--allow-empty")["data"]["keys"] == 0

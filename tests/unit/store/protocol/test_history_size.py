@@ -1,5 +1,7 @@
 """The vector clock of a partition stays small however often the partition continues without a quorum."""
 
+import pytest
+
 from clusterkit.store.protocol.events import Forced
 from clusterkit.store.protocol.history import MAX_BRANCHES
 from tests.unit.store.protocol.cluster import A, B, C, Cluster
@@ -15,6 +17,7 @@ def force(cluster, others):
     del others[:2]
 
 
+@pytest.mark.slow
 def test_old_branches_without_values_are_forgotten_and_their_replicas_still_merge():
     others = [B, C, *(f"n{number}/d00000001" for number in range(2 * TIMES + 2))]
     cluster = Cluster(A, *others).create(A, B, C)
