@@ -138,7 +138,7 @@ class Node:
             database=database,
             environ=environ,
         )
-        self._config = settings.config
+        self._config, self._network = settings.config, settings.network
         self._keys = prepare_cookies(settings.cookie) if settings.cookie is not None else ()
         self._prepare(is_tagged=False)
 
@@ -240,7 +240,7 @@ class Node:
             cookies = filter(None, (self._life.database_secret, self._group.cookie))
             self._keys = Keys.of([[key for cookie in cookies for key in prepare_cookies(cookie)]])
         party = Party(me.name, me.incarnation, database=self.database.identity if self.database else "")
-        self._kernel = Kernel(me, party, self._keys, self._settings.network, self._config)
+        self._kernel = Kernel(me, party, self._keys, self._network, self._config)
         return self._kernel
 
     def _make_capabilities(self) -> Iterator[Capability]:

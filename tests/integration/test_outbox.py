@@ -261,7 +261,7 @@ async def test_a_full_outbox_to_a_peer_out_of_reach_holds_nobody() -> None:
         assert both.b.sink.seen == [*range(8)]
 
 
-async def test_what_was_sent_to_a_process_that_died_is_reported_and_the_next_gets_none_of_it() -> None:
+async def test_casts_written_to_a_process_that_died_are_reported_and_the_next_gets_the_queued_ones() -> None:
     """Written to one that stands still, queued for one that is dead."""
     config: Config = replace(QUICK, outbox_messages=QUEUED + WRITTEN)
     letters: list[DeadLetter] = []
@@ -283,13 +283,13 @@ async def test_what_was_sent_to_a_process_that_died_is_reported_and_the_next_get
         with pytest.raises(LinkFull):
             await ref.with_(timeout=0.05).cast(Witness.note, -1)
         await cluster.restart("a")
-        await eventually(lambda: len(letters) == WRITTEN + QUEUED)
+        await eventually(lambda: len(letters) == WRITTEN)
         await ref.cast(Witness.note, 1_000)
-        await eventually(lambda: noted(cluster["a"]))
-        assert noted(cluster["a"]) == [1_000]
+        await eventually(lambda: 1_000 in noted(cluster["a"]))
+        assert noted(cluster["a"]) == [*range(WRITTEN, WRITTEN + QUEUED), 1_000]
         assert {letter.target for letter in letters} == {"witness.note"}
-        assert [letter.executed for letter in letters] == ["maybe"] * WRITTEN + ["no"] * QUEUED
-        assert node.stats()["dead_letters"] == WRITTEN + QUEUED
+        assert [letter.executed for letter in letters] == ["maybe"] * WRITTEN
+        assert node.stats()["dead_letters"] == WRITTEN
         assert [down.lost for down in lost] == [0, WRITTEN]
 
 

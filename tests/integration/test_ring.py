@@ -243,12 +243,12 @@ async def test_a_restarted_node_is_another_node_with_the_same_name(start_node: N
         await again.ring.join("test", seeds=[a.id.address])
         await eventually(lambda: states(a) == {"a": "alive", "b": "alive"})
         await ref.cast(Counter.note, 10)
-        await eventually(lambda: counter.seen)
-        assert counter.seen == [10]  # what was queued was for the one before
+        await eventually(lambda: 10 in counter.seen)
+        assert counter.seen == [*range(11)]  # casts to a name outlast the restart
         member = a.ring.get("b")
         assert member is not None
         assert member.incarnation > old.incarnation
-        assert [(letter.target, letter.executed) for letter in dead] == [("counter.note", "no")] * 10
+        assert not dead
 
 
 async def test_what_was_written_to_a_node_that_died_is_reported(start_node: NodeFactory) -> None:

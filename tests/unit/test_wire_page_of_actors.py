@@ -212,7 +212,9 @@ async def test_a_chain_goes_on_through_a_peer(node: Node) -> None:
         assert re.fullmatch(rf"node-a/{node.id.incarnation & 0xFFFF_FFFF:x}/{worker}:\d+/worker", chain[0])
         assert len(chain) == 1
         again = [*guest.call(2, "worker", "ask_guest"), None, [*chain, "guest/1:1/riddle"]]
-        [[op, _, code, maybe, text]] = guest.ask(again)
+        [[op, asked, to, _, _, turns, *_]] = guest.ask(again)
+        assert (op, to, msgpack.unpackb(turns)) == (CALL, "clusterkit.waiting", [["guest/1:1/riddle"]])
+        [[op, _, code, maybe, text]] = guest.ask([REPLY, asked, msgpack.packb([0])])
         assert (op, code, maybe) == (ERROR, "cycle", False)
         assert msgpack.unpackb(text).endswith(f"{chain[0]} -> guest/1:1/riddle -> worker")
         assert guest.ask([REPLY, number, msgpack.packb("an answer")]) == [[REPLY, 1, msgpack.packb("an answer")]]
