@@ -9,7 +9,7 @@ _ENDING = re.compile(rf"(?:\.([0-9a-f]{{{_DIGITS}}}))?-([0-9]{{1,9}})\Z")
 
 
 def short_digest(text: str) -> str:
-    """Return a few hexadecimal digits that tell a text from similar ones."""
+    """Return a few hexadecimal digits that tell a string from similar ones."""
     return sha256(text.encode(errors="replace")).hexdigest()[:_DIGITS]
 
 

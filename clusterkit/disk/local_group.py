@@ -132,13 +132,18 @@ class LocalGroup:
             self._file.write(address)
 
     def slots(self) -> dict[int, str]:
-        """Return the addresses of the other nodes by number; empty for one that is starting. Raises `StateError`."""
-        with _reported(self.folder), _locked(self.folder):
+        """Return the addresses of the other nodes by number; empty for one that is starting. Raises `StateError`.
+
+        It takes no lock, because a thread that competes with a busy event loop would hold it for seconds. So a slot that
+        another process is testing may look held for a moment, but a held slot never looks free.
+        """
+        with _reported(self.folder):
             return _held_slots(self.folder, but=self.number)
 
     def others(self) -> list[str]:
         """Return the addresses of all other running nodes of the group. Raises `StateError`."""
-        return [address for address in self.slots().values() if address]
+        with _reported(self.folder), _locked(self.folder):
+            return [address for address in self.slots().values() if address]
 
     # -- the port for other machines
 
@@ -294,14 +299,15 @@ def _locked(folder: Path) -> Iterator[None]:
 
 def _lock(path: Path) -> LockedFile:
     """Lock a file. Other processes hold this lock only for milliseconds, unless they are suspended."""
-    until = machine_time() + _LOCK_TIMEOUT
+    until, pause = machine_time() + _LOCK_TIMEOUT, 0.002
     while True:
         try:
             return LockedFile(path)
         except BlockingIOError:
             if machine_time() > until:
                 raise StateError(f"a suspended process has locked {path}: resume or kill it") from None
-            _PAUSE.wait(0.002)
+            _PAUSE.wait(pause)
+            pause = min(2 * pause, 0.02)  # many quick waiters would take the processor from the holder
 
 
 def _places(folder: Path) -> list[Path]:
@@ -330,13 +336,17 @@ def _free_place(folder: Path) -> tuple[int, LockedFile]:
 
 def _held_slots(folder: Path, *, but: int = 0) -> dict[int, str]:
     """Return the addresses of the running nodes by number; empty for a node that is not listening yet."""
+    import fcntl  # noqa: PLC0415 - POSIX only
+
     slots = {}
     for path in _places(folder):
         if int(path.name) != but:
-            try:
-                LockedFile(path).close()
-            except BlockingIOError:
-                slots[int(path.name)] = path.read_text()
+            with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                    fcntl.flock(file, fcntl.LOCK_UN)  # a child that was forked meanwhile shares the descriptor
+                except BlockingIOError:
+                    slots[int(path.name)] = file.read().decode()
     return slots
 
 

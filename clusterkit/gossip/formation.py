@@ -21,7 +21,7 @@ _FORCE = "If this is the first start of the cluster, set Config(expected_machine
 
 
 class SeedState(Enum):
-    """What a node knows about one of its seeds."""
+    """The state of a seed, as far as a node knows it."""
 
     MEMBER = "member"
     """It is a member of the ring, or was one. It may be this node."""
@@ -94,6 +94,6 @@ def _problems(seeds: Sequence[SeedReport]) -> str:
     return _listed([f"{seed.seed}: {seed.problem}" for seed in seeds if seed.state is not SeedState.MEMBER])
 
 
-def _listed(texts: Collection[str]) -> str:
-    more = f"; and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else ""
-    return "; ".join([*texts][:_SHOWN]) + more
+def _listed(lines: Collection[str]) -> str:
+    more = f"; and {len(lines) - _SHOWN} more" if len(lines) > _SHOWN else ""
+    return "; ".join([*lines][:_SHOWN]) + more

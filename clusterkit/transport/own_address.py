@@ -31,7 +31,7 @@ def address_towards(host: str, port: int) -> str:
 
 
 def outward_address() -> str:
-    """Return this machine's address on its default route, or else that of its first interface; empty if it has none.
+    """Return this machine's address on its default route, or else on its first interface; empty if it has none.
 
     Nothing is sent.
     """
