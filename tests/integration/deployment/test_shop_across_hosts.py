@@ -109,9 +109,9 @@ async def test_with_state_directories_the_data_follows_the_hosts(tmp_path):
     assert len(failures_of(load, GRACEFUL)) <= sum(load.requests[phase] for phase in GRACEFUL) / 100
 
 
-async def test_the_first_pod_of_a_ring_waits_for_the_others(tmp_path):
+async def test_a_ring_waits_for_its_pods_at_first_and_keeps_its_data_when_all_restart(tmp_path):
     workload = read_pods("kubernetes-ring.yaml")
-    async with run_platform(tmp_path, containers=3) as platform:
+    async with run_platform(tmp_path, containers=6) as platform:
         await platform.start(workload, "shop-2")
         first = platform.containers["shop-2"]
         await until(lambda: "Application startup complete" in first.log.read_text(), "a worker has started")
@@ -124,7 +124,17 @@ async def test_the_first_pod_of_a_ring_waits_for_the_others(tmp_path):
 
         await platform.start(workload, "shop-0", "shop-1")
         await platform.until_ready()
-        (await platform.client.post(f"{url}/login", json={"name": "ada"})).raise_for_status()
+        session = (await platform.client.post(f"{url}/login", json={"name": "ada"})).cookies["session"]
+
+        names = list(platform.containers)
+        await asyncio.gather(*(platform.stop(workload, name) for name in names))
+        await platform.start(workload, *names)
+        await platform.until_ready()
+        for pod in platform.endpoints:
+            cart = await platform.client.get(
+                f"http://{pod.address}:{workload.port}/cart", headers={"Cookie": f"session={session}"}
+            )
+            assert cart.json() == {"customer": "ada", "lines": []}
 
 
 async def test_the_containers_of_the_compose_file_form_one_cluster(tmp_path):
