@@ -72,7 +72,7 @@ class HandOver:
 
         If other machines could take the replicas, the holder watches for a moment while it keeps serving. The worker may
         be about to leave too, and the replicas would be unavailable while it loads them only to hand them over. A leaving
-        worker that asks this question at the same instant also looks like one that stays.
+        worker that makes this check at the same instant also looks like one that stays.
         """
         end = now()
         if self._directory.keeps and self._has_successor():
