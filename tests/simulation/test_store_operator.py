@@ -71,7 +71,8 @@ def any_member_creates_a_partition(monkeypatch):
 
 
 def a_joining_node_answers_alone(monkeypatch):
-    """Without rule 3."""
+    """Without rule 3, and without the evidence that a node needs before it creates a store."""
+    monkeypatch.setattr(GossipRing, "unformed", "")
     monkeypatch.setattr(GossipRing, "exclusion", "")
     monkeypatch.setattr(GossipRing, "is_discovering", False)
     monkeypatch.setattr(GossipRing, "awaits_seeds", False)
