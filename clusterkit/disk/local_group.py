@@ -35,7 +35,7 @@ from clusterkit.runtime import machine_time
 
 logger = logging.getLogger("clusterkit.ring")
 
-_LOCK_TIMEOUT = 5.0  # seconds
+_LOCK_TIMEOUT = 20.0  # seconds; on an overloaded machine, the holder may get no CPU time for several
 _REPAIR_TIMEOUT = 5.0  # seconds for running nodes to restore a folder that was removed
 _HIDDEN = (
     "other nodes of group %s are running on this machine, but %s does not list them, so this node will not share their"
