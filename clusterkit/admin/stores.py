@@ -84,7 +84,7 @@ class StoreCommands:
         """Run a command that concerns the replicas of all stores."""
         if command == "status":
             status = await self._stores.status()
-            losses = [loss._asdict() for loss in status.losses]
+            losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
             return {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
         if command == "plan":
             return asdict(await self._stores.recovery_plan())

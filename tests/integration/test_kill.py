@@ -7,8 +7,8 @@ what runs before it is answered.
 
 A cast that was acknowledged is in the mailbox, and a mailbox dies with its process. So, of the
 casts of one sender, each life of the process takes a run of numbers without a hole, and handles
-the first of them. The numbers between two runs never came: a later life gets nothing that was sent to
-an earlier one. A dead letter reports each of them: "no" if it was still queued, "maybe" if it was written.
+the first of them. The numbers between two runs never came: a later life gets the casts that were still queued, but none
+that was written to an earlier one. A dead letter that says "maybe" reports each of them.
 More dead letters may say "maybe": of casts that came, and whose acknowledgement did not come back.
 
 It is killed 6 times in the suite, and 50 times by ``pytest -m long -s tests/integration/test_kill.py``;
@@ -71,7 +71,6 @@ class Life:
 
     incarnation: int
     reports: list[dict[str, Any]]
-    sent_before: Counter[str]  # casts, by sender: to earlier lives
 
     def said(self, key: str) -> list[Any]:
         """What it reported under a key, in order."""
@@ -210,7 +209,7 @@ async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) ->
     """Kill the process so many times, and once more when the last life has taken all; return its lives."""
     lives: list[Life] = []
     async with stage(way, told) as (node, victim, proxies):
-        child, before = await victim.start(dials=True), Counter(told.sent)
+        child = await victim.start(dials=True)
         await eventually(lambda: "a" in node.ring)
         for proxy in proxies:
             proxy.plan = way.plan or Plan()
@@ -218,18 +217,17 @@ async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) ->
         async with load(node, told):
             for _ in range(kills):
                 await reports_of(child, chance.choice(LOADS))
-                lives.append(await killed(child, before))
+                lives.append(await killed(child))
                 if (apart := chance.uniform(*APART)) > 0:
                     await ended_at_once(told, frozenset(told.waiting))
                     await asyncio.sleep(apart)
-                before = Counter(told.sent)
                 child = await victim.start(dials=chance.random() < 0.5)
             await reports_of(child, LOADS[-1])
         for proxy in proxies:
             proxy.plan = Plan()
             proxy.reset()
         await all_has_come(node)
-        lives.append(await killed(child, before))
+        lives.append(await killed(child))
     return lives
 
 
@@ -247,10 +245,10 @@ async def reports_of(child: Child, count: int) -> None:
             await asyncio.sleep(0.001)
 
 
-async def killed(child: Child, sent_before: Counter[str]) -> Life:
+async def killed(child: Child) -> Life:
     child.kill()
     await child.ended()
-    return Life((await child.reported("incarnation"))["incarnation"], child.reports, sent_before)
+    return Life((await child.reported("incarnation"))["incarnation"], child.reports)
 
 
 async def all_has_come(node: Node) -> None:
@@ -286,7 +284,7 @@ def check_casts(told: Told, lives: list[Life], sender: str) -> Counter[str]:
         assert took == came[: len(took)]
         if came:
             assert came == list(range(came[0], came[-1] + 1)), "a hole, or out of order"
-            assert came[0] >= life.sent_before[sender], "sent to an earlier life"
+            assert came[0] >= at, "came to an earlier life too"
             never_came = came[0] - at
             assert unsent <= never_came <= unsent + letters <= never_came + before
             found += Counter({"never came": never_came, "handled": len(took), "in a mailbox": len(came) - len(took)})
@@ -329,11 +327,12 @@ async def test_what_is_told_of_calls_and_casts_is_true_when_their_process_is_kil
     for life in lives[:-1]:
         check_losses(told, life, resumed=way.plan is not None)
     assert told.others == []
+    assert not told.unsent, "a queued cast was given up"
     calls = Counter(each.outcome for each in told.calls)
     assert min(calls["ok"], calls["failed"], calls["unknown"]) > 0
     assert told.full or way is not WAYS["with a narrow outbox"]
     assert len(told.downs) >= (5 if way.plan else 1) * kills
     if kills == ALL:  # a few show some of it, not always all
-        assert min(casts["handled"], casts["in a mailbox"], casts["never came"], told.unsent.total()) > 0
+        assert min(casts["handled"], casts["in a mailbox"], casts["never came"]) > 0
     letters = f"{told.letters.total()} dead letters in doubt, {told.unsent.total()} never sent"
     print(f"{kills} kills, {len(told.downs)} breaks, calls: {calls}, casts: {casts}, {letters}")

@@ -66,7 +66,7 @@ async def test_a_process_that_was_rolled_back_is_replaced_and_no_write_is_lost(t
         for name in "abc":
             await members.check_writes(name)
         assert members.not_linearizable() == []
-        assert "rollback" not in {loss[3] for loss in (await members.ask("a", "status"))["losses"]}
+        assert "rollback" not in (await members.command("a", "-o", "json", "store", "status")).text
 
 
 @pytest.mark.slow

@@ -33,9 +33,35 @@ class Loss(NamedTuple):
     """Unix time."""
     partitions: int
     members: tuple[str, ...]
-    cause: str = NO_QUORUM
-    """One of three: "quorum" if partitions continued without the members; "rollback" if a member used a state directory that
-    was rolled back or copied; "merge" if the members had separate stores with keys, which were merged."""
+
+    @property
+    def cause(self) -> str:
+        """One of "quorum", "rollback" and "merge". It is not a field, because programs unpack the other three.
+
+        "quorum": partitions continued without the members. "rollback": a member used a state directory that was rolled
+        back or copied. "merge": the members had separate stores with keys, which were merged.
+        """
+        return _CAUSES.get(type(self), NO_QUORUM)
+
+
+class _Rollback(Loss):
+    __slots__ = ()
+
+
+class _Merge(Loss):
+    __slots__ = ()
+
+
+_CAUSES: dict[type[Loss], str] = {_Rollback: ROLLBACK, _Merge: MERGE}
+
+
+def new_loss(cause: str, at: float, partitions: int, members: tuple[str, ...]) -> Loss:
+    """Return a loss with a cause.
+
+    >>> [new_loss(cause, 0.0, 1, ("a",)).cause for cause in ("quorum", "merge")]
+    ['quorum', 'merge']
+    """
+    return next((kind for kind, its in _CAUSES.items() if its == cause), Loss)(at, partitions, members)
 
 
 def loss_key(cause: str, subject: str) -> str:
@@ -99,7 +125,7 @@ def losses_of(catalog: Replica | None) -> dict[str, Loss]:
     """Return the recorded losses by their keys."""
     rows = {key: unpack_rows(entry.packed) for key in _keys(catalog, LOSS) if (entry := _entry(catalog, key))}
     return {
-        key: Loss(at, partitions, tuple(members), key.removeprefix(LOSS).rpartition(" ")[0] or NO_QUORUM)
+        key: new_loss(key.removeprefix(LOSS).rpartition(" ")[0], at, partitions, tuple(members))
         for key, (at, partitions, members, *_) in rows.items()
     }
 

@@ -195,7 +195,7 @@ class Bookkeeper:
 
     def report(self, cause: str, subject: str, partitions: int, names: tuple[str, ...]) -> None:
         """Record a loss in the catalog, where it replaces one with the same cause and subject. A merge has no event."""
-        self.unrecorded[catalog.loss_key(cause, subject)] = catalog.Loss(wall_time(), partitions, names, cause)
+        self.unrecorded[catalog.loss_key(cause, subject)] = catalog.new_loss(cause, wall_time(), partitions, names)
         self._is_due.set()
         if cause != catalog.MERGE:
             self._node.kernel.events.notify(StoreDataLoss(partitions, names))
