@@ -6,7 +6,14 @@ from hypothesis import strategies as st
 
 from clusterkit import NodeId
 from clusterkit.core.worker_names import is_worker_name, node_name
-from clusterkit.gossip.formation import SeedReport, SeedState, count_machines, missing_machines, missing_seeds
+from clusterkit.gossip.formation import (
+    SeedReport,
+    SeedState,
+    count_machines,
+    missing_machines,
+    missing_seeds,
+    missing_workers,
+)
 
 STATES = {"m": SeedState.MEMBER, "r": SeedState.REFUSES, "?": SeedState.UNKNOWN}
 
@@ -63,3 +70,9 @@ def test_machines_that_differ_in_their_last_letter_get_different_names(group, st
     assert NodeId.parse(f"{one}@host:1").name == one
     assert is_worker_name(one, group, f"{stem}x.example")
     assert not is_worker_name(one, group, f"{stem}y")
+
+
+def test_unmet_workers_are_named_up_to_a_limit():
+    assert missing_workers([]) == ""
+    reason = missing_workers([f"shop-{number}" for number in range(1, 8)])
+    assert "shop-5; and 2 more" in reason

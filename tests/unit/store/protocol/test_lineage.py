@@ -2,7 +2,9 @@
 
 import pytest
 
-from clusterkit.store.protocol.lineage import Lineage, Run, with_mark
+from clusterkit.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.lineage import Lineage, Run, disown, unpack_lineage, with_mark
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 
 FIRST, SECOND = Run(0, "first", 0), Run(10, "second", 500)
 MARK = Lineage((FIRST, SECOND), 15)
@@ -33,3 +35,30 @@ def test_a_later_mark_replaces_an_earlier_one_and_a_contradicting_one_is_kept_be
     later, copy = MARK._replace(commits=20), Lineage((FIRST, Run(10, "copy")), 30)
     assert with_mark((MARK,), later) == with_mark((later,), MARK) == (later,)
     assert with_mark((MARK,), copy) == (MARK, copy)
+
+
+def test_a_lineage_is_read_from_plain_lists():
+    assert unpack_lineage([[list(FIRST), list(SECOND)], 15, ""]) == MARK
+
+
+def written_by(*voters):
+    """Return a replica with one value from stamp 5 and one from stamp 9."""
+    replica, term = Replica(), Term(3, voters[0], "first")
+    entries = {"old": StoreEntry(b"1", term, 5), "new": StoreEntry(b"2", term, 9)}
+    replica.replace(entries, ReplicaStatus(term, LogPosition(term, 9), (voters,), NO_CLOCK))
+    return replica
+
+
+def test_a_copy_moves_only_what_it_wrote_alone_to_a_new_branch():
+    alone, shared = written_by("a/d1"), written_by("a/d1", "b/d2")
+    [(part, changed)] = disown({768: alone, 769: shared}, "a/d1", "c/d3", 5)
+    assert (part, list(changed)) == (768, ["new"])
+    assert alone.term.branch == changed["new"].term.branch != "first"
+    assert shared.term.branch == "first"
+
+
+def test_a_copy_that_wrote_nothing_takes_back_its_elections():
+    replica = written_by("a/d1")
+    replica.term = Term(4, "a/d1", "first")
+    assert list(disown({768: replica}, "a/d1", "c/d3", None)) == [(768, {})]
+    assert replica.term.number == 3

@@ -1,0 +1,22 @@
+"""Which casts may go to a restarted peer, and how a refused probe is explained."""
+
+import msgpack
+import pytest
+
+from clusterkit import WrongDatabase
+from clusterkit.wire.admission import refusal
+from clusterkit.wire.messages import Op
+from clusterkit.wire.proof import Party, Role, Status
+from clusterkit.wire.session import Cast
+
+
+@pytest.mark.parametrize(("to", "expected"), [("log", True), (7, False), ("clusterkit.locks", False)])
+def test_only_casts_to_a_programs_name_outlive_a_restart(to, expected):
+    cast = Cast()
+    cast.body = msgpack.packb([int(Op.CAST), to, "note", b""])
+    assert cast.by_name is expected
+
+
+def test_a_refused_probe_means_a_copy_of_the_database():
+    error = refusal(Status.RING, Party("a", 1, ring="shop"), Party("probe", 1, role=Role.CLIENT))
+    assert isinstance(error, WrongDatabase)
