@@ -33,6 +33,7 @@ REPAIR_TIMEOUT = 60.0  # seconds
 REFUSED_FOR = 5.0  # seconds after which the operator believes a refusal
 REPORTED_WITHIN = 3.0  # seconds after the ring is whole
 ATTEMPTS = 6
+MISTYPED_RING = "shpo"
 UNUSED_ADDRESS = "10.9.9.9:7022"
 
 CLAIMS_TO_BE_FIRST = ("only itself", "itself and a closed port")
@@ -292,6 +293,8 @@ class Installer:
                 return
             self.note("error:", self.sim.errors.get(machine))
             await self.stop(machine, "close")
+            if f"join {MISTYPED_RING!r} and leave it first" in str(self.sim.errors.get(machine)):
+                await self._leave_mistyped_ring(machine)
             await self.start(machine)
         elif self._is_refused_for_good(machine):
             self.note("refusal:", self.sim[machine].why_not_ready)
@@ -303,6 +306,13 @@ class Installer:
         elif settings.cookie != COOKIE:
             settings.cookie = COOKIE
             self.sim[machine].set_cookies(COOKIE)
+
+    async def _leave_mistyped_ring(self, machine: str) -> None:
+        """Follow the advice of the error. A member that was killed in its first second had not saved its ring's id."""
+        self.counts["directories moved back from the mistyped ring"] += 1
+        await self.start(machine, "empty", ring=MISTYPED_RING, has_client=False)
+        await asyncio.sleep(1.0)
+        await self.stop(machine, "leave")
 
     def _is_refused_for_good(self, machine: str) -> bool:
         if "is refused" not in self.sim[machine].why_not_ready:

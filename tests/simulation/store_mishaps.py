@@ -6,7 +6,7 @@ from copy import deepcopy
 from pathlib import Path
 
 from clusterkit import ClusterError
-from tests.simulation.store_formation import AUTO_REMOVE, LOSS, MERGE, MISTAKES, REFUSAL, Installer
+from tests.simulation.store_formation import AUTO_REMOVE, LOSS, MERGE, MISTAKES, MISTYPED_RING, REFUSAL, Installer
 from tests.simulation.store_ledger import KEYS
 
 REPLICA_FILES = "store.sqlite*"
@@ -111,7 +111,7 @@ async def mistyped_ring(operator: Installer) -> None:
     for machine in machines:
         await operator.stop(machine, "leave", "leave", "close", "kill")
     for machine in operator.chance.sample(machines, len(machines)):
-        await operator.start(machine, ring="shpo", has_client=False)
+        await operator.start(machine, ring=MISTYPED_RING, has_client=False)
         await operator.wait()
     await operator.let_clients_work()
     for machine in machines:
