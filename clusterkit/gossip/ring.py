@@ -267,6 +267,7 @@ class GossipRing:
 
     # -- for the node's own services
 
+    @former_arguments(seeds="contacts")
     def belong_to_group(self, contacts: GroupContacts | Seeds) -> None:
         """Also dial these nodes when joining, and rejoin after an automatic removal."""
         self._joined.group = contacts if isinstance(contacts, GroupContacts) else GroupContacts("", contacts)
