@@ -85,6 +85,7 @@ LOCAL = {
     "context rm": "a",
     "completion": "bash",
     "version": "",
+    "store ddl": "",
     "doctor": "",
 }
 """The commands that look at this machine; only the last asks a node too, and that is one line of what it says."""
@@ -414,7 +415,7 @@ def test_local_commands_need_no_node(tmp_path: Path, terminal: bool) -> None:
         assert ran.code == (1 if name == "doctor" else 0), (name, ran)
         assert ran.seconds < 5.0 + SLACK
         assert ran.out, name
-        if name not in {"keygen", "completion"}:
+        if name not in {"keygen", "completion", "store ddl"}:
             assert ran.err == "", (name, ran)
             assert terminal or json.loads(ran.out)["ok"] is True, (name, ran)
 

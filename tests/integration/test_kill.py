@@ -27,7 +27,7 @@ from typing import Any, cast
 
 import pytest
 
-from clusterkit import CallError, Config, DeadLetter, LinkDown, LinkFull, Node, Ref
+from clusterkit import CallError, Config, DeadLetter, LinkDown, LinkFull, MailboxFull, Node, Ref
 from clusterkit.core.identity import NodeId
 from clusterkit.runtime import now
 from clusterkit.testing import ChaosProxy, Child, Plan, Processes
@@ -156,6 +156,8 @@ async def cast_on(node: Node, told: Told, sender: str, enough: asyncio.Event) ->
                 told.sent[sender] += 1
             except LinkFull:
                 told.full += 1  # it was not sent: the number is still to be had
+            except MailboxFull:
+                pass  # not sent either: the request for room is behind the casts that were queued for a former life
         await asyncio.sleep(PACE)
 
 
