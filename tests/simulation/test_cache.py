@@ -344,4 +344,4 @@ def test_a_fault_is_found_by_chance(monkeypatch: pytest.MonkeyPatch, plant: Plan
 )
 def test_a_fault_is_found_by(monkeypatch: pytest.MonkeyPatch, plant: Plant, scene: Scene) -> None:
     plant(monkeypatch)
-    assert simulate(scene) != []
+    assert any(simulate(scene, seed=seed) for seed in range(8))  # some faults need links to reopen in a certain order

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Protocol
 
-from clusterkit.errors import StoreError
+from clusterkit.errors import ClusterError, StoreError
 from clusterkit.runtime import Tasks, Threads, clock, in_thread, is_simulated, until
 from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Header, Save
@@ -157,7 +157,7 @@ class Journal:
 
 
 def _tidy_and_close(file: ReplicaFile, clock: float) -> None:
-    with closing(file), suppress(StoreError):  # no data depends on it
+    with closing(file), suppress(ClusterError):  # no data depends on it
         file.tidy(clock, is_closing=True)
 
 
