@@ -6,6 +6,7 @@ import sqlite3
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -501,3 +502,13 @@ def test_what_may_only_be_read_is_refused(unprivileged: Path, file_mode: int, di
     with pytest.raises(StateError, match=why):
         StateFile.open(unprivileged, "a")
     assert [path.name for path in unprivileged.iterdir()] == [FILE]
+
+
+def test_the_stored_table_of_rings_that_were_left_stays_readable(tmp_path: Path) -> None:
+    StateFile.open(tmp_path, "a").close()
+    with closing(sqlite3.connect(tmp_path / "clusterkit.sqlite")) as database:
+        database.executescript(
+            "CREATE TABLE IF NOT EXISTS left_ring (ring TEXT PRIMARY KEY); INSERT INTO left_ring VALUES ('shop');"
+        )
+    with closing(StateFile.open(tmp_path, "a")) as file:
+        assert file.left == {"shop"}
