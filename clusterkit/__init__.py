@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import AlreadyInRing as AlreadyInRing
     from clusterkit.errors import ArchiveError as ArchiveError
     from clusterkit.errors import ArgumentError as ArgumentError
+    from clusterkit.errors import ArgumentTypeError as ArgumentTypeError
     from clusterkit.errors import AuthFailed as AuthFailed
     from clusterkit.errors import CallCycle as CallCycle
     from clusterkit.errors import CallError as CallError

@@ -9,6 +9,7 @@ Errors have a second base class where programs expect one: `CallTimeout` is a `T
     │  └─ ValueUnreadable                    this program lacks the classes of a stored value; has .key
     ├─ ConfigError (ValueError)              an invalid option, name or cookie
     │  ├─ ArgumentError (UsageError)         an argument is the wrong kind of object
+    │  ├─ ArgumentTypeError (TypeError)      an argument of a hash ring or a clock has the wrong type
     │  └─ AddressError                       an invalid address
     ├─ ListenError (OSError)                 the port is not available
     ├─ StateError                            the state directory cannot be used
@@ -119,6 +120,10 @@ class AddressError(ConfigError):
 
 class ArgumentError(ConfigError, UsageError):
     """An argument is the wrong kind of object, such as an actor's class in place of an instance."""
+
+
+class ArgumentTypeError(ConfigError, TypeError):
+    """An argument of a hash ring or a clock, such as a key, node or count, has the wrong type."""
 
 
 class ListenError(ClusterError, OSError):

@@ -25,7 +25,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Generic, Self, TypeVar
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ArgumentTypeError, ConfigError, UsageError
 
 Value = TypeVar("Value")
 
@@ -80,7 +80,7 @@ class DottedVersionVectorSet(Generic[Value]):
         if len(self._pending) != 1:
             raise UsageError(f"update() needs one value, made by new(), not {len(self._pending)}")
         if not isinstance(node, str):
-            raise TypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
+            raise ArgumentTypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
         known = self._of(self._entries, ())
         both = known if stored is None else known.sync(stored)
         writes, kept = both._entries.get(node, (0, ()))

@@ -21,7 +21,7 @@ from typing import Any, Self
 
 from clusterkit.clocks.vector import checked_time
 from clusterkit.core.checks import Duration, to_seconds
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArgumentTypeError, ConfigError
 
 _COUNTER_BITS = 16
 _STAMPS = 1 << 64
@@ -153,7 +153,7 @@ def time_of(stamp: int) -> float:
 
 def _checked(stamp: int) -> int:
     if type(stamp) is not int:
-        raise TypeError(f"a stamp must be an int, not {type(stamp).__name__}: {stamp!r}")
+        raise ArgumentTypeError(f"a stamp must be an int, not {type(stamp).__name__}: {stamp!r}")
     if not 0 <= stamp < _STAMPS:
         raise ConfigError(f"a stamp must be in range(2**64), not {stamp}")
     return stamp

@@ -22,7 +22,7 @@ from math import isfinite
 from typing import Any, NamedTuple, Self
 
 from clusterkit.core.checks import Duration, to_seconds
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArgumentTypeError, ConfigError
 
 
 class Causality(Enum):
@@ -336,13 +336,13 @@ def _merged_stamps(one: VectorClock, two: VectorClock) -> dict[str, Stamp]:
 
 def _checked_node(node: str) -> str:
     if not isinstance(node, str):
-        raise TypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
+        raise ArgumentTypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
     return node
 
 
 def _checked_count(count: int) -> int:
     if type(count) is not int:
-        raise TypeError(f"a count must be an int from 0, not {type(count).__name__}: {count!r}")
+        raise ArgumentTypeError(f"a count must be an int from 0, not {type(count).__name__}: {count!r}")
     if count < 0:
         raise ConfigError(f"a count must be an int from 0, not {count}")
     return count
@@ -351,7 +351,7 @@ def _checked_count(count: int) -> int:
 def checked_time(now: float) -> float:
     """Return a time in seconds. Raises `TypeError` unless it is a number, and `ConfigError` unless it is finite."""
     if isinstance(now, bool) or not isinstance(now, int | float):
-        raise TypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
+        raise ArgumentTypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
     if not isfinite(now):
         raise ConfigError(f"a time must be a finite number of seconds, not {now}")
     return now
@@ -360,6 +360,6 @@ def checked_time(now: float) -> float:
 def _check_bounds(lower: int, young: float, upper: int, old: float) -> None:
     for bound in (lower, upper):
         if type(bound) is not int:
-            raise TypeError(f"a size bound must be an int, not {type(bound).__name__}: {bound!r}")
+            raise ArgumentTypeError(f"a size bound must be an int, not {type(bound).__name__}: {bound!r}")
     if lower < 0 or upper < 0 or not (young >= 0 and old >= 0):
         raise ConfigError(f"bounds must not be below 0: lower {lower}, young {young}, upper {upper}, old {old}")

@@ -15,7 +15,7 @@ Source: Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads"
 from fractions import Fraction
 from typing import Generic
 
-from clusterkit.errors import ConfigError, EmptyRing
+from clusterkit.errors import ArgumentTypeError, ConfigError, EmptyRing
 from clusterkit.hashring.nodes import RingNode, node_id
 from clusterkit.hashring.ring import HashRing
 from clusterkit.hashring.tokens import Key
@@ -38,7 +38,7 @@ class BoundedLoad(Generic[RingNode]):
 
     def __init__(self, ring: HashRing[RingNode], c: float | Fraction = 1.25) -> None:
         if isinstance(c, bool) or not isinstance(c, int | float | Fraction):
-            raise TypeError(f"c must be a number, not {type(c).__name__}: {c!r}")
+            raise ArgumentTypeError(f"c must be a number, not {type(c).__name__}: {c!r}")
         if not 1 <= c < float("inf"):
             raise ConfigError(f"c must be finite and at least 1, not {c}")
         self._c = Fraction(c)

@@ -18,7 +18,7 @@ merging is commutative, associative and idempotent, and each absorbs the other.
 from collections.abc import Hashable, Iterable, Mapping
 from typing import Any, Protocol, TypeVar
 
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArgumentTypeError, ConfigError
 
 
 class Identified(Protocol):
@@ -39,7 +39,7 @@ RingNode = TypeVar("RingNode", bound=str | Identified | Named)
 
 
 def node_id(node: object) -> str:
-    """Return the id of ``node``; raise `TypeError` if it has none.
+    """Return the id of ``node``; raise `ArgumentTypeError` if it has none.
 
     >>> node_id("a")
     'a'
@@ -53,7 +53,7 @@ def node_id(node: object) -> str:
         value = getattr(node, attribute, None)
         if isinstance(value, str):
             return value
-    raise TypeError(f"a node must be a str, or have a str .id or .name, not {type(node).__name__}: {node!r}")
+    raise ArgumentTypeError(f"a node must be a str, or have a str .id or .name, not {type(node).__name__}: {node!r}")
 
 
 def zone_of(node: object) -> Hashable | None:
@@ -86,8 +86,8 @@ def gather(nodes: Iterable[RingNode] | Mapping[RingNode, int]) -> Entries[RingNo
     >>> gather({"a": 2})
     {'a': ('a', 2)}
     """
-    if isinstance(nodes, str | bytes):
-        raise TypeError(f"nodes must be a list or a mapping, not one {type(nodes).__name__}: {nodes!r}")
+    if isinstance(nodes, str | bytes) or not (isinstance(nodes, Iterable) or hasattr(nodes, "__getitem__")):
+        raise ArgumentTypeError(f"nodes must be a list or a mapping, not one {type(nodes).__name__}: {nodes!r}")
     weighted = nodes.items() if isinstance(nodes, Mapping) else ((node, 1) for node in nodes)
     entries: Entries[RingNode] = {}
     for node, weight in weighted:
@@ -141,7 +141,7 @@ def read(description: Iterable[Any]) -> Entries[Any]:
 
 
 def checked_weight(weight: int) -> int:
-    """Return ``weight`` if it is an int from 1 to 1000. Otherwise raise `TypeError` or `ConfigError`.
+    """Return ``weight`` if it is an int from 1 to 1000. Otherwise raise `ConfigError`.
 
     >>> checked_weight(2)
     2
@@ -150,7 +150,7 @@ def checked_weight(weight: int) -> int:
 
 
 def checked_count(n: int) -> int:
-    """Return ``n`` if it is an int above 0. Otherwise raise `TypeError` or `ConfigError`.
+    """Return ``n`` if it is an int above 0. Otherwise raise `ConfigError`.
 
     >>> checked_count(3)
     3
@@ -161,7 +161,7 @@ def checked_count(n: int) -> int:
 def _checked(value: int, what: str, maximum: int | None) -> int:
     wanted = f"a {what} must be an int from 1" if maximum is None else f"a {what} must be an int from 1 to {maximum}"
     if type(value) is not int:  # isinstance would accept a bool
-        raise TypeError(f"{wanted}, not {type(value).__name__}: {value!r}")
+        raise ArgumentTypeError(f"{wanted}, not {type(value).__name__}: {value!r}")
     if value < 1 or (maximum is not None and value > maximum):
         raise ConfigError(f"{wanted}, not {value}")
     return value

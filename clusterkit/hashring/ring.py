@@ -24,7 +24,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from clusterkit.errors import ConfigError, EmptyRing, UnknownNode
+from clusterkit.errors import ArgumentTypeError, ConfigError, EmptyRing, UnknownNode
 from clusterkit.hashring.circle import (
     TokenCircle,
     build,
@@ -69,8 +69,8 @@ class HashRing(Generic[RingNode]):
     share the ring must use the same one. Building costs O(T log T) for T tokens, 128
     per unit of weight: about 0.2 s for 1000 nodes.
 
-    All methods raise `TypeError` for a key, node, weight or count of the wrong type (a bool
-    is not a weight), `ConfigError` for a weight outside 1..1000 or a count below 1, and
+    All methods raise `ConfigError` for a weight outside 1..1000 or a count below 1, its subclass
+    `ArgumentTypeError` for a key, node, weight or count of the wrong type (a bool is not a weight), and
     `EmptyRing` for a lookup without nodes. A call that raises changes nothing.
 
     >>> ring = HashRing(["a", "b", "c"])
@@ -91,6 +91,8 @@ class HashRing(Generic[RingNode]):
     def __init__(
         self, nodes: Iterable[RingNode] | Mapping[RingNode, int] = (), *, tokens: TokenScheme = SHA256
     ) -> None:
+        if not hasattr(tokens, "of_key"):
+            raise ArgumentTypeError(f"tokens must be a TokenScheme, not {type(tokens).__name__}: {tokens!r}")
         entries = gather(nodes)
         self.scheme = tokens
         self._key_token = tokens.of_key
@@ -462,7 +464,7 @@ class HashRing(Generic[RingNode]):
 
     def _check_scheme(self, other: "HashRing[RingNode]") -> None:
         if not isinstance(other, HashRing):
-            raise TypeError(f"the other ring must be a HashRing, not {type(other).__name__}: {other!r}")
+            raise ArgumentTypeError(f"the other ring must be a HashRing, not {type(other).__name__}: {other!r}")
         if self.scheme.name != other.scheme.name:
             raise ConfigError(f"the rings have different token schemes: {self.scheme.name!r}, {other.scheme.name!r}")
 

@@ -24,6 +24,8 @@ from hashlib import sha256
 from struct import Struct
 from typing import Self
 
+from clusterkit.errors import ArgumentTypeError
+
 Key = str | bytes
 
 TOKENS_PER_WEIGHT = 128
@@ -64,7 +66,7 @@ class TokenScheme:
 
 
 def key_bytes(key: Key) -> bytes:
-    """Return a key as bytes, a str as UTF-8; raise `TypeError` for any other type.
+    """Return a key as bytes, a str as UTF-8; raise `ArgumentTypeError` for any other type.
 
     >>> key_bytes("é") == "é".encode()
     True
@@ -73,7 +75,7 @@ def key_bytes(key: Key) -> bytes:
         return key.encode()
     if isinstance(key, bytes):
         return key
-    raise TypeError(f"a key must be a str or bytes, not {type(key).__name__}: {key!r}")
+    raise ArgumentTypeError(f"a key must be a str or bytes, not {type(key).__name__}: {key!r}")
 
 
 def _hash_key(function: Callable[[bytes], int], key: Key) -> int:

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit.clocks.dotted import DottedVersionVectorSet
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ArgumentTypeError, ConfigError, UsageError
 
 Versions = DottedVersionVectorSet[Any]
 
@@ -144,7 +144,7 @@ class TestBadInput:
                 wrong.update("a")
 
     def test_non_string_node_is_rejected(self) -> None:
-        with pytest.raises(TypeError, match="a node must be a str"):
+        with pytest.raises(ArgumentTypeError, match="a node must be a str"):
             DottedVersionVectorSet.new("v").update(5)  # type: ignore[arg-type]
 
     @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at, time_of
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArgumentTypeError, ConfigError
 
 NOW = 1_700_000_000.0
 
@@ -89,10 +89,10 @@ def test_observe_rejects_a_stamp_out_of_range(stamp: int) -> None:
 def test_invalid_stamp_time_or_max_skew_is_rejected() -> None:
     wrong: Any
     for wrong in ("1", None, 1.0, True):
-        with pytest.raises(TypeError, match="a stamp must be an int"):
+        with pytest.raises(ArgumentTypeError, match="a stamp must be an int"):
             HybridClock().observe(wrong, NOW)
     for wrong in ("1", None, True):
-        with pytest.raises(TypeError, match="a time must be a number"):
+        with pytest.raises(ArgumentTypeError, match="a time must be a number"):
             HybridClock().tick(wrong)
     for wrong in (math.nan, math.inf):
         with pytest.raises(ConfigError, match="finite"):

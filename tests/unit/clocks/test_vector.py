@@ -12,7 +12,7 @@ import msgpack
 import pytest
 
 from clusterkit.clocks.vector import Causality, Stamp, VectorClock
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ArgumentTypeError, ConfigError
 
 
 def clock(**counts: int) -> VectorClock:
@@ -166,15 +166,15 @@ class TestTrimming:
             clock().trim(0.0, **{name: -1})
 
     def test_invalid_bound_or_time_is_rejected(self) -> None:
-        with pytest.raises(TypeError, match="a size bound must be an int"):
+        with pytest.raises(ArgumentTypeError, match="a size bound must be an int"):
             clock().trim(0.0, lower_bound=1.5)  # type: ignore[arg-type]
         with pytest.raises(ConfigError, match="must not be below 0"):
             clock().trim(0.0, old_bound=math.nan)
         with pytest.raises(ConfigError, match="finite"):
             clock().trim(math.nan)
-        with pytest.raises(TypeError, match="a time must be a number"):
+        with pytest.raises(ArgumentTypeError, match="a time must be a number"):
             clock().increment("a", now="5")  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match="a time must be a number"):
+        with pytest.raises(ArgumentTypeError, match="a time must be a number"):
             clock().trim(True)
 
 
@@ -219,7 +219,7 @@ class TestReading:
 class TestBadInput:
     @pytest.mark.parametrize("count", [True, 1.0, "1", None, math.nan])
     def test_non_int_count_is_rejected(self, count: Any) -> None:
-        with pytest.raises(TypeError, match="a count must be an int from 0"):
+        with pytest.raises(ArgumentTypeError, match="a count must be an int from 0"):
             VectorClock({"a": count})
 
     def test_negative_count_is_rejected(self) -> None:
@@ -228,9 +228,9 @@ class TestBadInput:
 
     @pytest.mark.parametrize("node", [1, None, b"a", ("a",)])
     def test_non_string_node_is_rejected(self, node: Any) -> None:
-        with pytest.raises(TypeError, match="a node must be a str"):
+        with pytest.raises(ArgumentTypeError, match="a node must be a str"):
             VectorClock({node: 1})
-        with pytest.raises(TypeError, match="a node must be a str"):
+        with pytest.raises(ArgumentTypeError, match="a node must be a str"):
             VectorClock().increment(node)
 
     @pytest.mark.parametrize(

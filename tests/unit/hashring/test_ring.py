@@ -383,3 +383,22 @@ class TestBadInput:
 def test_importing_the_hash_ring_does_not_load_asyncio() -> None:
     code = "import sys, clusterkit.hashring.ring; sys.exit('asyncio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=60).returncode == 0
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda _: HashRing("ab"),
+        lambda _: HashRing(3),
+        lambda _: HashRing([3]),
+        lambda _: HashRing({"a": "heavy"}),
+        lambda _: HashRing(["a"], tokens="sha256"),
+        lambda ring: ring.find(3),
+        lambda ring: ring.range("key", "2"),
+        lambda ring: ring.merge(["b"]),
+    ],
+)
+def test_an_argument_of_the_wrong_type_raises_a_config_error_that_is_also_a_type_error(use: Any) -> None:
+    with pytest.raises(ConfigError) as raised:
+        use(HashRing(["a"]))
+    assert isinstance(raised.value, TypeError)
