@@ -7,6 +7,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.host import Host
+from clusterkit.admin.replies import InvalidationReport
 from clusterkit.admin.views import find_process
 from clusterkit.errors import NoSuchServer
 
@@ -49,7 +50,7 @@ def describe_caches(node: Host) -> list[dict[str, Any]]:
 
 async def invalidate(
     group: "CacheGroup", key: str | None, prefix: str | None, *, everything: bool, timeout: float
-) -> dict[str, Any]:
+) -> InvalidationReport:
     """Invalidate a key, a prefix or everything; return which nodes were reached and which were missed."""
     known = await group.invalidate(key, prefix=prefix, all=everything, timeout=timeout)
     return {"reached": [node.name for node in known.reached], "missed": [node.name for node in known.missed]}

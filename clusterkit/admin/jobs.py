@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from clusterkit.actors.host import Host
 from clusterkit.admin.arguments import checked_count, checked_text, show
+from clusterkit.admin.replies import JobsReply
 from clusterkit.admin.views import AdminNode
 from clusterkit.errors import ConfigError, UnknownJob, UnsupportedPayload
 from clusterkit.jobs.capability import LazyJobs
@@ -39,7 +40,7 @@ from clusterkit.wire.payload import encode
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs
 
-_EMPTY: dict[str, dict[str, Any]] = {
+_EMPTY: dict[str, JobsReply] = {
     "counts": {"jobs": []},
     "list": {"jobs": [], "more": False},
     "show": {},
@@ -56,7 +57,7 @@ _MAX_ROWS = 1_000
 _COUNTED = ("scheduled", "waiting", "running", "done", "failed", "cancelled")
 
 
-async def answer_jobs(node: AdminNode, command: str, options: dict[str, Any]) -> dict[str, Any]:
+async def answer_jobs(node: AdminNode, command: str, options: dict[str, Any]) -> JobsReply:
     """Answer one request. Raises `ConfigError`, `UnknownJob` and `NoQuorum`."""
     if checked_text(command, "command") not in _COMMANDS:
         raise ConfigError(f"command is {show(command)}: it must be one of {', '.join(_COMMANDS)}")
@@ -77,7 +78,7 @@ async def _has_records(stores: Stores) -> bool:
     return stores.is_used and await anext(stores(STORE).items(), None) is not None
 
 
-async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> dict[str, Any]:
+async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> JobsReply:
     name, state = options.get("name"), options.get("state")
     if command == "counts":
         return {"jobs": list(map(_fields, await jobs.counts()))}
@@ -108,7 +109,7 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
     return {"changed": await (jobs.cancel_all if command == "cancel" else jobs.purge)(name, state=state)}
 
 
-async def _show(jobs: "Jobs", job_id: str, room: int) -> dict[str, Any]:
+async def _show(jobs: "Jobs", job_id: str, room: int) -> JobsReply:
     """Describe a job and its latest steps. A step has the ``counts`` of its children by state, and a few of them."""
     job, steps = _fields(await jobs.handle(job_id).info()), await jobs.handle(job_id).steps()
     rows = [
@@ -132,7 +133,7 @@ def _by_urgency(child: tuple[str, str]) -> tuple[bool, bool]:
     return child[1] != "failed", child[1] == "done"
 
 
-async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> dict[str, Any]:
+async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> JobsReply:
     limit = checked_count(options.get("limit", 100), "limit", _MAX_ROWS)
     after = options.get("after") and checked_text(options["after"], "after")
     rows: list[dict[str, Any]] = []

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from clusterkit.actors.host import Host
+from clusterkit.admin.replies import CallReport, ClassReport, StateReport
 from clusterkit.admin.saved_state import describe_snapshot, readable, size_in_reply
 from clusterkit.admin.sending import describe_failure
 from clusterkit.errors import CallError, StateUnreadable
@@ -22,7 +23,7 @@ _TIMEOUT = 3.0  # seconds to wait for a member's reply
 _ROW = 2_400  # maximum bytes for one key with its figures or its error
 
 
-async def describe_class(node: Host, name: str, limit: int) -> dict[str, Any]:
+async def describe_class(node: Host, name: str, limit: int) -> ClassReport:
     """Describe each host's ``limit`` busiest keys, or as many as fit into a message, and list all classes."""
     members = node.ring.members
     holders = [member.name for member in members if SERVER_PREFIX + name in member.meta]
@@ -43,7 +44,7 @@ def _classes(node: Host) -> list[str]:
     return sorted(server.removeprefix(SERVER_PREFIX) for server in servers)
 
 
-async def describe_state(node: StoreHost, name: str, key: str, timeout: float) -> dict[str, Any]:
+async def describe_state(node: StoreHost, name: str, key: str, timeout: float) -> StateReport:
     """Read a key's saved fields and alarms from the store, as JSON types. The actor is neither started nor asked.
 
     Raises `ConfigError`, `NoQuorum` and `StateUnreadable`.
@@ -66,7 +67,7 @@ async def call_key(
     to: tuple[str, str, str],
     arguments: tuple[Sequence[Any], Mapping[str, Any]],
     timeout: float,
-) -> dict[str, Any]:
+) -> CallReport:
     """Call a handler, given as class, key and name. Return the reply as JSON types, or the error as data.
 
     If no member holds the class, return only the ``classes`` that members do hold.
@@ -84,7 +85,7 @@ async def call_key(
     return answer | {"seconds": now() - started}
 
 
-def _describe_reply(reply: bytes, room: int) -> dict[str, Any]:
+def _describe_reply(reply: bytes, room: int) -> CallReport:
     if len(reply) <= room and size_in_reply(value := readable(parse(reply))) <= room:
         return {"ok": True, "value": value}
     message = f"the handler has finished, but its reply of {len(reply):,} bytes is too large to be shown"

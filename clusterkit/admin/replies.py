@@ -4,7 +4,7 @@ At run time the replies are plain dictionaries. A key that is `NotRequired` is m
 unless its explanation says otherwise. A reply that has the fields of a dataclass has no second type here: see `read_as`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, Literal, NotRequired, Protocol, TypedDict, TypeVar, cast, overload
 
@@ -175,6 +175,113 @@ class PulseReport(TypedDict):
     durations: list[tuple[int, int]]
 
 
+class OfferRow(TypedDict):
+    """A service that a member offers."""
+
+    module: str
+    resource: str
+    requirements: list[str]
+    meta: dict[str, Any]
+    healthy: bool
+
+
+class ServiceRow(NodeAddress):
+    """A row of ``services``. ``unmet`` lists the requirements that nobody offers."""
+
+    online: bool
+    offers: list[OfferRow]
+    requirements: list[str]
+    unmet: list[str]
+
+
+class InvalidationReport(TypedDict):
+    """The reply to ``invalidate``: the names of the nodes that confirmed in time, and of the others."""
+
+    reached: list[str]
+    missed: list[str]
+
+
+class StoreItem(TypedDict):
+    """The reply to the store command ``get``: see `clusterkit.Item`."""
+
+    exists: bool
+    value: Any
+    version: str
+    ttl: float | None
+    siblings: list[Any]
+
+
+class StorePage(TypedDict):
+    """The reply to the store command ``list``: pairs of a key and its value, and whether ``more`` follow."""
+
+    items: list[Sequence[Any]]
+    more: bool
+
+
+class WatchPage(TypedDict):
+    """The reply to the store command ``watch``: the number for the next poll, and each event's ``type`` and fields."""
+
+    watch: int
+    events: list[dict[str, Any]]
+
+
+class JobsReply(TypedDict, total=False):
+    """The reply to ``jobs`` and ``job_queue``. The table in `clusterkit.admin.jobs` has the keys of each command."""
+
+    at: float
+    jobs: list[dict[str, Any]]
+    schedules: list[dict[str, Any]]
+    job: dict[str, Any]
+    steps: list[dict[str, Any]]
+    more: bool
+    changed: int
+    next: str | None
+
+
+class ClassReport(TypedDict):
+    """The reply to ``actors_by_key``: all classes, and each host's `ClassHolder.report` or ``error``."""
+
+    classes: list[str]
+    members: list[dict[str, Any]]
+
+
+class SavedState(TypedDict):
+    """The saved fields and alarms of an actor by key. ``omitted`` and ``more_alarms`` say what did not fit."""
+
+    exists: bool
+    saves: int
+    bytes: int
+    state: dict[str, Any]
+    omitted: list[str]
+    alarms: list[dict[str, Any]]
+    more_alarms: int
+
+
+_OfClass = TypedDict("_OfClass", {"class": str})
+
+
+class StateReport(_OfClass, SavedState):
+    """The reply to ``actor_state``, at the node's Unix time ``at``. Members host the ``classes``."""
+
+    key: str
+    at: float
+    classes: list[str]
+
+
+class CallReport(TypedDict, total=False):
+    """The reply to ``ask``, ``tell`` and ``ask_key``: a result if ``ok``, and otherwise the error."""
+
+    ok: bool
+    seconds: float
+    value: Any
+    arrived: bool
+    error: str
+    message: str
+    executed: str
+    classes: list[str]
+    """The only key if no member hosts the class."""
+
+
 class Call(Protocol):
     """A method that sends a request, whose name decides the type of the reply."""
 
@@ -194,6 +301,32 @@ class Call(Protocol):
     async def __call__(self, command: Literal["locks"], /, *args: Any, **options: Any) -> LockList: ...
     @overload
     async def __call__(self, command: Literal["events"], /, *args: Any, **options: Any) -> EventPage: ...
+    @overload
+    async def __call__(self, command: Literal["services"], /, **options: Any) -> list[ServiceRow]: ...
+    @overload
+    async def __call__(self, command: Literal["invalidate"], /, *args: Any, **options: Any) -> InvalidationReport: ...
+    @overload
+    async def __call__(self, command: Literal["jobs", "job_queue"], /, *args: Any, **options: Any) -> JobsReply: ...
+    @overload
+    async def __call__(self, command: Literal["actors_by_key"], /, *args: Any, **options: Any) -> ClassReport: ...
+    @overload
+    async def __call__(self, command: Literal["actor_state"], /, *args: Any, **options: Any) -> StateReport: ...
+    @overload
+    async def __call__(
+        self, command: Literal["ask", "tell", "ask_key"], /, *args: Any, **options: Any
+    ) -> CallReport: ...
+    @overload
+    async def __call__(
+        self, command: Literal["store"], what: Literal["get"], /, *args: Any, **options: Any
+    ) -> StoreItem: ...
+    @overload
+    async def __call__(
+        self, command: Literal["store"], what: Literal["list"], /, *args: Any, **options: Any
+    ) -> StorePage: ...
+    @overload
+    async def __call__(
+        self, command: Literal["store"], what: Literal["watch"], /, *args: Any, **options: Any
+    ) -> WatchPage: ...
     @overload
     async def __call__(self, command: str, /, *args: Any, **options: Any) -> Any: ...
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+from clusterkit.admin.replies import SavedState
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.keyed.saved_values import SavedMessage, parse
 from clusterkit.keyed.snapshot import ActorSnapshot
@@ -13,7 +14,7 @@ from clusterkit.wire.codec import SECRET, Tagged, map_parts
 from clusterkit.wire.payload import encode
 
 
-def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) -> dict[str, Any]:
+def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) -> SavedState:
     """Describe the fields and the alarms of an actor. Raises `ValueError` if they cannot be read.
 
     Alarms and fields are added while they fit into ``room`` bytes. ``omitted`` names the fields that do not fit.
@@ -33,8 +34,10 @@ def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) ->
             state[name] = value
         else:
             omitted.append(name)
-    fields = {"saves": snapshot.saves, "bytes": len(snapshot.fields), "state": state, "omitted": omitted}
-    return {"exists": True, **fields, "alarms": alarms, "more_alarms": len(snapshot.alarms) - len(alarms)}
+    saves, length, more = snapshot.saves, len(snapshot.fields), len(snapshot.alarms) - len(alarms)
+    return SavedState(
+        exists=True, saves=saves, bytes=length, state=state, omitted=omitted, alarms=alarms, more_alarms=more
+    )
 
 
 def size_in_reply(value: Any) -> float:

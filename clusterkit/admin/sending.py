@@ -9,6 +9,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.ref import plain_result
 from clusterkit.admin.arguments import show
+from clusterkit.admin.replies import CallReport
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
 from clusterkit.kernel.events import Refused
 from clusterkit.kernel.failed_calls import IS_OPERATOR
@@ -36,7 +37,7 @@ def checked_arguments(data: Any, args: Any, kwargs: Any) -> tuple[Sequence[Any],
 
 async def call_actor(
     node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
-) -> dict[str, Any]:
+) -> CallReport:
     """Call an actor on a member, and return its reply or error as data. Run it in a task of its own."""
     IS_OPERATOR.set(True)
     started = now()
@@ -44,7 +45,7 @@ async def call_actor(
     here = node.whereis(server) if ref.address.node is None else None
     try:
         value = await ref.call(event, *args, **kwargs)
-        answer: dict[str, Any] = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
+        answer: CallReport = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
     except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
         answer = describe_failure(error)
     return answer | {"seconds": now() - started}
@@ -52,7 +53,7 @@ async def call_actor(
 
 async def cast_to_actor(
     node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
-) -> dict[str, Any]:
+) -> CallReport:
     """Cast to an actor on a member. In the result, ``arrived`` is False if the member has not confirmed it yet."""
     started = now()
     refused: list[Refused] = []
@@ -67,7 +68,7 @@ async def cast_to_actor(
         if refused:
             kind, why = _REFUSALS.get(refused[0].reason, _ENDED)
             raise kind(why, node=refused[0].node, target=server)
-        answer: dict[str, Any] = {"ok": True, "arrived": arrived}
+        answer: CallReport = {"ok": True, "arrived": arrived}
     except Exception as error:  # noqa: BLE001 - the delivery error is returned as data
         answer = describe_failure(error)
     finally:
@@ -87,7 +88,7 @@ async def _has_answered(node: Host, on: str, timeout: float) -> bool:
     return False
 
 
-def describe_failure(error: Exception) -> dict[str, Any]:
+def describe_failure(error: Exception) -> CallReport:
     """Describe why a call failed, and whether its handler may have run."""
     executed = getattr(error, "executed", "maybe") if isinstance(error, CallError | TypeError) else "maybe"
     return {"ok": False, "error": type(error).__name__, "message": str(error), "executed": executed}

@@ -332,12 +332,12 @@ class CommandServer(GenServer):
         return views.describe_actors(self._host, checked_count(most, "most", 1_000))
 
     @call
-    async def actors_by_key(self, name: str, limit: int = 10) -> Answer:
+    async def actors_by_key(self, name: str, limit: int = 10) -> replies.ClassReport:
         """List the busiest keys of a class on each member that holds it."""
         self._answer_with(describe_class(self._host, checked_text(name, "name"), checked_count(limit, "limit", 1_000)))
 
     @call(timeout=30.0)
-    async def actor_state(self, name: str, key: str) -> Answer:
+    async def actor_state(self, name: str, key: str) -> replies.StateReport:
         """Return the saved fields and alarms of an actor by key, without starting it."""
         self._answer_with(describe_state(self.node, name, key, max(0.05, self._time_left())))
 
@@ -362,7 +362,7 @@ class CommandServer(GenServer):
         self._answer_with(self._overview.answer(command, options))
 
     @call
-    async def services(self) -> list[Answer]:
+    async def services(self) -> list[replies.ServiceRow]:
         """List the services that members offer and require, as this node sees them."""
         return [views.describe_services(node) for node in self._services.nodes()]
 
@@ -376,7 +376,7 @@ class CommandServer(GenServer):
         timeout: float = 5.0,
         args: list[Any] | None = None,
         kwargs: dict[str, Any] | None = None,
-    ) -> Answer:
+    ) -> replies.CallReport:
         """Call an actor on a member, with ``data`` or with arguments, and return its reply or error as data."""
         if server == COMMAND_SERVER and node == self._kernel.id.name:
             raise UsageError("the command server cannot call itself")
@@ -393,7 +393,7 @@ class CommandServer(GenServer):
         timeout: float = 5.0,
         args: list[Any] | None = None,
         kwargs: dict[str, Any] | None = None,
-    ) -> Answer:
+    ) -> replies.CallReport:
         """Cast to an actor on a member, with arguments as for `ask`, and report whether the message arrived."""
         within = checked_wait(timeout, "timeout", _MAX_ASK)
         self._answer_with(
@@ -403,7 +403,7 @@ class CommandServer(GenServer):
     @call(timeout=30.0)
     async def ask_key(
         self, name: str, key: str, handler: str, args: Any = None, kwargs: Any = None, timeout: float = 5.0
-    ) -> Answer:
+    ) -> replies.CallReport:
         """Call an actor by key, and return its reply or error as data."""
         to, arguments = (name, key, checked_text(handler, "handler")), checked_arguments(None, args or [], kwargs)
         within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
@@ -438,12 +438,12 @@ class CommandServer(GenServer):
         self._answer_with(describe_locks(self.node.locks, self._kernel.config.message_limit, *names))
 
     @call(timeout=30.0)
-    async def jobs(self, command: str, options: dict[str, Any] = {}) -> Answer:  # noqa: B006 - never changed
+    async def jobs(self, command: str, options: dict[str, Any] = {}) -> replies.JobsReply:  # noqa: B006 - never changed
         """Count, list, show, retry, cancel or purge jobs, or list the schedules: see `clusterkit.admin.jobs`."""
         self._answer_with(answer_jobs(self.node, command, options))
 
     @call(timeout=30.0)
-    async def job_queue(self, command: str, options: dict[str, Any]) -> Answer:
+    async def job_queue(self, command: str, options: dict[str, Any]) -> replies.JobsReply:
         """The same as `jobs`, for callers that need a member which knows pausing, batches and steps."""
         self._answer_with(answer_jobs(self.node, command, options))
 
@@ -457,7 +457,7 @@ class CommandServer(GenServer):
     @call(timeout=30.0)
     async def invalidate(
         self, group: str, key: str | None = None, prefix: str | None = None, everything: bool = False
-    ) -> Answer:
+    ) -> replies.InvalidationReport:
         """Invalidate a key, a prefix or all keys of a cache group, and report which nodes confirmed in time."""
         found = command_caches.pick_group(self._host, checked_text(group, "group"))
         everything, left = checked_flag(everything, "everything"), max(0.05, self._time_left() - _ROOM)

@@ -5,13 +5,14 @@ makes a ring start using stores; only a write, a watch or a backup does. A reply
 it holds a single large value.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, Final, cast
 
 from clusterkit.admin import backups
 from clusterkit.admin.arguments import Answer, checked_text, checked_wait, show
 from clusterkit.admin.polling import MAX_WAIT, Items, PolledStreams, StreamItem
+from clusterkit.admin.replies import StoreItem, StorePage, WatchPage
 from clusterkit.errors import ConfigError, TooManyWatches
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.watch import RingWatch
@@ -95,7 +96,7 @@ class StoreCommands:
         found = await self._stores.names(timeout=timeout) if self._stores.may_have_data else []
         return {"stores": [{"name": name, "copies": copies} for name, copies in found]}
 
-    async def _get(self, store: Store, key: Any) -> Answer:
+    async def _get(self, store: Store, key: Any) -> StoreItem:
         key = check_key(key)
         item = await store.item(key) if self._stores.may_have_data else _MISSING
         return {
@@ -113,9 +114,9 @@ class StoreCommands:
         await store.delete(key, version=version)
         return {}
 
-    async def _list(self, store: Store, prefix: Any, after: Any) -> Answer:
+    async def _list(self, store: Store, prefix: Any, after: Any) -> StorePage:
         """Return the first keys that sort after ``after``, and whether there are more."""
-        items: list[tuple[str, Any]] = []
+        items: list[Sequence[Any]] = []
         room = self._room
         found = store.items(prefix or "", after=after or "")
         if self._stores.may_have_data:
@@ -126,7 +127,7 @@ class StoreCommands:
                 items.append(item)
         return {"items": items, "more": False}
 
-    async def _watch(self, store: Store, prefix: Any, watch: Any, wait: Any) -> Answer:
+    async def _watch(self, store: Store, prefix: Any, watch: Any, wait: Any) -> WatchPage:
         """Return the next events of the watch with this number. Start a new watch if the number is unknown."""
         wait = checked_wait(MAX_WAIT if wait is None else wait, "wait", MAX_WAIT)
         events: list[Answer] = []

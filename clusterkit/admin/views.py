@@ -7,7 +7,7 @@ from typing import Any, Protocol
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ClassInfo
 from clusterkit.actors.process import Process
-from clusterkit.admin.replies import LinkRow, MemberState, NodeAddress, RingView
+from clusterkit.admin.replies import LinkRow, MemberState, NodeAddress, OfferRow, RingView, ServiceRow
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.members import Member, State
@@ -60,9 +60,9 @@ def describe_member(member: Member) -> MemberState:
     return {**node, "state": state, "ready": member.ready, "weight": member.weight, "why": member.why}
 
 
-def describe_services(node: ServiceNode) -> dict[str, Any]:
+def describe_services(node: ServiceNode) -> ServiceRow:
     """Describe the services that a member offers and requires."""
-    offers = [
+    offers: list[OfferRow] = [
         {
             "module": offer.module,
             "resource": offer.resource,
@@ -72,8 +72,8 @@ def describe_services(node: ServiceNode) -> dict[str, Any]:
         }
         for offer in node.offers
     ]
-    lists = {"requirements": list(node.requirements), "unmet": list(node.unmet)}
-    return {**describe_node(node.peer), "online": node.online, "offers": offers, **lists}
+    peer, required, unmet = describe_node(node.peer), list(node.requirements), list(node.unmet)
+    return {**peer, "online": node.online, "offers": offers, "requirements": required, "unmet": unmet}
 
 
 # -- this node's view of the ring

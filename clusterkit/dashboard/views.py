@@ -15,7 +15,7 @@ from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.client import is_unknown_request, suppress_unknown_request
 from clusterkit.admin.health import settled_copies
 from clusterkit.admin.overview import INTERNAL
-from clusterkit.admin.replies import TopicList, read_as
+from clusterkit.admin.replies import JobsReply, TopicList, read_as
 from clusterkit.config import STUCK_AFTER
 from clusterkit.dashboard.cluster import Cluster, View
 from clusterkit.dashboard.connection import Fields
@@ -264,7 +264,7 @@ async def jobs(cluster: Cluster, name: str, state: str, after: str) -> Fields:
     )
     counted = [row for row in counts["jobs"] if name in ("", row["name"])]
     state = state or ("failed" if any(row["failed"] for row in counted) else "all")
-    page: Fields = {"jobs": [], "more": False}
+    page: JobsReply = {"jobs": [], "more": False}
     if state == "all" or any(row.get(state) for row in counted):  # finding no job would take a scan of all of them
         options = {"name": name or None, "state": None if state == "all" else state, "after": after, "limit": PAGE}
         page = await cluster.call("jobs", "list", options, timeout=_SLOW_TIMEOUT)

@@ -14,6 +14,7 @@ from clusterkit.cli.commands.actors import failure_of, read_arguments, show_valu
 from clusterkit.cli.suggestions import SuggestingGroup
 
 if TYPE_CHECKING:
+    from clusterkit.admin.replies import StateReport
     from clusterkit.cli.ask.request import NodeSession
 
 _MARGIN = 0.2  # fraction of the timeout reserved for the round trip to the node
@@ -83,9 +84,9 @@ def alarms(settings: Settings, name: str, key: str) -> None:
     answer(settings, request, show_alarms)
 
 
-async def _read(session: "NodeSession", name: str, key: str) -> dict[str, Any]:
+async def _read(session: "NodeSession", name: str, key: str) -> "StateReport":
     """Return the whole saved state of a key. Raises `Failure` if neither the key nor its class is known."""
-    found: dict[str, Any] = await session.call_newer("actor_state", name, key)
+    found: StateReport = await session.call_newer("actor_state", name, key)
     if not found["exists"] and name not in found["classes"]:
         raise unknown_class(name, found["classes"])
     if found["omitted"] or found["more_alarms"]:  # too large for a reply as JSON types, but its packed form fits
@@ -95,7 +96,7 @@ async def _read(session: "NodeSession", name: str, key: str) -> dict[str, Any]:
 
         item = await session.call("store", "get", STATES + name, {"key": key})
         snapshots = map(unpack_snapshot, [item["value"], *item["siblings"]] if item["exists"] else [])
-        found |= describe_snapshot(max(snapshots, key=lambda snapshot: snapshot.saves, default=None))
+        found = {**found, **describe_snapshot(max(snapshots, key=lambda snapshot: snapshot.saves, default=None))}
     return found
 
 

@@ -47,7 +47,7 @@ def get(settings: Settings, /, store: str, key: str, copies: int | None) -> None
     """Show the value of a key. The exit code is 1 if the key does not exist."""
 
     async def request(session: "NodeSession") -> Mapping[str, Any]:
-        item: Mapping[str, Any] = await session.call("store", "get", store, _options(copies, key=key))
+        item = await session.call("store", "get", store, _options(copies, key=key))
         if not item["exists"]:
             hint = f"`clusterkit store list {store}` lists the keys"
             raise Failure(ExitCode.REFUSED, "not-found", f"store {store!r} has no key {key!r}", hint)

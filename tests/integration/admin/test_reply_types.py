@@ -2,12 +2,13 @@
 
 from typing import Any
 
-from clusterkit import AdminClient, Node
+from clusterkit import AdminClient, CacheGroup, Node
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin import replies
 from clusterkit.wire.annotations import codec_of
 from clusterkit.wire.payload import encode
 from clusterkit.wire.signatures import LazyCodec
+from tests.support.carts import Cart
 
 COOKIE = "the cookie of the typed replies"
 TYPES: dict[tuple[Any, ...], Any] = {
@@ -35,6 +36,34 @@ async def test_replies_are_plain_dictionaries_with_the_keys_of_their_types() -> 
                 assert (type(row), row.keys()) == (dict, kind.__annotations__.keys()), request
                 # Annotating a handler with the type must not change what is sent.
                 assert encode(row, "reply", LazyCodec(lambda kind=kind: codec_of(kind))) == encode(row), request
+
+
+FEATURE_TYPES: list[tuple[tuple[Any, ...], Any]] = [
+    (("ask_key", "Cart", "ada", "add", ["pear"]), replies.CallReport),
+    (("ask_key", "Cart", "ada", "unknown"), replies.CallReport),
+    (("actors_by_key", "Cart"), replies.ClassReport),
+    (("actor_state", "Cart", "ada"), replies.StateReport),
+    (("actor_state", "Cart", "nobody"), replies.StateReport),
+    (("invalidate", "scores", "ada"), replies.InvalidationReport),
+    (("store", "get", "prices", {"key": "pear"}), replies.StoreItem),
+    (("store", "list", "prices"), replies.StorePage),
+    (("store", "watch", "prices", {"wait": 0}), replies.WatchPage),
+    (("jobs", "list"), replies.JobsReply),
+    (("job_queue", "pause", {"name": "report"}), replies.JobsReply),
+]
+
+
+async def test_the_replies_about_features_have_the_keys_of_their_types() -> None:
+    async with Node("a@127.0.0.1:0", cookie=COOKIE) as node:
+        await node.ring.join("typed")
+        node.actors(Cart)
+        CacheGroup(node, "scores", str.upper)
+        await node.store("prices").put("pear", 30)
+        async with AdminClient("127.0.0.1", node.id.port, cookie=COOKIE) as client:
+            for request, kind in FEATURE_TYPES:
+                reply = await client.call(*request)
+                assert kind.__required_keys__ <= reply.keys() <= kind.__annotations__.keys(), request
+                assert encode(reply, "reply", LazyCodec(lambda kind=kind: codec_of(kind))) == encode(reply), request
 
 
 def test_a_dataclass_is_read_from_the_reply_of_an_earlier_or_later_release() -> None:
