@@ -143,9 +143,7 @@ class JobWatches:
     async def _watch(self, prefix: str, group: _Group) -> None:
         error: Exception | None = None
         while error is None:
-            await self._poll(
-                group
-            )  # also after a failure, because the watches of many members can overload a large ring
+            await self._poll(group)  # also after a failure, because many watches can overload a large ring
             try:
                 async with self._table.store.watch(prefix) as changes:
                     async for change in changes:

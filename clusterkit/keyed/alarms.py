@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
-from math import remainder
+from math import inf, remainder
 from typing import NamedTuple
 
 from clusterkit.actors.alarms import AlarmDue
@@ -16,11 +16,11 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.signals import AlarmInfo, TimerFired
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, ConfigError, UsageError
+from clusterkit.keyed.alarm_listing import AlarmListing
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.snapshot import LAST_TIME, Alarm, first_due, unix_time
 from clusterkit.keyed.storage import SnapshotStore
-from clusterkit.runtime import rng, wait_for_event, wall_time
-from clusterkit.store.protocol.placement import SMALL_RING
+from clusterkit.runtime import now, rng, wait_for_event, wall_time
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -28,6 +28,8 @@ REPORT_AFTER = 10
 """The number of failures after which an alarm is reported."""
 _RETRY = 1.0  # seconds
 _RECHECK = 60.0  # seconds within which a clock jump is noticed, or an alarm that a dying member saved
+_WARN_AFTER = 60.0  # seconds for which the listing has failed
+_ALONE_EVERY = 3  # attempts, of which the last does without the holder that lists for all, which may be the obstacle
 _SAME_TIME = 0.001  # seconds
 _BATCH = 256  # snapshots that are read concurrently
 
@@ -91,8 +93,11 @@ def describe_alarms(alarms: Mapping[str, Alarm]) -> dict[str, AlarmInfo]:
 class AlarmClock:
     """The next alarm of each key of one class. ``wake`` is called with a key when its alarm is due."""
 
-    def __init__(self, store: SnapshotStore, owners: ActorOwners, wake: Callable[[str], object]) -> None:
+    def __init__(
+        self, store: SnapshotStore, listing: AlarmListing, owners: ActorOwners, wake: Callable[[str], object]
+    ) -> None:
         self._store = store
+        self._listing = listing
         self._owners = owners
         self._wake = wake
         self._timers: dict[str, tuple[float, asyncio.TimerHandle]] = {}
@@ -140,21 +145,23 @@ class AlarmClock:
         while True:
             is_outdated = await wait_for_event(self._outdated, _RECHECK)
             self._outdated.clear()
-            delays = None
-            while not await self._load(known_too=is_outdated):  # until there is a majority
-                # A listing asks every member. If all members of a large ring repeated it every second, none would succeed.
-                if self._store.is_used and (holders := len(self._owners.holders)) > SMALL_RING:
-                    delays = delays or Backoff(2 * _RETRY, holders * _RETRY / 4, rng("alarms"))
-                await asyncio.sleep(_RETRY + (delays.next() if delays else 0.0))
+            delays, failures, warn_at = None, 0, inf
+            while not await self._load(known_too=is_outdated, alone=failures % _ALONE_EVERY == _ALONE_EVERY - 1):
+                failures += self._store.is_used
+                if failures == 1:
+                    warn_at = now() + _WARN_AFTER
+                elif now() >= warn_at:
+                    logger.warning(
+                        "the alarms of %s cannot be read from the store, and may be late", self._owners.server
+                    )
+                    warn_at = inf
+                if failures and self._listing.is_shared:  # the holders must not all list alone at the same moment
+                    delays = delays or Backoff(2 * _RETRY, len(self._owners.holders) * _RETRY / 4, rng("alarms"))
+                await asyncio.sleep(_RETRY + (delays.next() if delays else 0.0))  # until there is a majority
 
-    async def _load(self, *, known_too: bool) -> bool:
+    async def _load(self, *, known_too: bool, alone: bool) -> bool:
         """Read the times of this node's keys, and return whether that succeeded."""
-        if not self._store.is_used:
-            return False
-        try:
-            keys = [key async for key in self._store.keys_with_alarms() if self._owners.is_mine(key)]
-        except ClusterError as error:
-            logger.debug("the alarms of %s cannot be listed: %s", self._owners.server, error)
+        if not self._store.is_used or (keys := await self._listing.own_keys(alone=alone)) is None:
             return False
         keys = [key for key in keys if known_too or key not in self._timers]
         for start in range(0, len(keys), _BATCH):

@@ -28,6 +28,7 @@ from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.keyed.activation import Activation, ClassContext, Confirmed
+from clusterkit.keyed.alarm_listing import AlarmListing
 from clusterkit.keyed.alarms import AlarmClock
 from clusterkit.keyed.cache_lease import CacheLease
 from clusterkit.keyed.crashes import CrashHistory
@@ -142,9 +143,10 @@ class ClassHolder(GenServer):
         self._options = options
         self._owners = owners
         self._has_alarms = has_alarms
-        self.alarm_clock = AlarmClock(persistence.store, owners, self._wake)
-        """The clock that wakes this member's keys."""
         self._tasks = Tasks(f"handover/{node.kernel.id.name}", persistence.writers)
+        self._listing = AlarmListing(node.kernel, persistence.store, owners, self._tasks)
+        self.alarm_clock = AlarmClock(persistence.store, self._listing, owners, self._wake)
+        """The clock that wakes this member's keys."""
         self._handover = KeyHandover(node, owners, self._tasks, self.alarm_clock.reload)
         self._context = ClassContext(options, persistence, self._handover, self.alarm_clock, set())
         self._running: dict[str, Activation] = {}
@@ -263,6 +265,11 @@ class ClassHolder(GenServer):
         """After a backup import, reload the alarms and make running actors compare their state with the store."""
         self._handover.begin_epoch()
         self.alarm_clock.reload()
+
+    @call
+    async def keys_with_alarms(self, places: list[str]) -> list[str] | None:
+        """List the alarms at some positions on the hash ring for another holder (`clusterkit.keyed.alarm_listing`)."""
+        return self.defer(self.caller, self._listing.keys_at(places))
 
     @call
     async def report(self, limit: int) -> dict[str, Any]:

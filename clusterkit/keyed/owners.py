@@ -17,6 +17,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import now
+from clusterkit.store.protocol.placement import PARTITIONS, ring_key_of
 
 SERVER_PREFIX = "clusterkit.actors."
 _NO_DATABASE = 2  # in place of True in a holder's entry; earlier releases look only at the key
@@ -102,16 +103,22 @@ class ActorOwners:
         """Return the owner of a key, or None if no member holds the class. Raises `ConfigError` for an invalid key."""
         place = self._ring_key(key)
         if place not in self._owners:
-            ranked = self._ring.range(place, max(1, len(self._ring) - len(self.holders) + 1))
-            self._owners[place] = next(
-                (self.holders[node.name][0] for node in ranked if node.name in self.holders), None
-            )
+            self._owners[place] = self._owner_at(place)
         return self._owners[place]
+
+    def _owner_at(self, place: str) -> NodeId | None:
+        ranked = self._ring.range(place, max(1, len(self._ring) - len(self.holders) + 1))
+        return next((self.holders[node.name][0] for node in ranked if node.name in self.holders), None)
 
     def is_mine(self, key: str) -> bool:
         """Return whether this node owns a key."""
         owner = self.find(key)
         return owner is not None and owner.name == self._kernel.id.name
+
+    def own_places(self) -> list[str]:
+        """Return the positions on the hash ring whose keys this node owns."""
+        owners = {place: self._owner_at(place) for place in map(ring_key_of, range(PARTITIONS))}
+        return [place for place, owner in owners.items() if owner is not None and owner.name == self._kernel.id.name]
 
     def address(self, member: NodeId, actor: str | None = None) -> Address:
         """Return the address of an actor in this incarnation of a member, by default the class's `ClassHolder`."""

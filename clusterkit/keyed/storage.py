@@ -55,6 +55,11 @@ class SnapshotStore:
         """Whether snapshots can exist, because some member has used the store."""
         return self._stores.is_used
 
+    @property
+    def is_on_ring(self) -> bool:
+        """Whether the members keep the snapshots themselves, and not in a database."""
+        return self._member() is not None
+
     async def version(self, key: str) -> str:
         """Return the version of a key's snapshot."""
         return (await self._states.item(key)).version
