@@ -330,7 +330,10 @@ class Process:
             return inbox.take()
         if len(self._running) >= inbox.limit:
             return None
-        return inbox.take() if self.handlers.is_concurrent(request) else inbox.take_reentrant()
+        if self.handlers.is_concurrent(request):
+            return inbox.take()
+        # A turn gets its name with its first call. Until then no request can come from it, which saves an O(n) search.
+        return inbox.take_reentrant() if self.current is not None and self._turn[0] is self.current else None
 
     def _take_turn(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
         task = self._turn_task = self.side.tasks.spawn(work, name)

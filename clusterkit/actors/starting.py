@@ -1,5 +1,6 @@
 """The errors at the start of an actor: an object that cannot run, and an ``init`` that fails."""
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from clusterkit.actors.gen_server import GenServer, Stop
@@ -33,4 +34,6 @@ def init_error(error: BaseException) -> Exception:
         return ServerDown(f"init stopped the actor: {reason}", executed="maybe")
     if issubclass(kind, Exception) and not issubclass(kind, ALWAYS_REMOTE):
         return error  # type: ignore[return-value]
+    if issubclass(kind, asyncio.CancelledError):
+        return RuntimeError("init was cancelled: the actor was stopped, or it awaited something that was cancelled")
     return RuntimeError(f"init raised {printable(error)!r}")

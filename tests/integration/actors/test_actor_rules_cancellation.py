@@ -9,6 +9,7 @@ import pytest
 
 from clusterkit import (
     CallTimeout,
+    GenServer,
     Mailbox,
     call,
 )
@@ -189,3 +190,19 @@ async def test_many_simultaneous_timeouts_do_not_block_the_event_loop(start_node
         longest, last = max(longest, time.thread_time() - last), time.thread_time()
     assert {type(task.exception()) for task in asking} == {CallTimeout}
     assert longest < 5, "each costs the same, however many there are"
+
+
+async def test_start_names_the_cause_if_the_actor_is_stopped_during_init(start_node: NodeFactory) -> None:
+    began = asyncio.Event()
+
+    class Slow(GenServer):
+        async def init(self):
+            began.set()
+            await asyncio.Event().wait()
+
+    node = await start_node("a")
+    starting = asyncio.create_task(node.start(Slow(), name="slow"))
+    await began.wait()
+    await node.stop("slow", timeout=0.05)
+    with pytest.raises(RuntimeError, match="init was cancelled: the actor was stopped"):
+        await starting
