@@ -50,6 +50,7 @@ class Timers:
     a suspect, and a suspicion lasts at least ``suspicion_least``. A member is therefore declared down no earlier than
     0.3 + 0.4 + 2.5 = 3.2 s after its last sign of life, and its event loop may stall for 3.0 s. In a ring of more than
     32 members, these durations grow up to fourfold for a while after a member has joined or refuted a suspicion.
+    A joining node that knows no other member yet assumes such a ring.
 
     >>> Timers().suspicion_least, Timers.wan().suspicion_least
     (2.5, 10.0)

@@ -8,6 +8,7 @@ from clusterkit.gossip import messages
 from clusterkit.gossip.broadcast import Broadcast
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.liveness.detector import FailureDetector
+from clusterkit.gossip.liveness.health import LARGE_RING
 from clusterkit.gossip.replication.entry import Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy
@@ -31,9 +32,9 @@ class Detection:
         send: Callable[[str, messages.RingMessage], None],
         refute: Callable[[int], None],
     ) -> None:
-        self.liveness = FailureDetector(
-            ring.me.name, ring, rng, timers, stall_of=self._stall_of, ring_size=ring.__len__
-        )
+        self.liveness = FailureDetector(ring.me.name, ring, rng, timers, stall_of=self._stall_of, ring_size=self._size)
+        self.knows_ring = True
+        """False while a joining node has no list of members. Its seed may be busy with a large ring, so it assumes one."""
         self.answer_timeout = timers.probe_timeout + timers.indirect_timeout
         """Seconds after which a live member would have answered, directly or through others."""
         self._ring = ring
@@ -41,6 +42,9 @@ class Detection:
         self._news = news
         self._send = send
         self._refute = refute
+
+    def _size(self) -> int:
+        return len(self._ring) if self.knows_ring else max(len(self._ring), LARGE_RING)
 
     def _stall_of(self, name: str) -> float:
         entry = self._ring.entry(name)

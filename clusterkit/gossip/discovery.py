@@ -23,6 +23,7 @@ from typing import NamedTuple, TypeAlias
 from clusterkit import runtime
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
+from clusterkit.gossip.replication.frames import HORIZON
 
 NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
@@ -50,7 +51,15 @@ def parse_node(node: NodeLike) -> NodeId:
     parsed = node if isinstance(node, NodeId) else NodeId.parse(node)
     if not parsed.port:
         raise ConfigError(f"{node}: port 0 cannot be dialled")
+    check_member_name(parsed.name)
     return parsed
+
+
+def check_member_name(name: str) -> str:
+    """Return a name unless it is `HORIZON`: each restart of a member with that name would raise the horizon (R14)."""
+    if name == HORIZON:
+        raise ConfigError(f"the node name {name!r} is reserved for the ring's own records: choose another name")
+    return name
 
 
 @dataclass(frozen=True, slots=True)

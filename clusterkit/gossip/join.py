@@ -420,15 +420,16 @@ class JoinedRing:
                 self._tasks.spawn(self._outbid(after), "renew")
             case events.Stopped(verdict=verdict, is_automatic=is_automatic):
                 former = [link.peer.address for link in self._kernel.links if link.peer.port]
-                self._stopped(verdict)
-                if is_automatic and self.group is not None:
+                rejoins = is_automatic and self.group is not None
+                self._stopped(verdict, rejoins=rejoins)
+                if rejoins:
                     self._tasks.spawn(self._rejoin(former), "rejoin")
             case events.JoinAgain(name=name):
                 self._tasks.spawn(self._join_again(name), "invited")
             case events.LeaveAcknowledged():
                 self._left.set()
 
-    def _stopped(self, verdict: Verdict) -> None:
+    def _stopped(self, verdict: Verdict, *, rejoins: bool) -> None:
         me = self._kernel.id.name
         self._refresh()
         self._tasks.spawn(self._stop_seeking(), "stop seeking")
@@ -438,4 +439,7 @@ class JoinedRing:
             self.dialer.fatal = NameConflict(f"another live node is named {me!r}: give this one another name")
             self._notify(self.dialer.fatal)
         else:
-            logger.warning("node %s was removed from ring %s", me, self._kernel.links.me.ring)
+            remedy = (
+                "" if rejoins else ", and does not rejoin by itself: to bring it back, restart it or call ring.join"
+            )
+            logger.warning("node %s was removed from ring %s%s", me, self._kernel.links.me.ring, remedy)

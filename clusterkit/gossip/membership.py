@@ -196,6 +196,7 @@ class Membership:
             self._local.restore(event.saved)
         self.ring.merge_claim(self.me.name, self._local.claim)
         self._announce()
+        self._detection.knows_ring = self.settled or len(self.ring) > 1
         self._upkeep.start(self._now)
 
     def _announce(self, meta: bytes | None = None) -> None:
@@ -409,7 +410,7 @@ class Membership:
             self._sync.merge(full)
         self._effects.add(events.Accepted(name))
         if not self.settled:
-            self.settled = True
+            self.settled = self._detection.knows_ring = True
             for peer in self._peers:
                 for message in self._greeting(peer):
                     self._effects.add_last(events.Send(peer, message))

@@ -19,7 +19,7 @@ from clusterkit.core.checks import check_type
 from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.addresses import Place
-from clusterkit.gossip.discovery import Seeds, parse_seed
+from clusterkit.gossip.discovery import Seeds, check_member_name, parse_seed
 from clusterkit.gossip.group import FORGET_AFTER, with_port
 from clusterkit.settings.fields import read_config, variables_of
 from clusterkit.settings.variables import Variables, report_unknown, warn_once
@@ -154,7 +154,7 @@ def _leave_to_owner(address: str, variables: Variables, arguments: Mapping[str, 
 def _check_address(address: str) -> str:
     node = NodeId.parse(address)
     check_dialable(node)
-    return node.name
+    return check_member_name(node.name)
 
 
 def _check_group(name: str) -> str:

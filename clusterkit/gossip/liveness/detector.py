@@ -76,12 +76,11 @@ class FailureDetector:
         self._beliefs = beliefs
         self._rng = rng
         self._stall_of = stall_of  # the seconds for which a member has said that it may be silent
-        self._ring_size = ring_size
         self._timers = timers or Timers()
         self._guards = safeguards or LivenessSafeguards()
         self._lag = LoopLag(self._timers, self._guards)
         self._health = LocalHealth(counts=self._guards.local_health)
-        self._load = RingLoad()
+        self._load = RingLoad(ring_size)
         self._members = Rotation(rng)
         self._witnesses = Witnesses(self._members, beliefs, rng)
         self._open: dict[str, None] = {}
@@ -177,7 +176,7 @@ class FailureDetector:
         if not self._members:
             self._next_probe = now + self._rng.uniform(0.0, self._timers.probe_interval)
         self._members.add(event.name)
-        self._load.note_arrival(event.name, self._ring_size(), now)
+        self._load.note_arrival(event.name, now)
         return self._claim_changed(events.ClaimChanged(event.name), now)
 
     def _unwatch(self, event: events.Unwatch, _: float) -> list[Effect]:
@@ -194,7 +193,7 @@ class FailureDetector:
 
     def _link_opened(self, event: events.LinkOpened, now: float) -> list[Effect]:
         self._open[event.name] = None
-        self._load.note_arrival(event.name, self._ring_size(), now)
+        self._load.note_arrival(event.name, now)
         self._refusals.retract(event.name, self._me)
         self._void_evidence(event.name, now)
         is_accused = event.name in self._members and self._rank(event.name) in (Rank.SUSPECT, Rank.DOWN)
@@ -341,7 +340,7 @@ class FailureDetector:
             self._suspect(event.name, claim, now)
         elif claim.rank is Rank.ALIVE:
             if self._suspicions.pop(event.name, None) is not None:
-                self._load.note(self._ring_size(), now)
+                self._load.note(now)
         else:
             self._forget(event.name)
         return []

@@ -22,15 +22,17 @@ Reference: A. Dadgar, J. Phillips, J. Currey, "Lifeguard: Local Health Awareness
 More Accurate Failure Detection" (2018).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 
 from clusterkit.config import Timers
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 
+LARGE_RING = 128
+"""The number of members from which the timeouts of a busy ring grow no further."""
 _WORST = 8
 _SMALL_RING = 32  # members, up to which the load of the ring changes no timeout
-_MAX_STRETCH = 4.0
 _BUSY_PER_MEMBER, _GRACE_PER_MEMBER = 0.1, 0.25  # seconds
 
 
@@ -65,44 +67,44 @@ class LocalHealth:
 
 
 class RingLoad:
-    """Whether the whole ring is busy.
+    """Whether the whole ring is busy. ``size`` is called each time, because a starting ring grows within seconds.
 
-    >>> load = RingLoad()
-    >>> load.note(members=96, now=10.0)
+    >>> load = RingLoad(size=lambda: 96)
+    >>> load.note(now=10.0)
     >>> load.stretch(now=15.0), load.stretch(now=20.0)
     (3.0, 1.0)
-    >>> load.note_arrival("b", members=96, now=10.0)
+    >>> load.note_arrival("b", now=10.0)
     >>> load.is_new("b", now=33.0), load.is_new("b", now=34.0)
     (True, False)
     """
 
-    def __init__(self) -> None:
-        self._stretch = 1.0
-        self._busy_until = 0.0
-        self._new_until: dict[str, float] = {}
+    def __init__(self, size: Callable[[], int]) -> None:
+        self._size = size
+        self._noted_at = -inf
+        self._arrived_at: dict[str, float] = {}
 
-    def note(self, members: int, now: float) -> None:
+    def note(self, now: float) -> None:
         """Record an event that is work for all members."""
-        self._stretch = min(max(1.0, members / _SMALL_RING), _MAX_STRETCH)
-        self._busy_until = now + members * _BUSY_PER_MEMBER
+        self._noted_at = now
 
-    def note_arrival(self, name: str, members: int, now: float) -> None:
+    def note_arrival(self, name: str, now: float) -> None:
         """Record that a member has appeared or connected."""
-        self.note(members, now)
-        if members > _SMALL_RING:
-            self._new_until[name] = now + members * _GRACE_PER_MEMBER
+        self._noted_at = self._arrived_at[name] = now
 
     def forget(self, name: str) -> None:
         """Forget a member that is out of the ring."""
-        self._new_until.pop(name, None)
+        self._arrived_at.pop(name, None)
 
     def is_new(self, name: str, now: float) -> bool:
         """Return whether a member has arrived too recently to be declared down for its silence."""
-        return now < self._new_until.get(name, 0.0)
+        members = self._size()
+        return members > _SMALL_RING and now < self._arrived_at.get(name, -inf) + members * _GRACE_PER_MEMBER
 
     def stretch(self, now: float) -> float:
         """Return the factor for intervals, timeouts and suspicions."""
-        return self._stretch if now < self._busy_until else 1.0
+        members = self._size()
+        is_busy = members > _SMALL_RING and now < self._noted_at + members * _BUSY_PER_MEMBER
+        return min(members, LARGE_RING) / _SMALL_RING if is_busy else 1.0
 
 
 @dataclass(frozen=True, slots=True)

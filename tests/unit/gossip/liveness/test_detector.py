@@ -54,7 +54,8 @@ class Member:
     def __init__(self, others: str = "b", timers: Timers = BY_HAND, size: int = 0, **off: bool) -> None:
         self.claims = {name: claim() for name in ("me", *others)}
         guards = replace(LivenessSafeguards(), **off)
-        self.liveness = FailureDetector("me", self, Random(1), timers, guards, ring_size=lambda: size)
+        self.size = size
+        self.liveness = FailureDetector("me", self, Random(1), timers, guards, ring_size=lambda: self.size)
         self.now = 1.0
         for name in others:
             self.take(Watch(name))
@@ -648,6 +649,16 @@ def test_a_large_ring_waits_longer_after_an_arrival(size: int, stretch: int) -> 
 
 def test_newcomer_to_a_large_ring_waits_longest_before_declaring_a_member_down() -> None:
     assert 32 < seconds_until_down(Member(size=128)) < 32 + 10.1
+
+
+def test_a_member_that_arrived_while_the_ring_was_small_gets_the_time_of_the_grown_ring() -> None:
+    member = Member(size=6)
+    member.suspected()
+    member.size = 128
+    member.pass_time(30)
+    assert member.claims["b"].rank is SUSPECT
+    member.pass_time(5)
+    assert member.claims["b"].rank is DOWN
 
 
 def test_large_ring_uses_short_timeouts_until_a_suspicion_is_refuted() -> None:
