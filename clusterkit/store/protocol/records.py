@@ -13,7 +13,7 @@ import msgpack
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term, written
-from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.wire.messages import pack
 
 FIELDS = 9
@@ -152,13 +152,27 @@ def pack_status(status: ReplicaStatus) -> list[Any]:
 def unpack_status(fields: Sequence[Any]) -> ReplicaStatus:
     """Read the output of `pack_status`.
 
+    A member of release 0.1 that wins an election while all members are leaving writes an empty replica set, which can
+    never have a quorum. That member is taken as the only voter.
+
     >>> status = ReplicaStatus(Term(2, "a/1", "b"), LogPosition(Term(1, "c/1", "b"), 7), (("a/1", "c/1"),), VectorClock({"d": 3}))
     >>> unpack_status(pack_status(status)) == status
     True
     """
     *terms, stamp, sets, clock = fields
-    last = LogPosition(Term(*terms[3:]), stamp)
-    return ReplicaStatus(Term(*terms[:3]), last, tuple(tuple(voters) for voters in sets), VectorClock(clock))
+    term, last = Term(*terms[:3]), LogPosition(Term(*terms[3:]), stamp)
+    return ReplicaStatus(term, last, tuple(tuple(voters) or (term.leader,) for voters in sets), VectorClock(clock))
+
+
+def unpack_saved_status(fields: Sequence[Any]) -> ReplicaStatus:
+    """Read a status from a member's own file.
+
+    A partition that release 0.1 created with an empty replica set never committed anything, so its tombstone counts as a
+    new replica. If the election continued an earlier branch, the tombstone stays: it shows that data may be lost.
+    """
+    status, (*_, sets, _) = unpack_status(fields), fields
+    never_began = not all(sets) and not status.has_data and set(status.clock) <= {status.term.branch}
+    return Replica().status if never_began else status
 
 
 def _counts(clock: VectorClock) -> dict[str, int]:

@@ -58,7 +58,7 @@ from clusterkit.store.protocol.records import (
     record_of,
     records_in,
     unpack_entry,
-    unpack_status,
+    unpack_saved_status,
 )
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.wire.messages import pack
@@ -491,7 +491,7 @@ def _pack_head(promised: tuple[int, str], status: ReplicaStatus) -> list[Any]:
 
 def _unpack_head(fields: Sequence[Any]) -> _Head:
     number, leader, *status = fields
-    return (number, leader), unpack_status(status)
+    return (number, leader), unpack_saved_status(status)
 
 
 def _pack_more(entry: StoreEntry) -> bytes | None:

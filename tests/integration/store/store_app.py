@@ -39,6 +39,7 @@ class Member:
         self._numbers = count()
         self._clients = []
         self._is_writing = False
+        self._holds_fresh_keys = False
         self._watched = {}
         self._recorded = []
 
@@ -55,6 +56,9 @@ class Member:
         self._is_writing = False
         await asyncio.gather(*self._clients)
 
+    async def hold_fresh_keys(self, holds):
+        self._holds_fresh_keys = holds
+
     async def _repeat(self, step):
         while self._is_writing:
             try:
@@ -64,6 +68,8 @@ class Member:
             await asyncio.sleep(PACE * 2 * random.random())
 
     async def _put_fresh(self):
+        if self._holds_fresh_keys:
+            return
         name, key, called = random.choice(list(STORES)), self._unique(), now()
         await self._node.store(name, copies=STORES[name]).put(key, key)
         report(acknowledged=key, store=name, called=called, returned=now())
@@ -180,6 +186,15 @@ class Member:
     async def leave_and_rejoin(self, seeds):
         await self._node.ring.leave()
         await self._node.ring.join("store", seeds, wait=True, timeout=60)
+
+    async def put_while_leaving(self, name, values):
+        """Begin one write in each turn of the loop, and then take the first step of leaving in release 0.1."""
+        writes = []
+        for key, value in values.items():
+            writes.append(asyncio.ensure_future(self._node.store(name).put(key, value)))
+            await asyncio.sleep(0)
+        self._node.ring.presence.put("clusterkit.store", "")
+        await asyncio.gather(*writes, return_exceptions=True)
 
     async def remove(self, names):
         await self._node.ring.remove(*names)

@@ -5,23 +5,29 @@ import asyncio
 import pytest
 
 from clusterkit.store.replication import handover
-from tests.integration.support.group_workers import SOON, Workers, holds, settled, writing
+from tests.integration.support.group_workers import (
+    TIMEOUT,
+    Workers,
+    continuous_writes,
+    holds_directory,
+    wait_until_replicated,
+)
 from tests.support.nodes import eventually
 
 
 @pytest.fixture
 async def workers(tmp_path, monkeypatch):
-    monkeypatch.setattr(handover, "_SIBLING_DELAY", SOON)
+    monkeypatch.setattr(handover, "_SIBLING_DELAY", TIMEOUT)
     workers = Workers(tmp_path, monkeypatch)
     yield workers
     await workers.aclose()
 
 
 async def test_the_directory_does_not_pass_to_a_worker_that_begins_to_close_a_moment_later(workers):
-    holder, sibling, survivor = [await workers.on(machine, drain_timeout=10 * SOON) for machine in "aab"]
-    async with writing(survivor):
-        await settled(survivor)
-        assert holds(holder)
+    holder, sibling, survivor = [await workers.on(machine, drain_timeout=10 * TIMEOUT) for machine in "aab"]
+    async with continuous_writes(survivor):
+        await wait_until_replicated(survivor)
+        assert holds_directory(holder)
         member = holder.store.backend.service.member
         closing = asyncio.create_task(holder.aclose())
         await eventually(lambda: holder.ring.state_directory.is_leaving)

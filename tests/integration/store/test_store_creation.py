@@ -3,7 +3,7 @@
 import pytest
 
 from tests.integration.store.crowd_app import PER_PROCESS, SIZE
-from tests.integration.support.store_members import members_in
+from tests.integration.support.store_members import member_processes
 
 
 @pytest.mark.long
@@ -11,7 +11,7 @@ from tests.integration.support.store_members import members_in
 async def test_all_first_puts_succeed_in_one_store(tmp_path, monkeypatch, kind):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "group"))
     (written := tmp_path / "written").mkdir()
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         argument = {"seed": members.address("m0") if kind == "seeds" else "", "written": str(written)}
         children = [
             await members.processes.start(f"p{n}", "tests.integration.store.crowd_app:serve", argument | {"process": n})

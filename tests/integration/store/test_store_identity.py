@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from tests.integration.support.group_workers import Workers, contents, holds, settled
-from tests.integration.support.store_members import members_in, unpack_release
+from tests.integration.support.group_workers import Workers, contents, holds_directory, wait_until_replicated
+from tests.integration.support.store_members import member_processes, unpack_release
 from tests.support.nodes import eventually
 
 
@@ -34,19 +34,19 @@ async def test_cloned_machines_become_separate_replicas_and_their_workers_stay_o
         shutil.copytree(tmp_path / "a", tmp_path / machine)
     nodes = [await workers.on(machine) for machine in "bbaac"]
     assert [await node.store("tickets").increment("next") for node in nodes] == [1, 2, 3, 4, 5]
-    await eventually(lambda: len({replica_of(node) for node in nodes if holds(node)}) == 3)
-    await settled(nodes[-1])
+    await eventually(lambda: len({replica_of(node) for node in nodes if holds_directory(node)}) == 3)
+    await wait_until_replicated(nodes[-1])
     holder, waiting = nodes[2:4]
     replica = replica_of(holder)
     await holder.aclose(leave=False)
     await eventually(lambda: replica_of(waiting) == replica)
     assert await contents(waiting) == {"ada": 1}
-    assert ((await settled(waiting)).losses, replica_of(waiting)) == ((), replica)
+    assert ((await wait_until_replicated(waiting)).losses, replica_of(waiting)) == ((), replica)
 
 
 @pytest.mark.slow
 async def test_a_process_that_was_rolled_back_is_replaced_and_no_write_is_lost(tmp_path):
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         for name in "abc":
             await members.start(name, write=True)
         await members.progress()
@@ -72,7 +72,7 @@ async def test_a_process_that_was_rolled_back_is_replaced_and_no_write_is_lost(t
 @pytest.mark.slow
 async def test_files_and_members_of_the_previous_release_work_with_this_one(tmp_path):
     previous = unpack_release("4383212", tmp_path / "previous")
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         for name in "abc":
             await members.start(name, release=previous, write=True)
         for name, release in [("a", None), ("b", None), ("a", previous), ("c", None), ("a", None)]:
@@ -87,7 +87,7 @@ async def test_files_and_members_of_the_previous_release_work_with_this_one(tmp_
 @pytest.mark.slow
 async def test_a_merge_with_a_store_of_the_previous_release_fails_the_status_of_both(tmp_path):
     previous = unpack_release("4383212", tmp_path / "previous")
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         for name, options in [("a", {"release": previous}), ("b", {"expected_machines": 1})]:
             await members.start(name, **options)
             await members.ask(name, "put", "carts", {name: 1})

@@ -168,6 +168,7 @@ async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start:
     )
 
 
+@pytest.mark.slow
 async def test_a_member_with_a_full_disk_gives_up_its_replicas_until_it_restarts(
     start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -11,7 +11,7 @@ from itertools import count, pairwise
 import pytest
 
 from clusterkit.runtime import now
-from tests.integration.support.store_members import members_in
+from tests.integration.support.store_members import member_processes
 
 NAMES = "abcde"
 AUTO_REMOVE = 8.0  # seconds
@@ -141,7 +141,7 @@ class Operator:
 
 
 async def operate(folder, seed, actions):
-    async with members_in(folder, rejoins=True, auto_remove_after=AUTO_REMOVE) as members:
+    async with member_processes(folder, rejoins=True, auto_remove_after=AUTO_REMOVE) as members:
         operator = Operator(members, seed)
         await operator.play(actions(operator))
     silences, writes = operator.outages()

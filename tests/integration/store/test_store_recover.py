@@ -3,7 +3,7 @@
 import pytest
 
 from tests.integration.store.store_app import MISSING
-from tests.integration.support.store_members import members_in
+from tests.integration.support.store_members import member_processes
 from tests.integration.support.terminals import Terminals
 from tests.support.nodes import COOKIE
 
@@ -16,7 +16,7 @@ METRIC = "clusterkit_store_forced_partitions_total"
 @pytest.fixture
 async def members(tmp_path):
     """Member a has the values on its disk, and b and c were killed."""
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         for name in "abc":
             await members.start(name, zone=f"rack-{name}", call_timeout=30.0)
         await members.replicated()

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from tests.integration.store.store_app import MISSING, STORES
-from tests.integration.support.store_members import TIMEOUT, RefusedError, members_in, unpack_release
+from tests.integration.support.store_members import TIMEOUT, RefusedError, member_processes, unpack_release
 
 
 def long(*values):
@@ -47,7 +47,7 @@ async def start_in_turn(members, names, **options):
     ],
 )
 async def test_a_ring_is_upgraded_one_member_at_a_time_under_writes(tmp_path, old, names, kind, how):
-    async with members_in(tmp_path, disk=kind == "disk", actors=True) as members:
+    async with member_processes(tmp_path, disk=kind == "disk", actors=True) as members:
         await start_in_turn(members, names, release=old)
         for name in names:
             await members.ask(name, "write", actors=True)
@@ -73,7 +73,7 @@ async def test_a_ring_is_upgraded_one_member_at_a_time_under_writes(tmp_path, ol
     ],
 )
 async def test_new_members_are_added_before_the_old_ones_are_removed(tmp_path, old, olds, news, kind):
-    async with members_in(tmp_path, disk=kind == "disk", actors=True) as members:
+    async with member_processes(tmp_path, disk=kind == "disk", actors=True) as members:
         await start_in_turn(members, olds, release=old, write=True)
         await members.progress()
         await members.start(*news, write=True)
@@ -89,7 +89,7 @@ async def test_new_members_are_added_before_the_old_ones_are_removed(tmp_path, o
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["disk", "memory"])
 async def test_old_members_join_a_store_of_this_release(tmp_path, old, kind):
-    async with members_in(tmp_path, disk=kind == "disk", actors=True) as members:
+    async with member_processes(tmp_path, disk=kind == "disk", actors=True) as members:
         await start_in_turn(members, "xyz", write=True)
         await members.progress()
         await members.start(*"abc", release=old, write=True)
@@ -106,7 +106,7 @@ async def test_old_members_join_a_store_of_this_release(tmp_path, old, kind):
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["disk", "memory"])
 async def test_large_partitions_are_transferred_in_both_directions(tmp_path, old, kind):
-    async with members_in(tmp_path, disk=kind == "disk") as members:
+    async with member_processes(tmp_path, disk=kind == "disk") as members:
         await members.start("a", release=old, write=True)
         expected = {}
         for store, (number, size) in {"many": (2500, 10), "large": (40, 200_000)}.items():
@@ -123,7 +123,7 @@ async def test_large_partitions_are_transferred_in_both_directions(tmp_path, old
 
 @pytest.mark.slow
 async def test_both_releases_share_watches_fences_expiry_and_the_command_line(tmp_path, old):
-    async with members_in(tmp_path, disk=False, call_timeout=30.0) as members:
+    async with member_processes(tmp_path, disk=False, call_timeout=30.0) as members:
         await members.start("a", "b", release=old)
         await members.start("x", "y")
         await members.replicated()
@@ -169,7 +169,7 @@ async def test_both_releases_share_watches_fences_expiry_and_the_command_line(tm
     ],
 )
 async def test_directories_of_old_members_open_whole_in_any_order(tmp_path, old, how, order):
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         await write_and_stop(members, old, sorted(order), how)
         for name in order:
             await members.start(name, call_timeout=1.0)
@@ -178,6 +178,24 @@ async def test_directories_of_old_members_open_whole_in_any_order(tmp_path, old,
             await members.ask(name, "write")
         await members.progress()
         await members.check_all()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["leave", "kill"])
+async def test_partitions_that_the_last_old_member_created_while_it_left_are_usable(tmp_path, old, how):
+    """Release 0.1 gives such a partition an empty replica set."""
+    early, late = {"early": 1}, {f"late {number}": number for number in range(30)}
+    async with member_processes(tmp_path) as members:
+        await members.start("a", release=old, call_timeout=3.0)
+        await members.until(bool, "a", "put", "numbers", early)
+        await members.ask("a", "put_while_leaving", "numbers", late)
+        await members.stop("a", how=how)
+        await members.start("a")
+        await members.replicated()
+        assert early.items() <= (await members.ask("a", "items", "numbers")).items()
+        assert await members.ask("a", "put", "numbers", late)
+        assert await members.ask("a", "items", "numbers") == early | late
+        assert members.events() == []
 
 
 async def write_and_stop(members, old, names, how):
@@ -209,7 +227,7 @@ async def check_nothing_is_missing(members, name):
 @pytest.mark.long
 @pytest.mark.parametrize(("how", "absent"), [("kill", "a"), ("kill", "c"), ("stay", "b"), ("leave", "a")])
 async def test_a_quorum_of_old_directories_works_without_the_third(tmp_path, old, how, absent):
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         await write_and_stop(members, old, "abc", how)
         await members.start(*(name for name in "abc" if name != absent), write=True)
         await members.progress()
@@ -222,7 +240,7 @@ async def test_a_quorum_of_old_directories_works_without_the_third(tmp_path, old
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["leave", "stay", "kill"])
 async def test_old_directories_that_are_opened_alone_first_form_one_store(tmp_path, old, how):
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         await write_and_stop(members, old, "abc", how)
         for name in "abc":
             await members.start(name, call_timeout=1.0)
@@ -236,7 +254,7 @@ async def test_old_directories_that_are_opened_alone_first_form_one_store(tmp_pa
 @pytest.mark.parametrize(("storeless", "others"), [("pq", "x"), long("p", "xyz"), long("pqr", "xy")])
 async def test_members_without_stores_do_not_hinder_the_others(tmp_path, storeless, others):
     release = unpack_release("02fea87", tmp_path / "release")
-    async with members_in(tmp_path) as members:
+    async with member_processes(tmp_path) as members:
         for name in storeless:
             argument = {"address": f"{name}@{members.address(name)}", "app": None, "ring": "store"}
             argument["seeds"] = members.seeds(name)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.support.store_members import members_in, unpack_release
+from tests.integration.support.store_members import member_processes, unpack_release
 
 KEYS = [f"key {number}" for number in range(30)]
 
@@ -11,7 +11,7 @@ KEYS = [f"key {number}" for number in range(30)]
 async def test_each_watcher_gets_each_change_once_while_leaders_move(tmp_path):
     previous = unpack_release("4383212", tmp_path / "previous")
     watched = {"old": KEYS, "new": KEYS, "single": KEYS[:10]}
-    async with members_in(tmp_path, disk=False) as members:
+    async with member_processes(tmp_path, disk=False) as members:
         for name, release in [("old", previous), ("new", None), ("single", None), ("leaving", previous)]:
             await members.start(name, release=release)
         await members.ask("old", "put", "numbers", dict.fromkeys(KEYS, 0))

@@ -13,7 +13,7 @@ from clusterkit.errors import StoreError, UsageError
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import pack
 from clusterkit.store.table import Record
-from tests.support.races import opened_when_missed
+from tests.support.races import created_after_exists_check
 
 SAMPLE = Path(__file__).parent / "samples" / "format_1.sqlite"
 ADA = Record(pack({"pears": 2}), 1)
@@ -163,7 +163,10 @@ def test_missing_file_is_not_recreated_while_its_wal_exists(path: Path) -> None:
 
 
 def test_concurrently_created_file_is_reported_as_in_use(path: Path) -> None:
-    with opened_when_missed(path, lambda: StoreFile.open(path)), pytest.raises(StoreError, match="is already open"):
+    with (
+        created_after_exists_check(path, lambda: StoreFile.open(path)),
+        pytest.raises(StoreError, match="is already open"),
+    ):
         StoreFile.open(path)
 
 

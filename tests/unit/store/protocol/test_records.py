@@ -1,11 +1,12 @@
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.protocol.entries import Change, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term
 from clusterkit.store.protocol.records import (
     change_of,
     join_rows,
@@ -14,9 +15,10 @@ from clusterkit.store.protocol.records import (
     record_of,
     records_in,
     unpack_rows,
+    unpack_saved_status,
     unpack_status,
 )
-from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.wire.messages import pack
 from clusterkit.wire.payload import decode, encode
 from clusterkit.wire.signatures import UNTYPED
@@ -86,6 +88,23 @@ def test_configuration_change_survives_encoding(
 @given(st.builds(ReplicaStatus, terms, st.builds(LogPosition, terms, stamps), sets, clocks))
 def test_replica_status_survives_encoding(status: ReplicaStatus) -> None:
     assert unpack_status(pack_status(status)) == status
+
+
+def test_an_empty_replica_set_of_the_first_release_is_read_as_its_leader_alone():
+    status = ReplicaStatus(FIRST, LogPosition(FIRST, 7), ((),), VectorClock())
+    assert unpack_status(pack_status(status)) == status._replace(sets=(("a/1",),))
+    assert unpack_saved_status(pack_status(status)) == status._replace(sets=(("a/1",),))
+
+
+def test_the_saved_tombstone_of_a_partition_that_never_had_voters_is_a_new_replica():
+    tombstone = ReplicaStatus(FIRST, LogPosition(NO_TERM, 0), ((),), VectorClock({"x": 7}))
+    assert unpack_saved_status(pack_status(tombstone)) == Replica().status
+
+
+@pytest.mark.parametrize(("voters", "earlier"), [((), {"w": 3}), (("a/1",), {})])
+def test_the_saved_tombstone_of_a_partition_that_has_had_voters_stays(voters, earlier):
+    tombstone = ReplicaStatus(FIRST, LogPosition(NO_TERM, 0), (voters,), VectorClock({"x": 7} | earlier))
+    assert unpack_saved_status(pack_status(tombstone)) == tombstone._replace(sets=(("a/1",),))
 
 
 def test_flat_records_are_cut_into_their_fields() -> None:
