@@ -1,4 +1,4 @@
-"""Certificates for tests, as contexts and as files. What one `Authority` issues, no other trusts."""
+"""Test certificates, as SSL contexts and as files. Separate `Authority` objects do not trust each other."""
 
 import ssl
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ import trustme
 from clusterkit.transport.tls import TLS
 
 NAMELESS = ("nobody@example.org",)
-"""The subject of a certificate that names no host: an address for mail, since the list may not be empty."""
+"""The subject of a certificate that names no host. It is an email address, because the list may not be empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,24 +22,24 @@ class Files:
 
     @property
     def options(self) -> list[str]:
-        """As the command line takes them."""
+        """The files as command-line options."""
         return ["--tls-cert", str(self.certificate), "--tls-key", str(self.key), "--tls-ca", str(self.authority)]
 
     @property
     def environment(self) -> dict[str, str]:
-        """As the environment gives them."""
+        """The files as environment variables."""
         values = (self.certificate, self.key, self.authority)
         return {f"CLUSTERKIT_TLS_{name}": str(value) for name, value in zip(("CERT", "KEY", "CA"), values, strict=True)}
 
 
 class Authority:
-    """An authority of its own."""
+    """A new, independent certificate authority."""
 
     def __init__(self) -> None:
         self._ca = trustme.CA()
 
     def files(self, folder: Path, *names: str) -> Files:
-        """Write a certificate for ``names``, and what belongs to it, into ``folder``."""
+        """Write a certificate for ``names``, its key and the authority's certificate into ``folder``."""
         files = Files(folder / "cert.pem", folder / "key.pem", folder / "ca.pem")
         own = self._ca.issue_cert(*(names or NAMELESS))
         files.certificate.write_bytes(b"".join(each.bytes() for each in own.cert_chain_pems))
@@ -56,7 +56,7 @@ class Authority:
         most: ssl.TLSVersion = ssl.TLSVersion.MAXIMUM_SUPPORTED,
         verify_names: bool = True,
     ) -> TLS:
-        """Contexts that show a certificate for ``names`` (none: one without a name)."""
+        """Return TLS contexts that present a certificate for ``names``, or one without a host name if there are none."""
         server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         own = self._ca.issue_cert(*(names or NAMELESS))
         for context in (server, client):

@@ -1,4 +1,4 @@
-"""What many tests need: a cookie, nodes on loopback, quick timers."""
+"""Shared pytest setup: a clean environment, faster collection, and the `start_node` fixture."""
 
 import gc
 import os
@@ -11,6 +11,12 @@ from contextlib import AsyncExitStack, suppress
 from importlib import import_module
 from pathlib import Path
 
+# Tests start hundreds of Python processes: without bytecode each of them compiles the package again.
+# This comes before the other imports, so that the workers find those compiled too.
+# ruff: noqa: E402
+sys.dont_write_bytecode = False
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
 import pytest
 from hypothesis import HealthCheck, settings
 
@@ -21,16 +27,12 @@ __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
 pytest_plugins = ["tests.support.selection"]
 
-os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # whoever runs the tests may have a current context
-for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # and settings, which each node reads
+os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved CLI contexts
+for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
     if not _variable.startswith("CLUSTERKIT_TEST_"):
         del os.environ[_variable]
 
-# Tests start hundreds of Python processes: without bytecode each of them compiles the package again.
-sys.dont_write_bytecode = False
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-
-# Ctrl-C is ignored by what a script runs in the background, and by all that it starts: tests send it to their programs.
+# Background jobs of a shell script ignore SIGINT, and their children inherit that. Tests need to send it to programs.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # by nohup; programs do not inherit a handler
@@ -52,6 +54,17 @@ def pytest_xdist_auto_num_workers() -> int:
     return (os.cpu_count() or 1) + 4
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Give each worker a session of its own, unless the tests were started with a lowered priority.
+
+    Linux shares the processor equally between sessions, and most child processes have their own. In one session, all
+    workers together would get as much as one child, and their nodes and proxies would stall for seconds.
+    """
+    if hasattr(config, "workerinput") and os.nice(0) <= 0:
+        with suppress(PermissionError):  # it leads a process group already
+            os.setsid()
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection(session: pytest.Session) -> None:
     """Let each worker import a share of the test files first, and then those that the others have compiled.
@@ -60,7 +73,7 @@ def pytest_collection(session: pytest.Session) -> None:
     """
     if not hasattr(session.config, "workerinput"):
         return
-    gc.disable()  # what is collected stays: each look through it would be in vain
+    gc.disable()  # collected tests stay alive, so garbage collection would only waste time
     count, me = session.config.workerinput["workercount"], session.config.workerinput["workerid"]
     folders = [Path(argument) for argument in session.config.args if Path(argument).is_dir()]
     files = sorted(file.resolve() for folder in folders for file in folder.rglob("test_*.py"))
@@ -77,7 +90,7 @@ def pytest_collection(session: pytest.Session) -> None:
 def pytest_collection_finish() -> None:
     """Let the garbage collector work again, but not on the collected tests.
 
-    A look through all of them stops the loop for seconds on a busy machine: other nodes would take this one for down.
+    Scanning them blocks the event loop for seconds on a busy machine, and other nodes would declare this one down.
     """
     gc.freeze()
     gc.enable()

@@ -1,4 +1,4 @@
-"""Eager tasks for all Pythons: `asyncio.eager_task_factory` is there from 3.12 on."""
+"""Eager tasks for all supported Python versions. `asyncio.eager_task_factory` needs Python 3.12."""
 
 import asyncio
 import types
@@ -8,7 +8,7 @@ from typing import Any
 
 
 def eager_task_factory(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any], **options: Any) -> Any:
-    """Begin a task at once, inside of ``create_task``."""
+    """Start a task immediately, inside ``create_task``."""
     if hasattr(asyncio, "eager_task_factory"):
         return asyncio.eager_task_factory(loop, work, **options)
     if not loop.is_running():
@@ -43,7 +43,7 @@ def _begin(work: Coroutine[Any, Any, Any], first: list[Any]) -> None:
 
 @types.coroutine
 def _go_on(work: Coroutine[Any, Any, Any], first: list[Any]) -> Generator[Any, Any, Any]:
-    """Go on with a coroutine that has begun."""
+    """Resume a coroutine whose first step has already run."""
     how, what = first.pop()
     if how == "returned":
         return what

@@ -25,7 +25,7 @@ from clusterkit.locks.lock import Lock
 from clusterkit.locks.registers import Versioned
 from clusterkit.testing.loop import SimulationLoop
 from clusterkit.testing.machine import Machine, here
-from tests.support.lock_checker import SIZES, Access, Event, Recorded
+from tests.support.lock_checker import SIZES, Access, Event, RecordingRegisters
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -196,7 +196,7 @@ class World:
 
     async def _live(self, life: Life) -> None:
         registers = self.place.registers(life.name, life.channel, self.dead)
-        registers = Recorded(registers, f"{life.name}{len(self.former)}", self.tick, self.note_access)
+        registers = RecordingRegisters(registers, f"{life.name}{len(self.former)}", self.tick, self.note_access)
         client = life.client = LockClient(life.name, registers, self._notify, lease=LEASE, timeout=TIMEOUT)
         owner, chance = Owner(client), random.Random(f"{self.loop.seed}:{life.name}:{len(self.former)}")
         for lock, size in SIZES.items():

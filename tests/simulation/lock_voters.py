@@ -20,7 +20,7 @@ from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot, parse_vote
 from tests.simulation.lock_histories import LEASE, Channel, DriftingLoop, World
-from tests.support.lock_checker import Recorded
+from tests.support.lock_checker import RecordingRegisters
 
 NAMES = ("x", "y", "z")
 DOWN = 2 * LEASE
@@ -100,14 +100,14 @@ class Voters:
         name, *others = self.chance.sample(NAMES, 3)
         key = f"quiet/{world.tick()}"
         first = Versioned(self.chance.choice([0, 9]), None)  # a change of a wrong version leaves only a promise
-        known: dict[Recorded, Versioned] = {}
+        known: dict[RecordingRegisters, Versioned] = {}
         channel = Channel(self.loop, self.chance)
         channel.is_faulty = False
         for order in ([name, *others], [name, *others[::-1]]):
             registers = self.registers("p", channel, set(), order)
-            known[Recorded(registers, f"p{world.tick()}", world.tick, world.note_access)] = first
+            known[RecordingRegisters(registers, f"p{world.tick()}", world.tick, world.note_access)] = first
 
-        async def change(proposer: Recorded) -> None:
+        async def change(proposer: RecordingRegisters) -> None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(0.2):
                     _, known[proposer] = await proposer.change(key, known[proposer], b"%d" % world.tick(), durable=True)

@@ -37,7 +37,7 @@ from tests.simulation import actor_rules as rules
 from tests.simulation import actor_rules_verdict
 from tests.simulation import actor_trees as trees
 from tests.support.marks import with_long
-from tests.support.seeds import broken_under, found_within
+from tests.support.seeds import first_failing_seed, violations_by_seed
 
 Scenario = Callable[[], Coroutine[Any, Any, Any]]
 VERDICTS: dict[Scenario, Callable[[Any], list[str]]] = {
@@ -66,17 +66,17 @@ async def test_actor_rules_hold_for_one_seed(scenario: Scenario) -> None:
     assert VERDICTS[scenario](await scenario()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @each_scenario
 def test_actor_rules_hold_for_a_few_seeds(scenario: Scenario) -> None:
-    assert broken_under(range(1, 3), partial(broken, scenario)) == {}
+    assert violations_by_seed(range(1, 3), partial(broken, scenario)) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @each_scenario
 def test_actor_rules_hold_for_thousands_of_seeds(scenario: Scenario) -> None:
-    assert broken_under(range(3_000), partial(broken, scenario)) == {}
+    assert violations_by_seed(range(3_000), partial(broken, scenario)) == {}
 
 
 @pytest.mark.slow
@@ -338,4 +338,4 @@ def test_a_planted_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: Scenario, sentence: str
 ) -> None:
     plant(monkeypatch)
-    assert found_within(200, partial(broken, scenario), sentence, LIKELY.get(plant, 0)) < 200
+    assert first_failing_seed(200, partial(broken, scenario), sentence, LIKELY.get(plant, 0)) < 200

@@ -8,7 +8,7 @@ from clusterkit import Exit, GenServer, MemberDown, MemberUp, Ref, call
 from clusterkit.testing import SimCluster
 
 simulated = pytest.mark.simulation(seeds=3)
-PATIENCE = 60.0  # seconds of virtual time
+TIMEOUT = 60.0  # seconds of virtual time
 
 
 class Partner(GenServer):
@@ -53,14 +53,14 @@ async def test_a_link_restored_after_a_network_split_delivers_the_exit_reason() 
         await ref.call(Partner.tie, "b")
         await sim.settle()
         sim.world.partition({"a"}, {"b", "c"})
-        told = await asyncio.wait_for(mine.told.get(), PATIENCE)
+        told = await asyncio.wait_for(mine.told.get(), TIMEOUT)
         assert told.reason == "noconnection"
         sim.world.heal()
         await sim.settle()
         await ref.call(Partner.tie, "b")
         await sim.settle()
         await sim.run("b", sim["b"].stop(other, "enough"))
-        told = await asyncio.wait_for(mine.told.get(), PATIENCE)
+        told = await asyncio.wait_for(mine.told.get(), TIMEOUT)
         assert told.reason == "enough"
         assert mine.told.empty()
 
@@ -96,7 +96,7 @@ class Watcher(GenServer):
     async def news(self, kind: type[MemberUp | MemberDown], name: str) -> int:
         """Wait for a member event, and return the incarnation that it is about."""
         while True:
-            event = await asyncio.wait_for(self.told.get(), PATIENCE)
+            event = await asyncio.wait_for(self.told.get(), TIMEOUT)
             if type(event) is kind and event.member.node.name == name:
                 return event.member.node.incarnation
 
@@ -115,5 +115,5 @@ async def test_a_node_monitor_receives_member_down_and_member_up_events() -> Non
         assert watcher.told.empty()
         await sim.run("a", sim["a"].stop(ref))
         sim.crash("c")
-        await asyncio.sleep(PATIENCE)
+        await asyncio.sleep(TIMEOUT)
         assert watcher.told.empty()

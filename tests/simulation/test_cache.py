@@ -24,7 +24,7 @@ from tests.simulation import cache_scenarios as scenes
 from tests.simulation.cache_histories import broken_promises
 from tests.simulation.cache_rules import Caches, caches_under_faults
 from tests.support.marks import long
-from tests.support.seeds import broken_under, found_within
+from tests.support.seeds import first_failing_seed, violations_by_seed
 
 SEEDS = 10
 """Every fault that is found by chance is found within them."""
@@ -57,13 +57,13 @@ async def test_cache_rules_hold_for_one_seed() -> None:
 
 @pytest.mark.slow
 def test_cache_rules_hold_for_a_few_seeds() -> None:
-    assert broken_under(range(EVERY_RUN), broken) == {}
+    assert violations_by_seed(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_cache_rules_hold_for_thousands_of_seeds() -> None:
-    assert broken_under(range(3_000), broken) == {}
+    assert violations_by_seed(range(3_000), broken) == {}
 
 
 @pytest.mark.slow
@@ -340,7 +340,10 @@ BY_HAND: list[tuple[Plant, Scene]] = [
 )
 def test_random_runs_find_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)
-    assert found_within(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence) < SEEDS
+    assert (
+        first_failing_seed(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence)
+        < SEEDS
+    )
 
 
 @pytest.mark.slow

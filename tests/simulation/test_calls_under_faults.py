@@ -13,7 +13,7 @@ import pytest
 from clusterkit.kernel.calls import Call
 from clusterkit.testing import simulate
 from tests.simulation.calls_under_faults import CALLERS, CALLS, broken_promises, calls_under_faults
-from tests.support.seeds import broken_under, found_within
+from tests.support.seeds import first_failing_seed, violations_by_seed
 
 SEEDS = 20
 """Every fault below is found within them."""
@@ -34,13 +34,13 @@ def broken(seed: int) -> list[str]:
 
 @pytest.mark.slow
 def test_call_guarantees_hold_for_a_few_seeds() -> None:
-    assert broken_under(range(EVERY_RUN), broken) == {}
+    assert violations_by_seed(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_call_guarantees_hold_for_many_seeds() -> None:
-    assert broken_under(range(5_000), broken) == {}
+    assert violations_by_seed(range(5_000), broken) == {}
 
 
 @pytest.mark.slow
@@ -85,4 +85,4 @@ def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
 )
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, method: str, fault: Plant, sentence: str) -> None:
     monkeypatch.setattr(Call, method, fault)
-    assert found_within(SEEDS, broken, sentence) < SEEDS
+    assert first_failing_seed(SEEDS, broken, sentence) < SEEDS

@@ -63,6 +63,7 @@ async def test_a_backlog_larger_than_the_mailbox_arrives_before_later_messages(h
         assert (lines, dead, b.stats()["dead_letters"]) == (list(range(3_001)), [], 0)
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_steady_sender_loses_only_what_is_reported(how: str, seed: int) -> None:

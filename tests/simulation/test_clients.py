@@ -42,7 +42,7 @@ from clusterkit.testing.machine import Machine
 from clusterkit.testing.sim_cluster import COOKIE
 from clusterkit.wire import message_types, payload
 from clusterkit.wire.proof import Role
-from tests.support.carts import Cart, key_on, ring_of
+from tests.support.carts import Cart, actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation
 
@@ -89,7 +89,7 @@ def client_of(sim, *members, cookie=COOKIE):
 @asynccontextmanager
 async def shop_with_client(names="abc"):
     """A ring, and a client that is connected to its member a."""
-    async with ring_of(Cart, names) as sim, client_of(sim) as shop:
+    async with actor_ring(Cart, names) as sim, client_of(sim) as shop:
         yield sim, shop
 
 
@@ -193,7 +193,7 @@ async def test_a_client_subscription_applies_its_limit_and_overflow_policy():
 
 
 async def test_closing_sends_what_is_queued_and_ends_readers():
-    async with ring_of(Cart) as sim, sim["b"].topic("news").subscribe() as theirs:
+    async with actor_ring(Cart) as sim, sim["b"].topic("news").subscribe() as theirs:
         async with client_of(sim) as shop:
             mine, changes = (
                 await shop.topic("other").subscribe().__aenter__(),
@@ -250,12 +250,13 @@ async def test_a_call_is_not_repeated_when_its_member_dies():
 
 async def test_a_member_that_stops_fails_no_request():
     async with shop_with_client() as (sim, shop):
-        ada = shop.actors(Cart)[key_on(sim["b"].actors(Cart), "b")]
+        ada = shop.actors(Cart)[key_owned_by(sim["b"].actors(Cart), "b")]
         stopping = asyncio.create_task(sim.stop("a"))
         assert [await ada.add("pear", 0.05) for _ in range(40)] == list(range(1, 41))
         await stopping
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("delay", [0.0005, 0.0015, 0.0025, 0.0035, 0.0045, 0.0055, 0.0065, 0.0075, 0.0085])
 @pytest.mark.parametrize("how", ["kill", "power failure"])
 async def test_an_increment_counts_once_wherever_its_member_dies(how, delay):
@@ -319,7 +320,7 @@ async def test_a_client_that_is_cut_off_loses_its_lock_before_another_gets_it():
 
 
 async def test_clients_hand_over_a_lock_without_waiting_for_the_next_poll():
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
 
         async def work(member):
             async with client_of(sim, member) as shop:
@@ -337,7 +338,7 @@ async def test_clients_hand_over_a_lock_without_waiting_for_the_next_poll():
 
 
 async def test_connecting_names_the_cause_of_a_failure():
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         sim.crash("c", reset=True)
         del sim["a"].kernel.inbound.handlers[GATEWAY]  # as in an earlier release
         with pytest.raises(NodeDown, match=sim.address("c")):
@@ -373,7 +374,7 @@ async def test_invalid_arguments_are_refused_before_connecting(target, settings)
 
 async def test_a_stopped_client_holds_little_memory_and_then_none(monkeypatch):
     monkeypatch.setattr(streams, "_MAX_QUEUED", 100_000)
-    async with ring_of(Cart, "ab") as sim:
+    async with actor_ring(Cart, "ab") as sim:
         machine, subscribed, received = Machine("script", 0.0), asyncio.Event(), []
 
         async def script():

@@ -81,6 +81,7 @@ def states(answer):
     return {member["name"]: member["state"] for member in answer["cluster"]["data"]["members"]}
 
 
+@pytest.mark.slow
 async def test_the_views_show_what_the_program_does():
     async with SimCluster(4, app=main) as sim, tab_of(clusterkit.dashboard.app(sim["a"], authorize=anyone)) as tab:
         node = sim["b"]
@@ -121,6 +122,7 @@ async def test_the_views_show_what_the_program_does():
         assert (stuck["key"], stuck["handler"]) == ("bob", "hang")
 
 
+@pytest.mark.slow
 async def test_a_partition_that_is_being_created_is_not_shown_as_unavailable():
     async def write(store):
         for number in range(100):

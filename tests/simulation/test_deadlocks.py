@@ -10,7 +10,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.deadlocks import WAITERS
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster
-from tests.support.carts import key_on, ring_of
+from tests.support.carts import actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation(seed=1)
 
@@ -37,12 +37,13 @@ async def outcomes(*calls: Any) -> list[str]:
     return sorted(result if isinstance(result, str) else type(result).__name__ for result in results)
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("members", ["aa", "ab", "abc", "abcabcab"])
 @pytest.mark.parametrize("detours", [False, True])
 async def test_exactly_one_call_of_a_cycle_is_refused_and_the_others_succeed(members: str, detours: bool) -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account).with_(timeout=1)
-        keys = [key_on(accounts, member, f"k{number}") for number, member in enumerate(members)]
+        keys = [key_owned_by(accounts, member, f"k{number}") for number, member in enumerate(members)]
         paths = [[f"via {key}", key] if detours else [key] for key in [*keys[1:], keys[0]]]
         results = await outcomes(*(accounts[key].relay(path, 0.2) for key, path in zip(keys, paths, strict=True)))
         assert results == ["CallCycle"] + ["done"] * (len(keys) - 1)
@@ -51,9 +52,9 @@ async def test_exactly_one_call_of_a_cycle_is_refused_and_the_others_succeed(mem
 
 @pytest.mark.parametrize("owner", "ab")
 async def test_a_cycle_through_the_init_of_a_key(owner: str) -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account).with_(timeout=1)
-        key = key_on(accounts, owner)
+        key = key_owned_by(accounts, owner)
         with pytest.raises(CallCycle):
             await accounts[key].relay([f"child of {key}"])
         assert await accounts[f"child of {key}"].relay([]) == "done"
@@ -77,7 +78,7 @@ async def test_a_cycle_through_the_terminate_of_a_key() -> None:
                 await asyncio.sleep(0.1)
                 seen.extend(await outcomes(*(self.node.actors(Guest)[key].greet() for key in ("host", self.key))))
 
-    async with ring_of(Guest) as sim:
+    async with actor_ring(Guest) as sim:
         guests = sim["a"].actors(Guest).with_(timeout=2)
         await guests["ada"].leave()
         assert await guests["host"].greet("ada") == "done"
@@ -138,7 +139,7 @@ async def test_a_concurrent_handler_skips_the_queue_instead_of_being_refused_as_
 
 
 async def test_a_queue_behind_a_slow_handler_is_no_cycle() -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account)
         line = [accounts[f"k{number}"].relay([f"k{number - 1}"], 0.1) for number in range(1, 12)]
         assert await outcomes(accounts["k0"].relay([], 3), *line) == ["done"] * 12
@@ -146,16 +147,21 @@ async def test_a_queue_behind_a_slow_handler_is_no_cycle() -> None:
 
 @pytest.mark.parametrize("owner", "ab")
 async def test_a_handler_that_has_given_up_its_call_is_in_no_cycle(owner: str) -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account)
-        ada, bob, eve = key_on(accounts, "a", "ada"), key_on(accounts, owner, "bob"), key_on(accounts, "c", "eve")
+        ada, bob, eve = (
+            key_owned_by(accounts, "a", "ada"),
+            key_owned_by(accounts, owner, "bob"),
+            key_owned_by(accounts, "c", "eve"),
+        )
         _, *results = await asyncio.gather(accounts[ada].give_up_on([bob, eve]), accounts[eve].relay([ada], 0.2))
         assert (results, sum(node.stats()["cycles"] for node in sim.running)) == (["done"], 0)
 
 
+@pytest.mark.half_long
 @pytest.mark.simulation(seeds=3)
 async def test_random_transfers_never_time_out() -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         chance, keys = rng("transfers"), [f"k{number}" for number in range(8)]
         accounts = sim["a"].actors(Account).with_(timeout=30)
         paths = [chance.sample(keys, chance.choice([2, 3])) for _ in range(40)]
@@ -164,14 +170,14 @@ async def test_random_transfers_never_time_out() -> None:
 
 
 async def test_a_member_that_does_not_answer_leaves_the_cycle_to_its_timeout() -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account).with_(timeout=1)
         with pytest.raises(TypeError, match="list of turns"):
             await sim["a"].kernel.call(Address(sim["b"].id, WAITERS), "", (7,), {}, 1)
         assert await sim["a"].kernel.call(Address(sim["b"].id, WAITERS), "", (["odd", "b/1/9:9/x"],), {}, 1) == [[], []]
         for node in sim.running:
             del node.kernel.inbound.handlers[WAITERS]
-        ada, bob = key_on(accounts, "a"), key_on(accounts, "b")
+        ada, bob = key_owned_by(accounts, "a"), key_owned_by(accounts, "b")
         results = await outcomes(accounts[ada].relay([bob], 0.1), accounts[bob].relay([ada], 0.1))
         assert set(results) <= {CallTimeout.__name__, "done"}
         assert [node.stats()["dead_letters"] for node in sim.running] == [0, 0, 0]

@@ -139,6 +139,7 @@ def stalls(
     return watchers
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.5, long(1.0), long(1.5), long(2.0), long(2.5), 3.0])
 @pytest.mark.parametrize(("count", "share"), [(2, 0.5), (3, 0.3), (8, 0.1), (8, 0.3), (32, 0.1)])
@@ -172,6 +173,7 @@ def awoken(seed: int, guards: LivenessSafeguards = ALL_ON, seconds: float = 1.2,
     return [f"{each.target} accused by the stalled one" for each in watchers.accused_by("n000")]
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [long(0.2), long(0.5), 0.9, long(1.5), 2.5, 5.0])
 @pytest.mark.parametrize("backlog", [0.0, 0.8])
@@ -217,6 +219,7 @@ def lossy(count: int, loss: float, seed: int, guards: LivenessSafeguards = ALL_O
     return [*verdict(watchers), *([] if watchers.all_alive() else [f"at last: {watchers.beliefs()}"])]
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.05, 0.2, 0.5])
 @pytest.mark.parametrize("count", [3, 8, long(32)])

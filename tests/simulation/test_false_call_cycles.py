@@ -9,7 +9,7 @@ import pytest
 from clusterkit import CallCycle, CallTimeout, GenServer, call, deadline
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
-from tests.support.carts import key_on, ring_of
+from tests.support.carts import actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation(seed=1)
 
@@ -138,9 +138,9 @@ class Account(GenServer):
 
 
 async def test_an_actor_by_key_with_a_short_timeout_is_not_part_of_a_deadlock() -> None:
-    async with ring_of(Account) as sim:
+    async with actor_ring(Account) as sim:
         accounts = sim["a"].actors(Account)
-        ada, bob = key_on(accounts, "a", "ada"), key_on(accounts, "b", "bob")
+        ada, bob = key_owned_by(accounts, "a", "ada"), key_owned_by(accounts, "b", "bob")
         assert await asyncio.gather(accounts[ada].try_to_pay(bob), accounts[bob].pay(ada)) == ["tried", "paid"]
 
 

@@ -78,6 +78,8 @@ async def unwoken_parents():
         return [parent for parent, is_awake in zip(parents, woken, strict=True) if not is_awake]
 
 
+@pytest.mark.slow
+@pytest.mark.half_long
 @pytest.mark.simulation(seeds=3)
 async def test_no_wake_up_is_lost():
     assert await unwoken_parents() == []

@@ -31,6 +31,7 @@ def _no_crashes(caplog):
     assert [record.getMessage() for record in caplog.get_records("call") if record.exc_info] == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_no_crashes")
 @pytest.mark.simulation(limit=LIMIT)
 async def test_job_guarantees_hold_for_one_seed():

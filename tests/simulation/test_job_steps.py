@@ -381,6 +381,7 @@ async def test_cancelling_reaches_grandchildren_and_retry_brings_them_back():
         assert await states(jobs, tree) == {"done": 15}
 
 
+@pytest.mark.slow
 async def test_cancelling_while_children_are_being_added():
     @job
     async def wide() -> None:

@@ -70,6 +70,7 @@ async def test_jobs_are_type_checked_ordered_deduplicated_and_expire():
             await handles[0].result()
 
 
+@pytest.mark.slow
 @simulation
 async def test_failed_timed_out_and_cancelled_jobs_can_be_managed_by_admin_requests():
     @job(retries=2)
@@ -99,6 +100,7 @@ async def test_failed_timed_out_and_cancelled_jobs_can_be_managed_by_admin_reque
         assert (await answer_jobs(node, "cancel", {}))["changed"] == 1
 
 
+@pytest.mark.half_long
 @pytest.mark.simulation(seeds=2)
 @pytest.mark.parametrize(("fault", "attempt"), [("kill", 2), ("pause", 2), ("stop", 1)])
 async def test_a_job_moves_when_its_worker_is_gone(fault, attempt):

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from clusterkit import GenServer, NotSaved, call
-from tests.support.carts import Cart, key_on, ring_of
+from tests.support.carts import Cart, actor_ring, key_owned_by
 from tests.unit.keyed.releases import record
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -23,9 +23,9 @@ class Lingering(Cart):
 
 @pytest.mark.parametrize("hangs", ["terminate", "handler"])
 async def test_an_actor_that_hangs_while_its_node_closes_has_saved(hangs: str) -> None:
-    async with ring_of(Lingering, "abcz", save="after") as sim:
+    async with actor_ring(Lingering, "abcz", save="after") as sim:
         carts = sim["z"].actors(Lingering)
-        cart = carts[key_on(carts, "b")]
+        cart = carts[key_owned_by(carts, "b")]
         await cart.add("pear")
         if hangs == "handler":
             await cart.drop_in("fig", 600)
@@ -35,9 +35,9 @@ async def test_an_actor_that_hangs_while_its_node_closes_has_saved(hangs: str) -
 
 
 async def test_save_after_does_not_wait_for_a_slow_handler() -> None:
-    async with ring_of(Cart, "abcz", save="after") as sim:
+    async with actor_ring(Cart, "abcz", save="after") as sim:
         carts = sim["z"].actors(Cart)
-        cart = carts[key_on(carts, "b")]
+        cart = carts[key_owned_by(carts, "b")]
         await cart.add("pear")
         await cart.drop_in("fig", 600)
         await asyncio.sleep(1)
@@ -48,7 +48,7 @@ async def test_save_after_does_not_wait_for_a_slow_handler() -> None:
 
 @pytest.mark.parametrize(("then", "error"), [("crash", ZeroDivisionError), ("spoil", NotSaved), ("grow", NotSaved)])
 async def test_save_after_keeps_what_was_answered_before_a_failure(then: str, error: type[Exception]) -> None:
-    async with ring_of(Cart, save="after") as sim:
+    async with actor_ring(Cart, save="after") as sim:
         cart = sim["a"].actors(Cart)["ada"]
         await cart.add("pear")
         with pytest.raises(error):
@@ -57,7 +57,7 @@ async def test_save_after_keeps_what_was_answered_before_a_failure(then: str, er
 
 
 async def test_possible_loss_of_changes_to_a_large_busy_state_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    async with ring_of(Cart, "a", save="after") as sim:
+    async with actor_ring(Cart, "a", save="after") as sim:
         cart = sim["a"].actors(Cart)["ada"]
         await cart.keep(bytes(100_000))
         await cart.add("pear")
@@ -76,7 +76,7 @@ async def test_a_change_of_the_time_zone_alone_is_saved() -> None:
             former, self.at = self.at, self.at.astimezone(ZoneInfo(zone))
             return str(former.tzinfo)
 
-    async with ring_of(Clock, "a", idle_timeout=1) as sim:
+    async with actor_ring(Clock, "a", idle_timeout=1) as sim:
         for former, zone in (("UTC", "Europe/Paris"), ("Europe/Paris", "Europe/Rome"), ("Europe/Rome", "UTC")):
             assert await sim["a"].actors(Clock)["ada"].move(zone) == former
             await asyncio.sleep(2)
@@ -101,7 +101,7 @@ async def test_the_default_of_a_new_nested_field_is_saved_before_anybody_sees_it
 
         return Order
 
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         await sim["a"].actors(release(record("dataclass", sku=(str, ""))))["7"].first()
         await sim.stop("a")
         order = sim["b"].actors(release(Line), idle_timeout=1)["7"]
@@ -111,5 +111,5 @@ async def test_the_default_of_a_new_nested_field_is_saved_before_anybody_sees_it
 
 
 async def test_a_field_with_the_name_of_a_method_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    async with ring_of(type("Post", (Cart,), {"__annotations__": {"link": str}}), "a"):
+    async with actor_ring(type("Post", (Cart,), {"__annotations__": {"link": str}}), "a"):
         assert "Post.link is not saved" in caplog.text

@@ -11,7 +11,7 @@ from clusterkit import AlarmInfo, DeadLetter, GenServer, StateUnreadable, TimerF
 from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.status_rows import Crashes
 from clusterkit.runtime import now
-from tests.support.carts import key_on, ring_of
+from tests.support.carts import actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation(seed=1)
 
@@ -70,7 +70,7 @@ def order_class(log: list[tuple[str, int]]) -> Any:
 async def test_a_failing_alarm_backs_off_to_a_dead_letter_and_blocks_nothing(how: str, save: str) -> None:
     log, dead = [], []
     cls = order_class(log)
-    async with ring_of(cls, "a", save=save, alarm_attempts=5) as sim:
+    async with actor_ring(cls, "a", save=save, alarm_attempts=5) as sim:
         sim["a"].on(DeadLetter, dead.append)
         orders = sim["a"].actors(cls)
         await orders["7"].plan("fine", 4)
@@ -86,9 +86,9 @@ async def test_a_failing_alarm_backs_off_to_a_dead_letter_and_blocks_nothing(how
 async def test_failures_are_counted_across_members_and_a_repeating_alarm_goes_on() -> None:
     log = []
     cls = order_class(log)
-    async with ring_of(cls, "abcd", alarm_attempts=3, alarm_backoff=2) as sim:
+    async with actor_ring(cls, "abcd", alarm_attempts=3, alarm_backoff=2) as sim:
         orders = sim["a"].actors(cls)
-        await orders[key := key_on(orders, "b")].plan("raise", 20, True)
+        await orders[key := key_owned_by(orders, "b")].plan("raise", 20, True)
         await asyncio.sleep(23)
         assert (await orders.alarms(key))["raise"][1:] == (20, 2)
         await sim.stop("b")
@@ -99,7 +99,7 @@ async def test_failures_are_counted_across_members_and_a_repeating_alarm_goes_on
 
 async def test_an_alarm_that_fails_without_a_change_leaves_open_calls_alone() -> None:
     cls = order_class([])
-    async with ring_of(cls, "a") as sim:
+    async with actor_ring(cls, "a") as sim:
         order = sim["a"].actors(cls)["7"]
         await order.plan("raise", 1)
         assert await order.read_later(4) == []
@@ -117,7 +117,7 @@ async def test_a_start_neither_postpones_a_due_alarm_nor_forgets_its_failures(wh
             self.cancel_reminder("change")
             self.remind_at(timedelta(seconds=10), "change")
 
-    async with ring_of(Session, "a", idle_timeout=1, alarm_attempts=3) as sim:
+    async with actor_ring(Session, "a", idle_timeout=1, alarm_attempts=3) as sim:
         await sim["a"].actors(Session)["ada"].read()
         await asyncio.sleep(60)
         assert [seconds - log[0][1] for _, seconds in log] == [0, 1, 3]
@@ -125,7 +125,7 @@ async def test_a_start_neither_postpones_a_due_alarm_nor_forgets_its_failures(wh
 
 async def test_keys_and_alarms_are_listed_without_starting_actors() -> None:
     cls = order_class([])
-    async with ring_of(cls, "abz") as sim:
+    async with actor_ring(cls, "abz") as sim:
         orders = sim["z"].actors(cls)
         await orders["untouched"].read()
         for key in ("eu-2", "us-1", "eu-1"):
@@ -142,10 +142,10 @@ async def test_keys_and_alarms_are_listed_without_starting_actors() -> None:
 
 async def test_a_task_that_is_cancelled_because_its_key_moves_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     cls, dead = order_class([]), []
-    async with ring_of(cls) as sim:
+    async with actor_ring(cls) as sim:
         sim["b"].on(DeadLetter, dead.append)
         orders = sim["a"].actors(cls)
-        keys = [key_on(orders, "b", prefix) for prefix in ("one", "two", "finished")]
+        keys = [key_owned_by(orders, "b", prefix) for prefix in ("one", "two", "finished")]
         for key, seconds in zip(keys, (60, 60, 0), strict=True):
             await orders[key].work(seconds)
         await sim.stop("b")
@@ -172,7 +172,7 @@ async def test_by_default_an_alarm_outlasts_any_outage_and_is_shown_meanwhile() 
             if not mail["is_up"]:
                 raise OSError("mail is down")
 
-    async with ring_of(Reminder, "a") as sim:
+    async with actor_ring(Reminder, "a") as sim:
         sim["a"].on(DeadLetter, dead.append)
         reminders = sim["a"].actors(Reminder)
         await reminders["ada"].plan()
@@ -190,9 +190,9 @@ async def test_by_default_an_alarm_outlasts_any_outage_and_is_shown_meanwhile() 
 
 async def test_a_failing_alarm_is_shown_by_the_member_that_takes_over_its_key() -> None:
     cls = order_class([])
-    async with ring_of(cls, "abc", alarm_backoff=0.03) as sim:
+    async with actor_ring(cls, "abc", alarm_backoff=0.03) as sim:
         orders = sim["a"].actors(cls)
-        await orders[key := key_on(orders, "b")].plan("raise", 0)
+        await orders[key := key_owned_by(orders, "b")].plan("raise", 0)
         await asyncio.sleep(17)
         await sim.stop("b")
         await asyncio.sleep(5)

@@ -102,6 +102,7 @@ async def befall(sim: SimCluster, fault: str, chance: Random) -> None:
             sim.heal()
 
 
+@pytest.mark.slow
 @pytest.mark.simulation(seeds=1)
 async def test_no_answered_change_is_lost() -> None:
     violations, ledger = await play()
@@ -109,6 +110,7 @@ async def test_no_answered_change_is_lost() -> None:
     assert len(ledger.answered) > 2 * len(ledger.errors)
 
 
+@pytest.mark.half_long
 @pytest.mark.simulation(seeds=2)
 async def test_joining_members_cause_no_caller_errors() -> None:
     violations, ledger = await play(["join", "join"], pace=0.02)

@@ -8,7 +8,7 @@ from clusterkit import CallTimeout, GenServer, NoQuorum, call
 from clusterkit.keyed import grants, holder
 from clusterkit.keyed.holder import ClassHolder
 from clusterkit.keyed.storage import SnapshotStore
-from tests.support.carts import Cart, key_on, ring_of, running
+from tests.support.carts import Cart, actor_ring, count_actors, key_owned_by
 from tests.support.journals import Journal
 
 pytestmark = pytest.mark.simulation(seeds=1)
@@ -25,21 +25,21 @@ def asked(monkeypatch):
 async def granted(sim, sender, cls=Cart):
     """Return the actors of a sender that has a grant from b and has just heard from it, and an unused key of b."""
     actors = sim[sender].actors(cls)
-    key = key_on(actors, "b")
+    key = key_owned_by(actors, "b")
     await sim[sender].store("clusterkit.actors." + cls.__name__).get(key)  # creates its partition
     await asyncio.sleep(1)
-    await actors[key_on(actors, "b", f"from-{sender}")].read()
+    await actors[key_owned_by(actors, "b", f"from-{sender}")].read()
     return actors, key
 
 
 async def test_a_first_call_asks_neither_the_owner_nor_the_followers(asked, monkeypatch):
-    async with ring_of(Cart, idle_timeout=60) as sim:
+    async with actor_ring(Cart, idle_timeout=60) as sim:
         carts, key = await granted(sim, "a")
         reads, read_here = [], SnapshotStore._read_here
         monkeypatch.setattr(SnapshotStore, "_read_here", lambda *args: reads.append(read_here(*args)) or reads[-1])
         assert await carts[key].add("pear") == 1
         await asyncio.sleep(70)
-        assert running(sim) == 0
+        assert count_actors(sim) == 0
         others, _ = await granted(sim, "c")
         assert await others[key].add("pear") == 2
         assert key not in asked
@@ -49,7 +49,7 @@ async def test_a_first_call_asks_neither_the_owner_nor_the_followers(asked, monk
 @pytest.mark.parametrize("aliases", [0, 1])
 async def test_a_second_sender_reaches_the_running_actor_and_follows_it(asked, monkeypatch, aliases):
     monkeypatch.setattr(holder, "_MAX_ALIASES", aliases)
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts, key = await granted(sim, "a")
         await carts[key].add("pear")
         others, _ = await granted(sim, "c")
@@ -64,7 +64,7 @@ async def test_a_second_sender_reaches_the_running_actor_and_follows_it(asked, m
 async def test_first_calls_keep_their_order_even_if_the_owners_notice_is_unusable(monkeypatch, obstacle):
     if obstacle == "no numbers left":
         monkeypatch.setattr(grants, "NUMBERS", 0)
-    async with ring_of(Journal) as sim:
+    async with actor_ring(Journal) as sim:
         journals, key = await granted(sim, "a", Journal)
         if obstacle == "another epoch":
             sim["b"].actors.parts_of(Journal).holder._handover.begin_epoch()
@@ -77,7 +77,7 @@ async def test_first_calls_keep_their_order_even_if_the_owners_notice_is_unusabl
 
 
 async def test_a_confirmation_from_an_earlier_epoch_is_not_used(monkeypatch):
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts, key = await granted(sim, "a")
         start = ClassHolder._start
         monkeypatch.setattr(
@@ -88,7 +88,7 @@ async def test_a_confirmation_from_an_earlier_epoch_is_not_used(monkeypatch):
 
 
 async def test_no_handler_runs_if_the_sender_and_the_owner_are_no_quorum():
-    async with ring_of(Cart, "abcde") as sim:
+    async with actor_ring(Cart, "abcde") as sim:
         carts, key = await granted(sim, "a")
         voters = {node.name for node in sim["b"].ring.range(sim["b"].actors.parts_of(Cart).owners._ring_key(key), 3)}
         sender = min(set("abcde") - voters)
@@ -99,7 +99,7 @@ async def test_no_handler_runs_if_the_sender_and_the_owner_are_no_quorum():
 
 
 async def test_a_first_call_waits_for_the_successor_of_a_silent_owner():
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts, key = await granted(sim, "a")
         sim.crash("b")
         await asyncio.sleep(0.3)
@@ -124,7 +124,7 @@ class Fragile(GenServer):
 @pytest.mark.parametrize("place", ["factory", "init"])
 async def test_the_caller_gets_the_error_of_a_failed_start(place):
     errors = [None]
-    async with ring_of(Fragile, factory=lambda: Fragile(errors[0])) as sim:
+    async with actor_ring(Fragile, factory=lambda: Fragile(errors[0])) as sim:
         actors, key = await granted(sim, "a", Fragile)
         errors[0] = place
         with pytest.raises(LookupError, match=place):
@@ -135,7 +135,7 @@ async def test_the_caller_gets_the_error_of_a_failed_start(place):
 
 async def test_an_owner_of_an_earlier_release_is_asked_for_each_key(asked, monkeypatch):
     monkeypatch.delitem(ClassHolder.__handlers__, "locate_and_grant")
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts, key = await granted(sim, "a")
         assert await carts[key].add("pear") == 1
         assert key in asked

@@ -11,7 +11,7 @@ from clusterkit import ClusterError, ConfigError, GenServer, NoQuorum, NotSaved,
 from clusterkit.jobs.table import JobTable
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster, isolated
-from tests.support.carts import key_on
+from tests.support.carts import key_owned_by
 
 simulation = pytest.mark.simulation(seed=1)
 
@@ -100,7 +100,7 @@ async def test_a_request_outlives_an_outage_and_its_member(then, monkeypatch):
 
     async with shop(4, alarm_attempts=1) as sim:
         orders = sim["a"].actors(Order)
-        key = key_on(orders, "b")
+        key = key_owned_by(orders, "b")
         with monkeypatch.context() as patched:
             patched.setattr(JobTable, "add", unanswered)
             await orders[key].pay(then)
@@ -113,6 +113,8 @@ async def test_a_request_outlives_an_outage_and_its_member(then, monkeypatch):
         assert [key async for key, _ in sim["a"].store("clusterkit.alarms.Order").items()] == []
 
 
+@pytest.mark.slow
+@pytest.mark.half_long
 @pytest.mark.simulation(seeds=4)
 async def test_exactly_the_paid_orders_are_shipped_whenever_a_member_dies():
     async def pay(key):

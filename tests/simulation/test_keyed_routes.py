@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from tests.support.carts import Cart, ring_of
+from tests.support.carts import Cart, actor_ring
 
 
 @pytest.mark.simulation(seeds=1)
 async def test_only_the_routes_of_recent_and_pending_calls_are_kept() -> None:
-    async with ring_of(Cart, "a") as sim:
+    async with actor_ring(Cart, "a") as sim:
         carts, routes = sim["a"].actors(Cart), sim["a"].actors._routes["Cart"].sender._routes
         await carts["once"].add("pear")
         pending = asyncio.create_task(carts.with_(timeout=600)["slow"].add("pear", after=250))

@@ -27,39 +27,39 @@ from clusterkit.admin.keyed import describe_class
 from clusterkit.cli.commands.actors import show_class
 from clusterkit.runtime import entropy
 from clusterkit.testing import SimCluster
-from tests.support.carts import Cart, key_on, ring_of, running, writes
+from tests.support.carts import Cart, actor_ring, count_actors, count_writes, key_owned_by
 
 pytestmark = pytest.mark.simulation(seed=1)
 here_and_there = pytest.mark.parametrize("owner", "ab")
 
 
 async def test_all_members_reach_one_actor_which_ends_when_idle_and_comes_back() -> None:
-    async with ring_of(Cart, idle_timeout=4) as sim:
+    async with actor_ring(Cart, idle_timeout=4) as sim:
         counts = await asyncio.gather(*(node.actors(Cart)["ada"].add("pear") for node in sim.running))
-        assert (sorted(counts), running(sim)) == ([1, 2, 3], 1)
+        assert (sorted(counts), count_actors(sim)) == ([1, 2, 3], 1)
         await asyncio.sleep(3)
-        assert running(sim) == 1
+        assert count_actors(sim) == 1
         await asyncio.sleep(3)
-        assert running(sim) == 0
+        assert count_actors(sim) == 0
         assert await sim["a"].actors(Cart)["ada"].add(item="pear") == 4
 
 
 async def test_a_handler_that_changes_nothing_writes_nothing_and_many_changes_share_a_write() -> None:
-    async with ring_of(Cart, idle_timeout=1) as sim:
+    async with actor_ring(Cart, idle_timeout=1) as sim:
         cart = sim["a"].actors(Cart)["ada"]
-        assert (await cart.read(), writes(sim)) == ({}, 0)
+        assert (await cart.read(), count_writes(sim)) == ({}, 0)
         await cart.add("pear")
         await asyncio.sleep(2)
-        assert (await cart.read(), writes(sim)) == ({"pear": 1}, 1)
+        assert (await cart.read(), count_writes(sim)) == ({"pear": 1}, 1)
         assert await asyncio.gather(*(cart.add("fig") for _ in range(200))) == list(range(1, 201))
-        assert writes(sim) < 10
+        assert count_writes(sim) < 10
 
 
 @here_and_there
 async def test_arguments_and_results_share_nothing_with_the_state(owner: str) -> None:
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts = sim["a"].actors(Cart)
-        cart, given = carts[key_on(carts, owner)], [1]
+        cart, given = carts[key_owned_by(carts, owner)], [1]
         await cart.keep(given)
         given.append(2)
         (await cart.read())["forged"] = 1
@@ -71,9 +71,9 @@ async def test_arguments_and_results_share_nothing_with_the_state(owner: str) ->
 
 @here_and_there
 async def test_state_is_saved_after_a_raise_or_stop_but_not_after_a_crash_or_delete(owner: str) -> None:
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts = sim["a"].actors(Cart)
-        cart = carts[key := key_on(carts, owner)]
+        cart = carts[key := key_owned_by(carts, owner)]
         with pytest.raises(KeyError, match=key):
             await cart.add_and("raise")
         with pytest.raises(ZeroDivisionError):
@@ -87,7 +87,7 @@ async def test_state_is_saved_after_a_raise_or_stop_but_not_after_a_crash_or_del
 
 @pytest.mark.parametrize(("then", "text"), [("spoil", r"state\['extra'\]"), ("grow", "the maximum is")])
 async def test_a_state_that_cannot_be_saved_is_an_error_and_the_former_one_stays(then: str, text: str) -> None:
-    async with ring_of(Cart, "abz") as sim:
+    async with actor_ring(Cart, "abz") as sim:
         cart = sim["z"].actors(Cart)["ada"]
         await cart.read()
         earlier, failed = await asyncio.gather(cart.add("pear"), cart.add_and(then), return_exceptions=True)
@@ -99,10 +99,10 @@ async def test_a_state_that_cannot_be_saved_is_an_error_and_the_former_one_stays
 
 @pytest.mark.parametrize("handler", ["add", "add_beside", "add_deferred"])
 async def test_the_state_is_safe_when_the_reply_arrives(handler: str) -> None:
-    async with ring_of(Cart) as sim:
-        key = key_on(sim["a"].actors(Cart), "a")
+    async with actor_ring(Cart) as sim:
+        key = key_owned_by(sim["a"].actors(Cart), "a")
         await getattr(sim["a"].actors(Cart)[key], handler)("pear", 0.1)
-        assert writes(sim) == 1
+        assert count_writes(sim) == 1
         sim.crash("a", reset=True)
         await sim.settle()
         assert await sim["b"].actors(Cart)[key].read() == {"pear": 1}
@@ -113,27 +113,27 @@ async def test_a_default_that_differs_each_time_is_saved_before_anybody_sees_it(
         def __init__(self) -> None:
             self.items = {entropy(4).hex(): 1}
 
-    async with ring_of(Secret, "a", idle_timeout=1) as sim:
+    async with actor_ring(Secret, "a", idle_timeout=1) as sim:
         first = await sim["a"].actors(Secret)["ada"].read()
         await asyncio.sleep(2)
         assert await sim["a"].actors(Secret)["ada"].read() == first
 
 
 async def test_save_after_writes_twice_a_second_and_at_the_end() -> None:
-    async with ring_of(Cart, "abcz", save="after") as sim:
+    async with actor_ring(Cart, "abcz", save="after") as sim:
         carts = sim["z"].actors(Cart)
-        cart = carts[key_on(carts, "b")]
+        cart = carts[key_owned_by(carts, "b")]
         await cart.add("tick")
-        assert writes(sim) == 0
+        assert count_writes(sim) == 0
         for _ in range(99):
             await cart.add("tick", 0.02)
-        assert 3 <= writes(sim) <= 5
+        assert 3 <= count_writes(sim) <= 5
         await sim.stop("b")
         assert await cart.read() == {"tick": 100}
 
 
 async def test_save_never_needs_no_store() -> None:
-    async with ring_of(Cart, save="never", idle_timeout=1) as sim:
+    async with actor_ring(Cart, save="never", idle_timeout=1) as sim:
         cart = sim["a"].actors(Cart)["ada"]
         await cart.add_and("spoil")
         assert await cart.read() == {"spoil": 1}
@@ -174,10 +174,10 @@ async def test_a_state_that_does_not_fit_stops_its_key_until_it_is_migrated() ->
 
 @here_and_there
 async def test_a_key_that_keeps_crashing_backs_off_without_affecting_other_keys(owner: str) -> None:
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts, dead = sim["a"].actors(Cart), list[DeadLetter]()
         sim["a"].on(DeadLetter, dead.append)
-        cart = carts[key_on(carts, owner)]
+        cart = carts[key_owned_by(carts, owner)]
         for times in (1, 2):
             await cart.crash()
             assert await cart.add("pear") == times
@@ -185,7 +185,7 @@ async def test_a_key_that_keeps_crashing_backs_off_without_affecting_other_keys(
             await cart.crash()
             with pytest.raises(GivenUp, match=rf"ZeroDivisionError.* {pause}\.0 s"):
                 await cart.read()
-            assert await carts[key_on(carts, owner, "other")].read() == {}
+            assert await carts[key_owned_by(carts, owner, "other")].read() == {}
             await asyncio.sleep(pause)
         assert await cart.read() == {"pear": 2}
         assert ["ZeroDivisionError" in each.reason for each in dead] == [True] * 4
@@ -197,7 +197,7 @@ async def test_callers_get_the_error_of_init(error: Exception) -> None:
         async def init(self) -> None:
             raise error
 
-    async with ring_of(Broken, "az") as sim:
+    async with actor_ring(Broken, "az") as sim:
         for expected in (*[type(error)] * 3, GivenUp):
             with pytest.raises(expected, match="no database"):
                 await sim["z"].actors(Broken)["ada"].read()
@@ -205,17 +205,17 @@ async def test_callers_get_the_error_of_init(error: Exception) -> None:
 
 @pytest.mark.parametrize("limit", [{"max_actors": 5}, {"max_memory": 1 << 20}])
 async def test_above_a_limit_the_longest_idle_actors_end(limit: dict[str, Any]) -> None:
-    async with ring_of(Cart, "a", **limit) as sim:
+    async with actor_ring(Cart, "a", **limit) as sim:
         carts = sim["a"].actors(Cart)
         for former in (None, bytes(100_000)):
             for number in range(12):
                 assert await carts[str(number)].keep(bytes(100_000)) == former
                 await asyncio.sleep(0.01)
-                assert running(sim) <= 5
+                assert count_actors(sim) <= 5
 
 
 async def test_callers_wait_for_room_until_their_deadline() -> None:
-    async with ring_of(Cart, "a", max_actors=2) as sim:
+    async with actor_ring(Cart, "a", max_actors=2) as sim:
         carts = sim["a"].actors(Cart)
         assert await asyncio.gather(*(carts[key].add("pear", 0.1) for key in "abcdefgh")) == [1] * 8
         await asyncio.gather(*(carts[key].drop_in("pear", 3) for key in "ab"))
@@ -224,8 +224,9 @@ async def test_callers_wait_for_room_until_their_deadline() -> None:
             await carts.with_(timeout=1)["c"].read()
 
 
+@pytest.mark.slow
 async def test_a_sender_waits_for_a_slow_actor_instead_of_losing_casts() -> None:
-    async with ring_of(Cart, "az") as sim:
+    async with actor_ring(Cart, "az") as sim:
         carts = sim["z"].actors(Cart)
         for _ in range(1_500):
             await carts["ada"].drop_in("pear", 0.01)
@@ -239,7 +240,7 @@ async def test_a_sender_waits_for_a_slow_actor_instead_of_losing_casts() -> None
 
 
 async def test_an_actor_that_calls_itself_gets_an_error_at_once() -> None:
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         with pytest.raises(CallCycle):
             await sim["a"].actors(Cart)["ada"].add_to("ada")
 
@@ -287,7 +288,7 @@ async def test_plain_actors_may_use_the_names_that_actors_by_key_have() -> None:
 
 
 async def test_an_operator_sees_a_hot_key_and_one_that_was_given_up() -> None:
-    async with ring_of(Cart) as sim:
+    async with actor_ring(Cart) as sim:
         carts = sim["a"].actors(Cart)
         await asyncio.gather(*(carts[key].read() for key in ["earlier"] * 300))
         await asyncio.sleep(20)
@@ -305,13 +306,13 @@ async def test_an_attribute_that_will_be_lost_is_logged(caplog: pytest.LogCaptur
         async def init(self) -> None:
             self.total = 0
 
-    async with ring_of(Forgetful, "a") as sim:
+    async with actor_ring(Forgetful, "a") as sim:
         await asyncio.gather(*(sim["a"].actors(Forgetful)[key].read() for key in "xy"))
     assert caplog.text.count("Forgetful.total is not saved") == 1
 
 
 async def test_a_call_does_not_overtake_a_large_cast() -> None:
-    async with ring_of(Cart, "az", save="never") as sim:
+    async with actor_ring(Cart, "az", save="never") as sim:
         cart = sim["z"].actors(Cart)["ada"]
         await cart.drop_in("x" * (2 << 20))
         await cart.add("pear")
@@ -326,18 +327,18 @@ class Ticket(Cart):
 
 
 async def test_a_state_is_deleted_while_its_first_write_is_under_way() -> None:
-    async with ring_of(Ticket) as sim:
+    async with actor_ring(Ticket) as sim:
         tickets = sim["a"].actors(Ticket)
         await asyncio.gather(tickets["ada"].add("seat"), tickets["ada"].tear_up())
         assert await tickets["ada"].read() == {}
 
 
 async def test_a_state_is_deleted_with_one_write() -> None:
-    async with ring_of(Ticket) as sim:
+    async with actor_ring(Ticket) as sim:
         ticket = sim["a"].actors(Ticket)["ada"]
         await ticket.add("seat")
         await ticket.tear_up()
-        assert (await ticket.read(), writes(sim)) == ({}, 2)
+        assert (await ticket.read(), count_writes(sim)) == ({}, 2)
 
 
 async def test_a_handler_that_deletes_and_crashes_leaves_the_changes_before_it() -> None:
@@ -347,7 +348,7 @@ async def test_a_handler_that_deletes_and_crashes_leaves_the_changes_before_it()
             self.delete_state()
             raise ZeroDivisionError
 
-    async with ring_of(Brittle) as sim:
+    async with actor_ring(Brittle) as sim:
         cart = sim["a"].actors(Brittle)["ada"]
         await cart.read()
         answers = await asyncio.gather(cart.add("pear"), cart.add("pear"), cart.tear_up(), return_exceptions=True)
@@ -361,12 +362,12 @@ async def test_a_killed_actor_begins_no_further_write() -> None:
             assert self._clusterkit_process is not None
             self._clusterkit_process.kill()
 
-    async with ring_of(Doomed) as sim:
+    async with actor_ring(Doomed) as sim:
         cart = sim["a"].actors(Doomed)["ada"]
         await cart.read()
         await asyncio.gather(cart.add("pear"), cart.add("pear"), cart.die(), return_exceptions=True)
         await asyncio.sleep(1)
-        assert writes(sim) == 1
+        assert count_writes(sim) == 1
 
 
 async def test_a_field_that_loses_its_type_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
@@ -374,6 +375,6 @@ async def test_a_field_that_loses_its_type_is_named_in_the_log(caplog: pytest.Lo
         def __init__(self) -> None:
             self.visits = Counter[str]()
 
-    async with ring_of(Counting, "a") as sim:
+    async with actor_ring(Counting, "a") as sim:
         assert await sim["a"].actors(Counting)["ada"].add("pear") == 1
     assert "Counting.visits will be loaded as a plain value: annotate it in the class as Counter" in caplog.text

@@ -13,7 +13,7 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.replication.presence import REPLICA_KEY, ViewRefresh
 from clusterkit.testing import Conditions, SimCluster
-from tests.support.carts import Cart, key_on, ring_of
+from tests.support.carts import Cart, actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation(seeds=1)
 LAN = Conditions(0.001, 0.001)
@@ -85,12 +85,13 @@ async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring():
             assert any(node.kernel.links.get(name) is None for name in sim.names)
             await node.topic("news").publish("hello")
             assert (await anext(messages)).value == "hello"
-        assert await node.actors(Cart)[key_on(node.actors(Cart), "new")].add("pear") == 1
+        assert await node.actors(Cart)[key_owned_by(node.actors(Cart), "new")].add("pear") == 1
 
 
+@pytest.mark.slow
 async def test_a_restart_costs_each_holder_a_few_requests(calls):
     names = "abcdefghijkl"
-    async with ring_of(Cart, names) as sim:
+    async with actor_ring(Cart, names) as sim:
         await asyncio.sleep(5)
         calls.clear()
         await sim.restart("c")
@@ -108,9 +109,9 @@ async def test_a_key_moves_from_a_member_of_an_earlier_release(monkeypatch, call
         return await counted(kernel, address, handler, *rest, **options)
 
     monkeypatch.setattr(Kernel, "call", earlier)
-    async with ring_of(Cart, "abz") as sim:
+    async with actor_ring(Cart, "abz") as sim:
         carts = sim["z"].actors(Cart)
-        key = key_on(carts, "b")
+        key = key_owned_by(carts, "b")
         slow = asyncio.create_task(carts[key].add("pear", 1.5))
         await asyncio.sleep(0.5)
         leaving = asyncio.create_task(sim.stop("b"))
@@ -217,6 +218,7 @@ async def test_only_the_first_members_and_the_catalogs_voters_publish_a_new_stor
         assert await (await sim.start("new")).store("names").get("ada") == 1
 
 
+@pytest.mark.slow
 async def test_a_member_keeps_no_batcher_for_each_leader_that_has_left():
     async with SimCluster("ab", conditions=LAN) as sim:
         store, values = sim["a"].store("names"), {str(number): number for number in range(12)}

@@ -17,9 +17,9 @@ from clusterkit.locks.voting import Floor
 from tests.simulation.lock_histories import Channel, DriftingLoop
 from tests.simulation.lock_mistakes import Mistake
 from tests.simulation.lock_voters import NAMES, Voters
-from tests.support.lock_checker import Recorded, find_unexplained
+from tests.support.lock_checker import RecordingRegisters, find_nonlinearizable
 from tests.support.marks import with_long
-from tests.support.seeds import broken_under, found_within
+from tests.support.seeds import first_failing_seed, violations_by_seed
 
 KEYS = ("k", "l", "m")
 SECONDS = 10
@@ -55,7 +55,7 @@ async def play(loop, accesses):
     for name in NAMES:
         channel = Channel(loop, chance)
         registers = voters.registers(name, channel, set(), chance.sample(NAMES, 3))
-        proposers.append(Recorded(registers, name, partial(next, ticks), accesses.append))
+        proposers.append(RecordingRegisters(registers, name, partial(next, ticks), accesses.append))
         sweeper = Sweeper(name, NAMES, lambda *request, via=channel: via.send(partial(voters._serve, *request)))
         work += [repeat(0.6, partial(use, proposers[-1], {})), repeat(0.6, partial(sweep, name, sweeper))]
     tasks = [loop.create_task(job) for job in work]
@@ -73,7 +73,7 @@ def history(seed):
     loop, accesses = DriftingLoop(seed), []
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         floor = runner.run(play(loop, accesses))
-    return list(find_unexplained(accesses, deletes=True)), floor
+    return list(find_nonlinearizable(accesses, deletes=True)), floor
 
 
 def faults(seed):
@@ -89,7 +89,7 @@ def test_registers_stay_linearizable_while_they_are_deleted() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(3_600)
 def test_registers_stay_linearizable_while_they_are_deleted_for_many_seeds() -> None:
-    assert broken_under(range(1_000), faults) == {}
+    assert violations_by_seed(range(1_000), faults) == {}
 
 
 MISTAKES = {
@@ -105,4 +105,4 @@ MISTAKES = {
 @pytest.mark.parametrize("name", with_long(MISTAKES, MISTAKES.keys() - {"forget the version"}))
 def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     Mistake(*MISTAKES[name], "", Voters).plant(monkeypatch)
-    found_within(300, faults, "not linearizable")
+    first_failing_seed(300, faults, "not linearizable")

@@ -12,8 +12,8 @@ from tests.simulation.lock_backends import Etcd, OneFile
 from tests.simulation.lock_histories import World, simulate_locks
 from tests.simulation.lock_mistakes import MISTAKES
 from tests.simulation.lock_voters import Voters
-from tests.support.lock_checker import Access, Event, find_faults, find_unexplained
-from tests.support.seeds import found_within
+from tests.support.lock_checker import Access, Event, find_faults, find_nonlinearizable
+from tests.support.seeds import first_failing_seed
 
 IN_CI = {
     *("count from the answer", "count what was seen of earlier versions", "count tokens on each node"),
@@ -26,7 +26,7 @@ IN_CI = {
 def faults_of(world: World) -> list[str]:
     """List everything wrong in a history; a node that never gets a free lock is wrong too."""
     stuck = ["a lock stayed taken"] if world.is_stuck else []
-    return [*find_faults(world.history), *find_unexplained(world.accesses), *stuck]
+    return [*find_faults(world.history), *find_nonlinearizable(world.accesses), *stuck]
 
 
 def check(seeds: range, place: Any) -> Counter[str]:
@@ -68,12 +68,12 @@ def test_no_two_holders_overlap_for_a_thousand_seeds(place: Any, first: int) -> 
 def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mistake = MISTAKES[name]
     mistake.plant(monkeypatch)
-    found_within(300, lambda seed: faults_of(simulate_locks(seed, mistake.place)), mistake.shows, mistake.seed)
+    first_failing_seed(300, lambda seed: faults_of(simulate_locks(seed, mistake.place)), mistake.shows, mistake.seed)
 
 
 def test_the_checker_accepts_only_histories_that_a_single_register_can_produce() -> None:
     def is_explained(*accesses: Access) -> bool:
-        return not list(find_unexplained(accesses))
+        return not list(find_nonlinearizable(accesses))
 
     begun = Access("a", "k", "change", called=1, expected=0, value="x")
     made = begun._replace(returned=2, version=5)

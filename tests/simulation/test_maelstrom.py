@@ -20,6 +20,7 @@ CHECKS: dict[str, Check] = {
 }
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.simulation(seeds=2)  # `--seeds 1000` plays more
 @pytest.mark.parametrize("workload", CHECKS)

@@ -221,6 +221,7 @@ def test_a_killed_member_is_down_at_once(count: int) -> None:
     assert until_all_believe(world, State.DOWN, {killed.me.name}) <= 0.05
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("count", [8, 16])

@@ -11,6 +11,7 @@ from clusterkit.runtime import now
 from clusterkit.testing import LocalCluster, SimCluster
 
 
+@pytest.mark.half_long
 @pytest.mark.simulation(seed=1)
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("how", ["get", "get_many", "gather"])

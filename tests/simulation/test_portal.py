@@ -18,7 +18,7 @@ from clusterkit.testing.sim_cluster import Crashed
 
 SEEDS = 2
 CONFIG = Config(call_timeout=3.0, watchdog=None)
-PATIENCE = 60.0  # seconds in which each operation must end, whatever fails
+TIMEOUT = 60.0  # seconds in which each operation must end, whatever fails
 LISTEN = "0.0.0.0:7777"
 
 
@@ -109,7 +109,7 @@ async def portals_under_faults() -> Evidence:
     async with SimCluster(3, config=CONFIG, conditions=Conditions(0.001, 0.001)) as sim:
         serving = [asyncio.ensure_future(serve(sim, name)) for name in sim.names]
         addresses = [f"{sim.world.network(name).host}:7777" for name in sim.names]
-        async with PortalClient(*addresses, timeout=PATIENCE, network=sim.world.network("client")) as client:
+        async with PortalClient(*addresses, timeout=TIMEOUT, network=sim.world.network("client")) as client:
             work = [
                 count(evidence, client),
                 count(evidence, client),
@@ -120,7 +120,7 @@ async def portals_under_faults() -> Evidence:
             await crash(sim, serving)
             evidence.is_over = True
             await asyncio.gather(*working)
-            deadline = now() + PATIENCE
+            deadline = now() + TIMEOUT
             while now() < deadline and evidence.view != evidence.written:
                 await asyncio.sleep(0.1)
             if evidence.view != evidence.written:

@@ -24,7 +24,7 @@ from clusterkit.testing import simulate
 from tests.simulation.registry_evidence import Registries
 from tests.simulation.registry_rules import FAULTS, broken_promises, services_under_faults
 from tests.support.marks import with_long
-from tests.support.seeds import broken_under
+from tests.support.seeds import violations_by_seed
 
 SEEDS = 30
 """Every fault below is found within them."""
@@ -54,13 +54,13 @@ async def test_registry_rules_hold_for_one_seed() -> None:
 
 
 def test_registry_rules_hold_for_a_few_seeds() -> None:
-    assert broken_under(range(EVERY_RUN), broken) == {}
+    assert violations_by_seed(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_registry_rules_hold_for_thousands_of_seeds() -> None:
-    assert broken_under(range(5_000), broken) == {}
+    assert violations_by_seed(range(5_000), broken) == {}
 
 
 @pytest.mark.slow

@@ -55,7 +55,7 @@ async def test_store_rules_hold_for_one_seed(scenario: Scenario) -> None:
     assert broken_promises(await scenario()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_store_rules_hold_for_a_fixed_seed(scenario: Scenario) -> None:
     assert broken_under(scenario, range(1, 2)) == {}

@@ -192,6 +192,7 @@ async def run_jobs(seed: int) -> None:
         assert {name for name, state in states.items() if state == "done"} <= set(hosts.starts)
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_job_runs_at_most_once_whatever_fails(seed: int) -> None:
@@ -212,6 +213,7 @@ def test_a_portal_that_hangs_costs_no_lease_if_there_is_another() -> None:
     simulate(hang)
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_every_worker_runs_once_whatever_fails(seed: int) -> None:

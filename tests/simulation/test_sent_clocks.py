@@ -11,7 +11,7 @@ from clusterkit import GenServer, UnsupportedPayload, VectorClock, call, message
 from clusterkit.clocks import DottedVersionVectorSet, HybridClock
 from clusterkit.testing import SimCluster
 from clusterkit.wire.payload import PayloadError, decode, encode
-from tests.support.carts import key_on, ring_of
+from tests.support.carts import actor_ring, key_owned_by
 
 VECTOR = VectorClock({"a": 2}).increment("b", now=1.5)
 SIBLINGS = DottedVersionVectorSet.new({"n": 1}).update("a").sync(DottedVersionVectorSet.new("two").update("b"))
@@ -54,9 +54,9 @@ class Document(GenServer):
 
 @pytest.mark.simulation(seed=1)
 async def test_clocks_are_sent_and_saved() -> None:
-    async with ring_of(Document, idle_timeout=1) as sim:
+    async with actor_ring(Document, idle_timeout=1) as sim:
         documents = sim["a"].actors(Document)
-        document = documents[key_on(documents, "b")]
+        document = documents[key_owned_by(documents, "b")]
         await document.write(VECTOR, SIBLINGS, 41)
         await asyncio.sleep(5)
         await sim.stop("b")

@@ -27,7 +27,7 @@ from tests.simulation.restarts_under_faults import restarts_under_faults
 from tests.simulation.sessions_under_faults import BrokenLinks, sessions_under_faults
 from tests.simulation.sessions_under_faults import broken_promises as verdict
 from tests.support.marks import long
-from tests.support.seeds import broken_under, found_within
+from tests.support.seeds import first_failing_seed, violations_by_seed
 
 SEEDS = 20
 """Every fault below is found within them, but for three that name their seeds."""
@@ -51,13 +51,13 @@ async def test_nothing_is_lost_duplicated_or_reordered_when_connections_break() 
 
 @pytest.mark.slow
 def test_guarantees_hold_when_connections_break_for_a_few_seeds() -> None:
-    assert broken_under(range(EVERY_RUN), partial(broken, sessions_under_faults)) == {}
+    assert violations_by_seed(range(EVERY_RUN), partial(broken, sessions_under_faults)) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> None:
-    assert broken_under(range(5_000), partial(broken, sessions_under_faults)) == {}
+    assert violations_by_seed(range(5_000), partial(broken, sessions_under_faults)) == {}
 
 
 # -- incarnations come and go ------------------------------------------------------------
@@ -70,13 +70,13 @@ async def test_nodes_restart_and_every_message_is_accounted_for() -> None:
 
 @pytest.mark.slow
 def test_guarantees_hold_when_nodes_restart_for_a_few_seeds() -> None:
-    assert broken_under(range(EVERY_RUN), partial(broken, restarts_under_faults)) == {}
+    assert violations_by_seed(range(EVERY_RUN), partial(broken, restarts_under_faults)) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_nodes_restart_for_two_thousand_seeds() -> None:
-    assert broken_under(range(2_000), partial(broken, restarts_under_faults)) == {}
+    assert violations_by_seed(range(2_000), partial(broken, restarts_under_faults)) == {}
 
 
 @pytest.mark.slow
@@ -176,7 +176,7 @@ def test_a_fault_planted_in_connections_is_found(
 ) -> None:
     plant(monkeypatch)
     strict = partial(sessions_under_faults, 1.0)  # finds rare coincidences sooner
-    assert found_within(SEEDS, partial(broken, strict), sentence, likely) in (likely, *range(SEEDS))
+    assert first_failing_seed(SEEDS, partial(broken, strict), sentence, likely) in (likely, *range(SEEDS))
 
 
 def numbers_of_sessions_are_not_checked(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -262,4 +262,4 @@ def test_a_fault_planted_in_restarts_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str, likely: int
 ) -> None:
     plant(monkeypatch)
-    assert found_within(200, partial(broken, restarts_under_faults), sentence, likely) < 200
+    assert first_failing_seed(200, partial(broken, restarts_under_faults), sentence, likely) < 200

@@ -10,6 +10,7 @@ from clusterkit.testing import SimCluster
 pytestmark = pytest.mark.simulation(seeds=2)
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("config", [None, Config(voters=["a", "b", "c"]), Config(etcd="http://10.0.0.9:2379")])
 async def test_a_job_runs_once_in_each_cluster(config):
     runs = []

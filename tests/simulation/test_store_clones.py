@@ -76,6 +76,8 @@ async def test_clones_that_were_both_written_are_merged_and_reported(tmp_path):
         assert await ring.causes("a") == {"rollback"}
 
 
+@pytest.mark.slow
+@pytest.mark.half_long
 @pytest.mark.parametrize("original", ["running", "stopped"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["copied while stopped", "copied while running"])
 async def test_a_later_clone_of_a_voter_becomes_another_replica(tmp_path, original, is_running):

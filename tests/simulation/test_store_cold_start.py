@@ -47,7 +47,7 @@ async def start_and_write(sim, number):
     await asyncio.gather(*(sim.run(node.id.name, store.put(f"{number}/{key}", key)) for key in range(KEYS)))
 
 
-@pytest.mark.parametrize(("delay", "timeouts"), [(0.005, 0), (0.2, 10)])
+@pytest.mark.parametrize(("delay", "timeouts"), [(0.005, 0), pytest.param(0.2, 10, marks=pytest.mark.long)])
 async def test_all_first_writes_succeed_and_each_leader_is_elected_once(work, delay, timeouts):
     """On the slow network, the first few registrations time out while the catalog is being created."""
     async with SimCluster((), config=CONFIG, conditions=Conditions(delay, delay, fragmentation=0)) as sim:

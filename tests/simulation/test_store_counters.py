@@ -55,6 +55,7 @@ def test_retried_increments_count_once_across_network_splits(seed):
     assert sorted(results) == list(range(1, len(results) + 1))
 
 
+@pytest.mark.slow
 def test_put_many_says_when_only_some_keys_were_written():
     async def main():
         async with SimCluster(3) as cluster:

@@ -11,6 +11,7 @@ from clusterkit.testing import Conditions, SimCluster
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "first_writes_alone"),
     [(10, False), *(pytest.param(32, alone, marks=pytest.mark.long) for alone in (False, True))],
@@ -39,6 +40,7 @@ async def test_all_first_puts_succeed_in_one_store(size, first_writes_alone):
         assert events == []
 
 
+@pytest.mark.slow
 async def test_the_timeout_of_a_first_put_begins_when_members_have_stopped_arriving():
     config = Config(watchdog=None, call_timeout=3.0)
     async with SimCluster("ab", config=config, conditions=Conditions(0.1, 0.0)) as sim:

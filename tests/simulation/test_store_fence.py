@@ -29,6 +29,7 @@ async def check_refusals(store: Store) -> None:
     assert [each async for each in store.items()] == [("kept", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.simulation(seed=1)
 async def test_a_token_outlives_its_keys_and_all_members_that_saw_it() -> None:
     async def write(store: Store) -> None:

@@ -31,6 +31,7 @@ async def rebuild(ring):
     await asyncio.sleep(8)
 
 
+@pytest.mark.slow
 async def test_a_member_of_a_former_cluster_is_refused_until_its_file_is_removed(tmp_path, caplog):
     async with machines_in(tmp_path) as ring:
         await rebuild(ring)
@@ -108,6 +109,7 @@ async def test_a_merge_with_an_empty_store_is_no_error(tmp_path, caplog):
         assert (await ring.read("x"), await ring.causes("x"), errors(caplog)) == ({"old"}, set(), "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [40_000, 1_000_000])
 async def test_a_merge_keeps_large_values_as_siblings(tmp_path, size):
     async with machines_in(tmp_path) as ring:

@@ -61,6 +61,7 @@ async def test_store_guarantees_survive_operator_mistakes_for_one_seed(tmp_path)
     assert operator.counts["writes acknowledged"] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["disk", "memory"])
 def test_expected_machines_prevents_any_loss_from_a_new_name_or_an_empty_disk(kind):
     counts = play_all([1], kind, 3, [mishaps.new_name, mishaps.empty_disk])

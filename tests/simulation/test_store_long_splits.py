@@ -21,6 +21,7 @@ async def count(sim, name):
     return [not isinstance(result, NoQuorum) for result in await sim.run(name, increment())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reset", [False, True], ids=["silent", "with resets"])
 async def test_exactly_one_side_of_a_long_split_serves_each_key(reset):
     async with SimCluster("abcde", config=CONFIG) as sim:
@@ -33,6 +34,7 @@ async def test_exactly_one_side_of_a_long_split_serves_each_key(reset):
         assert small == [not served for served in large]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["restart", "recover"])
 async def test_partitions_continue_when_removed_members_are_known_to_be_gone(evidence):
     async with SimCluster("abcde", config=CONFIG) as sim:

@@ -15,6 +15,7 @@ async def recover(node):
     await asyncio.sleep(2)
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("disk", [False, True], ids=["memory", "disk"])
 @pytest.mark.parametrize(
     ("names", "lost", "is_reported"),

@@ -51,6 +51,7 @@ def no_other_errors(caplog):
     assert [error for error in errors if "are merged" not in error] == []
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_rings_that_meet_keep_all_keys(seed):

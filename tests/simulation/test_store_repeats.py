@@ -45,6 +45,7 @@ async def lose_reply(sim, key, write, later_writes, *, to="x"):
     return task
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("later_writes", [3, 2 * REMEMBERED])
 @pytest.mark.parametrize("through", ["member", "client"])
 @pytest.mark.parametrize("kind", ["put", "delete", "increment"])

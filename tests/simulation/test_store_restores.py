@@ -35,6 +35,7 @@ async def recover(node):
     await node.store.recover(await node.store.recovery_plan())
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("has_marks", [True, False], ids=["recognized", "unrecognized"])
 @pytest.mark.parametrize(
@@ -86,6 +87,7 @@ async def test_an_archive_restores_a_ring_whose_directories_are_erased(tmp_path)
         assert (await ring.read("c"), ring.events) == ({"old"}, [])
 
 
+@pytest.mark.slow
 async def test_files_are_moved_away_one_member_at_a_time(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abc")
@@ -97,6 +99,8 @@ async def test_files_are_moved_away_one_member_at_a_time(tmp_path):
         assert (await ring.read("c"), ring.events) == ({"old"}, [])
 
 
+@pytest.mark.slow
+@pytest.mark.half_long
 @pytest.mark.parametrize("how", ["leave", "stop"])
 @pytest.mark.parametrize("way_out", ["directory", "archive"])
 async def test_the_only_state_directory_is_taken_away(tmp_path, how, way_out):

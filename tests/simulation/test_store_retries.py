@@ -40,6 +40,7 @@ async def store_of(sim, caller):
             yield client.store("numbers")
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("later_writes", [3, 2 * REMEMBERED])
 @pytest.mark.parametrize("caller", ["x", "client"])
 @pytest.mark.parametrize("kind", WRITES)

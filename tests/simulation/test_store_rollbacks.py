@@ -33,6 +33,8 @@ async def roll_back_b(ring, how, *, is_running):
     ring.copy("b.snapshot", "b")
 
 
+@pytest.mark.slow
+@pytest.mark.half_long
 @snapshots
 @endings
 async def test_a_rolled_back_member_does_not_vote_once_a_peer_detects_the_rollback(tmp_path, how, is_running):
@@ -76,6 +78,7 @@ async def test_a_rollback_is_detected_through_what_a_peer_learned_from_a_third_m
             await ring.read("c")
 
 
+@pytest.mark.half_long
 @snapshots
 @endings
 @pytest.mark.parametrize("stays", [True, False], ids=["it stays", "it is gone again"])
@@ -134,7 +137,7 @@ async def test_all_directories_are_restored_from_one_moment(tmp_path, is_running
         assert (await ring.read("b"), await ring.causes("b")) == ({"old"}, set())
 
 
-@pytest.mark.parametrize("names", ["ab", "abc", pytest.param("abcde", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("names", ["ab", "abc", pytest.param("abcde", marks=pytest.mark.long)])
 async def test_all_directories_are_restored_from_different_moments(tmp_path, names):
     async with machines_in(tmp_path) as ring:
         await ring.form(names)

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.simulation
 VALUE = b"a deleted value " * 32_000
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("how", ["running", "stop", "crash"])
 @pytest.mark.parametrize("count", [4, pytest.param(24, marks=pytest.mark.slow)])
 async def test_deleted_values_leave_the_files(tmp_path, count, how):

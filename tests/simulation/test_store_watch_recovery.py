@@ -33,6 +33,7 @@ async def mirror_of(node):
         following.cancel()
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("command", ["recover", "remove"])
 @pytest.mark.parametrize("is_written", [False, True], ids=["idle", "written"])
 async def test_a_watch_follows_a_survivor_that_has_missed_several_terms(tmp_path, command, is_written):
@@ -63,6 +64,7 @@ async def test_a_watch_follows_a_survivor_that_has_missed_several_terms(tmp_path
                 assert values == later == dict.fromkeys(KEYS, "new" if is_written else "old")
 
 
+@pytest.mark.slow
 async def test_a_watch_follows_directories_that_are_restored_while_it_runs(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abc")

@@ -189,6 +189,7 @@ class Chaos:
             return
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.simulation(seeds=8)
 async def test_trees_leave_no_actor_running_and_report_each_exit_once() -> None:

@@ -23,7 +23,7 @@ from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.receiver import BatchReceiver
 from clusterkit.topics.subscriptions import Subscriptions
 from tests.simulation.topic_rules import Traffic, broken_promises, topics_under_faults
-from tests.support.seeds import broken_under
+from tests.support.seeds import violations_by_seed
 
 SEEDS = 12
 
@@ -50,15 +50,15 @@ async def test_topic_rules_hold_for_one_seed() -> None:
     assert broken_promises(await topics_under_faults()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_topic_rules_hold_for_a_few_seeds() -> None:
-    assert broken_under(range(SEEDS), broken) == {}
+    assert violations_by_seed(range(SEEDS), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_topic_rules_hold_for_thousands_of_seeds() -> None:
-    assert broken_under(range(3_000), broken) == {}
+    assert violations_by_seed(range(3_000), broken) == {}
 
 
 @pytest.mark.slow

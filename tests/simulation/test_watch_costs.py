@@ -55,6 +55,7 @@ async def test_a_leader_that_was_cut_off_does_not_begin_a_watch_of_a_key_with_it
             await store.watch(key=key).__aenter__()
 
 
+@pytest.mark.slow
 async def test_watches_of_keys_get_each_of_their_changes_once_and_no_others():
     keys = [*MANY][:40]  # more than a request names, some in one partition, and many that begin with another
     async with SimCluster(3) as sim, AsyncExitStack() as stack:
@@ -102,6 +103,7 @@ async def test_a_watch_continues_at_a_new_leader_without_resynchronising(argumen
             assert await take(changes, 3) == written
 
 
+@pytest.mark.slow
 async def test_a_watch_of_one_key_follows_directories_that_are_restored(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abc")
@@ -122,6 +124,7 @@ async def test_a_watch_of_one_key_follows_directories_that_are_restored(tmp_path
             assert (resynced, put.value, synced) == (Resynced(), "old", Synced())
 
 
+@pytest.mark.slow
 async def test_an_idle_watch_sends_the_stamp_of_each_partition_to_one_member(requests):
     async with SimCluster(5) as sim:
         store = sim["a"].store("carts")

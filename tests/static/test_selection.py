@@ -43,3 +43,12 @@ def test_listed_skips_and_skips_outside_ci_stay_skips(pytester, monkeypatch, for
 def test_a_long_mark_must_not_override_those_of_the_parameters(pytester, overridden):
     test = "@pytest.mark.parametrize('seed', [0, pytest.param(1, marks=pytest.mark.long)])\ndef test(seed): ..."
     assert has_failed(run(pytester, f"@pytest.mark.long\n{test}" if overridden else test)) == overridden
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+def test_half_long_keeps_every_value_of_each_parameter(pytester):
+    marks = "@pytest.mark.half_long\n@pytest.mark.parametrize('y', 'abc')\n@pytest.mark.parametrize('x', '01')"
+    pytester.makepyfile(f"import pytest\n{marks}\ndef test(x, y): ...")
+    items, _ = pytester.inline_genitems("-p", "tests.support.selection", "-p", "no:asyncio")
+    in_ci = [item.name for item in items if not item.get_closest_marker("long")]
+    assert in_ci == ["test[0-a]", "test[0-c]", "test[1-b]"]

@@ -1,4 +1,4 @@
-"""A real network from which one node can be cut off, without the rights that namespaces need."""
+"""A TCP network that can disconnect one node, without the privileges that network namespaces need."""
 
 import errno
 from collections.abc import Callable, Iterator
@@ -9,7 +9,7 @@ from clusterkit.transport.tcp import TcpNetwork
 
 
 class Cable(TcpNetwork):
-    """While it is `unplugged`, the node's connections are gone, its dials fail, and those of others get no answer."""
+    """`unplugged` aborts the node's connections, fails its outgoing dials, and ignores incoming connections."""
 
     def __init__(self) -> None:
         super().__init__()

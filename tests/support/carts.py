@@ -1,4 +1,4 @@
-"""The actor by key of most tests, and a simulated ring that holds it."""
+"""The keyed actor that most tests use, and a simulated ring that hosts it."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -72,10 +72,10 @@ class Cart(GenServer):
 
 
 @asynccontextmanager
-async def ring_of(
+async def actor_ring(
     cls: type[GenServer], names: str = "abc", config: Config | None = None, **options: Any
 ) -> AsyncIterator[SimCluster]:
-    """Members that hold a class; a member z only calls it."""
+    """Run a simulated ring whose members host an actor class. A member named "z" only calls the actors."""
 
     async def app(node: Node) -> None:
         node.actors(cls, hold=node.id.name != "z", **options)
@@ -85,17 +85,17 @@ async def ring_of(
         yield sim
 
 
-def key_on(actors: Actors[Any], member: str, prefix: str = "key") -> str:
+def key_owned_by(actors: Actors[Any], member: str, prefix: str = "key") -> str:
     """Return a key that a member owns."""
     keys = (f"{prefix}-{number}" for number in range(1_000))
     return next(key for key in keys if (owner := actors.owner(key)) and owner.name == member)
 
 
-def running(sim: SimCluster, cls: type[GenServer] = Cart) -> int:
+def count_actors(sim: SimCluster, cls: type[GenServer] = Cart) -> int:
     """Count the actors of a class on all members."""
-    return sum(each.kind == cls.__name__ for node in sim.running for each in node.inspect())
+    return sum(actor.kind == cls.__name__ for node in sim.running for actor in node.inspect())
 
 
-def writes(sim: SimCluster) -> int:
+def count_writes(sim: SimCluster) -> int:
     """Count the writes of all members to the store."""
     return sum(times for node in sim.running for (kind, _), times in node.store.operations.items() if kind != "get")

@@ -8,7 +8,7 @@ from tests.conftest import COOKIE, QUICK
 
 
 @asynccontextmanager
-async def client_of(node: Node, config: Config = QUICK) -> AsyncIterator[Client]:
+async def connect_client(node: Node, config: Config = QUICK) -> AsyncIterator[Client]:
     """Connect a command client to a node of `start_node`."""
     async with Client("127.0.0.1", node.id.port, cookie=COOKIE, config=config) as client:
         yield client

@@ -1,4 +1,4 @@
-"""An etcd for one test."""
+"""Runs a temporary etcd cluster on loopback for one test."""
 
 import asyncio
 import shutil
@@ -11,11 +11,11 @@ import pytest
 
 from clusterkit.testing.ports import hold_port
 
-PATIENCE = 60.0  # seconds
+TIMEOUT = 60.0  # seconds
 
 
 class Member:
-    """One process of an etcd on loopback."""
+    """One process of an etcd cluster."""
 
     def __init__(self, address, options, verify):
         self.address = address
@@ -34,13 +34,13 @@ class Member:
             await self.process.wait()
 
     async def post(self, method, **body):
-        async with httpx.AsyncClient(trust_env=False, verify=self.verify, timeout=PATIENCE) as client:
+        async with httpx.AsyncClient(trust_env=False, verify=self.verify, timeout=TIMEOUT) as client:
             return (await client.post(f"{self.address}/v3/{method}", json=body)).raise_for_status().json()
 
     async def ready(self):
         async with (
             httpx.AsyncClient(trust_env=False, verify=self.verify) as client,
-            asyncio.timeout(PATIENCE),
+            asyncio.timeout(TIMEOUT),
         ):
             while True:
                 with suppress(httpx.HTTPError):
@@ -55,7 +55,7 @@ class Member:
 
 @asynccontextmanager
 async def run_members(folder, count=1, *, options=None, tls=None):
-    """Run the members of one etcd. ``tls`` is the SSL context of a client, if the options switch TLS on."""
+    """Run an etcd cluster and yield its members. If ``options`` enable TLS, ``tls`` is the client's SSL context."""
     if shutil.which("etcd") is None:
         pytest.skip("needs etcd: apt-get install etcd-server")
     with ExitStack() as ports:
@@ -89,6 +89,6 @@ async def run_members(folder, count=1, *, options=None, tls=None):
 
 @asynccontextmanager
 async def run_etcd(folder: Path) -> AsyncIterator[str]:
-    """Run an etcd of one member, and return its address."""
+    """Run a single-member etcd cluster and yield its address."""
     async with run_members(folder) as [member]:
         yield member.address

@@ -1,7 +1,8 @@
-"""Starts ``[sys.executable, ...]`` by forking a process, as `subprocess` and `asyncio.subprocess` start an interpreter.
+"""Faster replacements for `subprocess` and `asyncio.subprocess` that run ``[sys.executable, ...]`` by forking.
 
-For tests of what a program does, not of how it starts: see `clusterkit.testing.fork_server`. A program gets a session of its
-own, and a terminal as stdin controls it. Where there is no fork server, these start an interpreter.
+Use them to test a program's behaviour, but not its startup: see `clusterkit.testing.fork_server`. Each program runs in
+a new session. If its stdin is a terminal, that becomes its controlling terminal. On platforms without the fork server,
+these functions start a new interpreter.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from typing import Any
 
 from clusterkit.testing import fork_server
 
-_LATE = (
+_LAZY_IMPORTS = (
     *("clusterkit.cli.main", "clusterkit.cli.ask.request", "clusterkit.cli.ask.words"),
     *("difflib", "encodings.idna", "importlib.metadata"),
 )
@@ -23,7 +24,7 @@ _LATE = (
 
 @cache
 def _modules(program: str) -> list[str]:
-    """What the server imports before it forks."""
+    """Return the modules that the fork server imports before it forks."""
     if program != "clusterkit":
         return ["clusterkit.node"]
     from clusterkit.cli.table import TABLE  # noqa: PLC0415 - most tests that import this module need none of it
@@ -31,7 +32,7 @@ def _modules(program: str) -> list[str]:
     return [
         "clusterkit.node",
         *{f"clusterkit.cli.{line.where.partition(':')[0]}": 0 for line in TABLE.values()},
-        *_LATE,
+        *_LAZY_IMPORTS,
     ]
 
 
@@ -68,7 +69,7 @@ class Popen(subprocess.Popen[Any]):
             return
         assert args[0] == sys.executable
         assert (pass_fds, preexec_fn, shell) == ((), None, False)
-        arguments = [os.fspath(each) if isinstance(each, os.PathLike) else str(each) for each in args[1:]]
+        arguments = [os.fspath(arg) if isinstance(arg, os.PathLike) else str(arg) for arg in args[1:]]
         try:
             self._status = fork_server.request(
                 arguments,
@@ -85,7 +86,7 @@ class Popen(subprocess.Popen[Any]):
             self._close_pipe_fds(*pipes)  # type: ignore[attr-defined]
 
     def _ended(self, pid: int, flags: int) -> tuple[int, int]:
-        """Take the place of `os.waitpid`."""
+        """Replace `os.waitpid`, because the program is a child of the fork server."""
         if self._status < 0:
             return os.waitpid(pid, flags)
         if flags & os.WNOHANG and not fork_server.has_number(self._status):
@@ -111,7 +112,7 @@ class Popen(subprocess.Popen[Any]):
 def run(
     args: list[Any],
     *,
-    input: Any = None,  # noqa: A002 - its name there
+    input: Any = None,  # noqa: A002 - the name that `subprocess.run` uses
     capture_output: bool = False,
     timeout: float,
     check: bool = False,
@@ -143,7 +144,7 @@ class Process:
         self.stdout: asyncio.StreamReader | None = None
         self.stderr: asyncio.StreamReader | None = None
         self.stdin = popen.stdin
-        """Written to at once, without a buffer."""
+        """Unbuffered: writes reach the program immediately."""
         self.send_signal, self.kill, self.terminate = popen.send_signal, popen.kill, popen.terminate
 
     @property
@@ -158,8 +159,8 @@ class Process:
         return code
 
     async def communicate(self) -> tuple[bytes, bytes]:
-        """Read all that it prints, and wait for its end."""
-        out, err = [b"" if each is None else await each.read() for each in (self.stdout, self.stderr)]
+        """Read stdout and stderr to their ends, and wait for the program to exit."""
+        out, err = [b"" if pipe is None else await pipe.read() for pipe in (self.stdout, self.stderr)]
         await self.wait()
         return out, err
 
@@ -180,11 +181,11 @@ async def _reader(pipe: Any) -> asyncio.StreamReader | None:
     return reader
 
 
-def get_ready(env: Mapping[str, str]) -> None:
-    """Start the server for commands with this environment if there is none: else the first command takes that time."""
-    _get_ready(tuple((key, value) for key, value in env.items() if key.startswith("PYTHON")))
+def warm_up(env: Mapping[str, str]) -> None:
+    """Start the fork server for this environment in advance, so that the first command does not wait for it."""
+    _warm_up(tuple((key, value) for key, value in env.items() if key.startswith("PYTHON")))
 
 
 @cache
-def _get_ready(variables: tuple[tuple[str, str], ...]) -> None:
+def _warm_up(variables: tuple[tuple[str, str], ...]) -> None:
     run([sys.executable, "-m", "clusterkit", "version"], env=dict(variables), stdout=subprocess.DEVNULL, timeout=60)

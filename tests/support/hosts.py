@@ -1,4 +1,4 @@
-"""What tests across network namespaces share: the decision to skip them, and a way into a namespace."""
+"""Helpers for tests that use network namespaces: skipping them where unsupported, and entering a namespace."""
 
 import ctypes
 import shutil
@@ -17,7 +17,7 @@ _why_unavailable = cache(why_unavailable)
 
 
 def need_namespaces(**packages):
-    """Skip the test without namespaces, or without a further program, given with the name of its Debian package."""
+    """Skip the test if namespaces or a program are missing. Name extra programs as ``program="debian-package"``."""
     missing = {tool: package for tool, package in (PACKAGES | packages).items() if shutil.which(tool) is None}
     if missing:
         reason = f"needs {' and '.join(missing)}: apt-get install {' '.join(sorted(set(missing.values())))}"
@@ -28,7 +28,7 @@ def need_namespaces(**packages):
 
 @contextmanager
 def on_host(hosts, name):
-    """Move this thread into the network of a host. The sockets and processes that it then creates are there too."""
+    """Move this thread into a host's network namespace. Sockets and processes that it creates inherit the namespace."""
     with Path("/proc/thread-self/ns/net").open() as home, Path("/run/netns", hosts.within(name)[-1]).open() as host:
         _enter(host)
         try:

@@ -31,11 +31,11 @@ async def hold_journals(node: Node) -> None:
 
 
 class Ledger:
-    """What callers sent and the replies that they got. It knows nothing of members, runs or versions."""
+    """Records the callers' requests and replies. It sees only what a caller sees, and no cluster internals."""
 
     def __init__(self) -> None:
         self.sent: dict[int, tuple[str, object]] = {}  # key and sender
-        self.answered: dict[int, int] = {}  # the place in the journal
+        self.answered: dict[int, int] = {}  # the index in the journal
         self.refused: list[int] = []
         self.errors: list[ClusterError] = []
         self._numbers = count()
@@ -52,7 +52,10 @@ class Ledger:
         return number in self.answered
 
     def violations(self, journals: Mapping[str, list[int]]) -> Iterator[str]:
-        """Two copies that both answer for changes give two numbers the same place: one of them is then lost."""
+        """Yield a description of each lost, duplicated, reordered or unexpected entry.
+
+        If two instances of an actor both acknowledge writes, two numbers get the same index, and one shows up as lost.
+        """
         for number, place in self.answered.items():
             if journals[key := self.sent[number][0]][place : place + 1] != [number]:
                 yield f"lost: {number} is not at place {place} of {key}"
@@ -68,4 +71,4 @@ class Ledger:
                     yield f"invented: {number} in {key}"
                 if number in self.answered:
                     by_sender[self.sent[number][1]].append(number)
-            yield from (f"out of order: {key} has {each}" for each in by_sender.values() if each != sorted(each))
+            yield from (f"out of order: {key} has {sent}" for sent in by_sender.values() if sent != sorted(sent))

@@ -1,7 +1,7 @@
 """Checks histories of locks, from simulations and from real processes. It shares no logic with the locks.
 
-`find_faults` reads what blocks did, in the order in which it happened. `find_unexplained` reads what the registers answered,
-and searches for an order in which one copy could have given these answers.
+`find_faults` checks the ordered events of the code that ran under locks. `find_nonlinearizable` checks that the
+reads and changes of each register are linearizable.
 """
 
 from collections import Counter, defaultdict
@@ -18,7 +18,7 @@ SIZES = {"report": 1, "gpu": 2}
 
 
 class Event(NamedTuple):
-    """What happened: ``enter``, ``write``, ``fenced``, ``made``, ``done`` or ``skipped``, in a block of a token."""
+    """An event under a lock. ``what`` is ``enter``, ``write``, ``fenced``, ``made``, ``done`` or ``skipped``."""
 
     what: str
     lock: str
@@ -27,7 +27,7 @@ class Event(NamedTuple):
 
 
 def find_faults(history: list[Event]) -> Iterator[str]:
-    """Yield what is wrong with a history."""
+    """Yield a description of each violation in a history."""
     yield from _find_double_jobs(history)
     yield from _find_old_writes(history)
     entered: dict[str, list[tuple[int, int]]] = defaultdict(list)  # by lock: tokens, and where their blocks began
@@ -43,9 +43,9 @@ def find_faults(history: list[Event]) -> Iterator[str]:
         if len(set(tokens)) < len(tokens) or (size == 1 and tokens != sorted(tokens)):
             yield f"tokens of {lock} went back: {tokens}"
         for number, (token, began) in enumerate(blocks):
-            beside = [other for other, _ in blocks[:number] if last_write.get((lock, other), 0) > began]
-            if len(beside) >= size:
-                yield f"{lock} had token {token} beside {beside}"
+            overlapping = [other for other, _ in blocks[:number] if last_write.get((lock, other), 0) > began]
+            if len(overlapping) >= size:
+                yield f"{lock} had token {token} beside {overlapping}"
 
 
 def _find_double_jobs(history: list[Event]) -> Iterator[str]:
@@ -75,7 +75,7 @@ def _find_old_writes(history: list[Event]) -> Iterator[str]:
 
 
 class Access(NamedTuple):
-    """A ``read`` or ``change`` of a register. A change is noted when it begins, and again if it is known to be made."""
+    """A ``read`` or ``change`` of a register. A change is recorded when it starts, and again if it succeeds."""
 
     id: str
     key: str
@@ -87,8 +87,8 @@ class Access(NamedTuple):
     value: str | None = None
 
 
-class Recorded:
-    """Registers that note each access."""
+class RecordingRegisters:
+    """Wraps registers and passes each access to ``note``."""
 
     def __init__(
         self, registers: Registers, name: str, clock: Callable[[], float], note: Callable[[Access], object]
@@ -162,12 +162,13 @@ class DeletableRegister(GrowingRegister):
         return super().step(state, operation)
 
 
-def find_unexplained(accesses: Iterable[Access], *, deletes: bool = False) -> Iterator[str]:
+def find_nonlinearizable(accesses: Iterable[Access], *, deletes: bool = False) -> Iterator[str]:
     """Yield the registers whose histories are not linearizable."""
     by_key: defaultdict[str, dict[str, Operation]] = defaultdict(dict)
-    for each in accesses:
-        by_key[each.key][each.id] = Operation(
-            each.id, each.what, each, each.called, each.returned, outcome="ok" if each.returned < inf else "unknown"
+    for access in accesses:
+        outcome = "ok" if access.returned < inf else "unknown"
+        by_key[access.key][access.id] = Operation(
+            access.id, access.what, access, access.called, access.returned, outcome=outcome
         )
     for key, operations in by_key.items():
         if not linearizable(operations.values(), DeletableRegister() if deletes else GrowingRegister()):

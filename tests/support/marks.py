@@ -12,6 +12,6 @@ def long(*values: Any) -> Any:
 
 
 def with_long(cases: Iterable[Any], costly: Collection[Any]) -> list[Any]:
-    """Mark as ``long`` the cases that are costly, or whose first value is."""
+    """Mark a case as ``long`` if it is in ``costly``. For a tuple, its first value is looked up."""
     rows = [case if isinstance(case, tuple) else (case,) for case in cases]
     return [long(*row) if row[0] in costly else pytest.param(*row) for row in rows]

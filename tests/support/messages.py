@@ -1,4 +1,4 @@
-"""Packs the messages that the kernel packs inline, for tests that play a peer."""
+"""Encodes kernel messages for tests that act as a peer. The kernel itself encodes them inline."""
 
 from clusterkit.wire.messages import pack
 

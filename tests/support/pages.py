@@ -1,9 +1,9 @@
-"""The blocks of README and docs, with their lines, and how each is run.
+"""Extracts the code blocks of the README and the docs, and runs them. A block's language and content decide how.
 
 - ``python`` with ``>>>``: a doctest.
 - ``python`` with ``asyncio.run`` or ``simulate``: a program. The ``text`` block after it is its output; ``...`` stands for anything.
-- other ``python``: a fragment, in which ``await`` may stand outside of functions. ``node`` is a node in a ring, and `GIVEN` has
-  what else a page takes for granted. Addresses become those of a node that runs.
+- other ``python``: a fragment, in which ``await`` may stand outside of functions. ``node`` is a node in a ring, and `PAGE_SETUP`
+  defines the other names that a page assumes. IP addresses are replaced with the address of a running test node.
 - ``console``: commands, checked by `tests.integration.docs.test_pages`. ``sh``: commands for another machine. ``text``: output.
 """
 
@@ -27,10 +27,10 @@ PAGES = [ROOT / "README.md", ROOT / "examples" / "README.md", *sorted((ROOT / "d
 FENCED = re.compile(
     r"^```(?P<kind>\w*)\n(?P<text>.*?)^```$(?:\n+```text\n(?P<prints>.*?)^```$)?", re.MULTILINE | re.DOTALL
 )
-PLACE = re.compile(r"(@?)\b\d+\.\d+\.\d+\.\d+\b(?::\d+)?")  # no block may dial what it names
-PATIENCE = 60.0
+IP_ADDRESS = re.compile(r"(@?)\b\d+\.\d+\.\d+\.\d+\b(?::\d+)?")  # replaced, so that no block dials a real host
+TIMEOUT = 60.0
 
-GIVEN = {
+PAGE_SETUP = {
     "cache.md": """
 from starlette.applications import Starlette
 app = Starlette()
@@ -80,7 +80,7 @@ class Block:
         return "asyncio.run(" in self.text or "\nsimulate(" in self.text
 
     def compiled(self, text: str) -> Any:
-        """Compile a text so that tracebacks have the lines of the page."""
+        """Compile source code so that tracebacks show the page's line numbers."""
         flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
         return compile("\n" * (self.line - 1) + text, str(self.page), "exec", flags, dont_inherit=True)
 
@@ -94,11 +94,11 @@ def blocks_of(page: Path) -> Iterator[Block]:
 
 
 def run(blocks: list[Block]) -> None:
-    """Run blocks of Python of one page, in their order; an error names the page and the line."""
+    """Run the Python blocks of one page in order. An error names the page and the line."""
     names: dict[str, Any] = {}
     for block in blocks:
         module = ModuleType(f"{block.page.stem}_{block.line}".replace("-", "_"))
-        sys.modules[module.__name__] = module  # where a type is looked up that crosses nodes
+        sys.modules[module.__name__] = module  # types that are sent between nodes are looked up here
         module.__dict__.update({name: value for name, value in names.items() if not name.startswith("__")})
         names = module.__dict__
         try:
@@ -139,15 +139,15 @@ async def _run_fragment(block: Block, names: dict[str, Any], printed: io.StringI
         exec(block.compiled(block.text), names)
         return
     ring = (re.findall(r'\.join\("(\w+)"', block.text) or ["demo"])[0]
-    async with asyncio.timeout(PATIENCE), Node("seed@127.0.0.1:0") as seed, Node("here@127.0.0.1:0") as node:
+    async with asyncio.timeout(TIMEOUT), Node("seed@127.0.0.1:0") as seed, Node("here@127.0.0.1:0") as node:
         await seed.ring.join(ring)
         if ".join(" not in block.text:
             await node.ring.join(ring, [seed.id.address])
         names["node"] = node
-        exec(GIVEN.get(block.page.name, ""), names)
-        text = PLACE.sub(lambda found: "@127.0.0.1:0" if found[1] else seed.id.address, block.text)
+        exec(PAGE_SETUP.get(block.page.name, ""), names)
+        text = IP_ADDRESS.sub(lambda found: "@127.0.0.1:0" if found[1] else seed.id.address, block.text)
         work = asyncio.ensure_future(_evaluated(block.compiled(text), names))
-        if "async for" in block.text:  # a stream has no end: it is left when something came from it
+        if "async for" in block.text:  # streams are endless, so cancel the block once it has printed two lines
             while not work.done() and printed.getvalue().count("\n") < 2:
                 await asyncio.sleep(0.01)
             work.cancel()

@@ -15,7 +15,7 @@ from pathlib import Path
 from clusterkit.testing.ports import hold_port
 
 PASSWORD = "p4ss-w0rd-of-the-tests"
-PATIENCE = 120.0  # seconds
+TIMEOUT = 120.0  # seconds
 
 
 def which(name):
@@ -33,7 +33,7 @@ def find_program(name, package):
 
 
 def _as_user():
-    """Return the arguments of `subprocess.run` for a server: neither of them runs as root."""
+    """Return `subprocess.run` arguments that drop root privileges. PostgreSQL and PgBouncer refuse to run as root."""
     if os.getuid():
         return {}
     user = pwd.getpwnam("nobody")
@@ -41,7 +41,7 @@ def _as_user():
 
 
 def _write(path, content=None):
-    """Write a private file of the server's user; without content, only hand it over."""
+    """Write a private file that the server's user owns. Without ``content``, only change the owner."""
     if content is not None:
         path.write_bytes(content if isinstance(content, bytes) else content.encode())
         path.chmod(0o600)
@@ -65,7 +65,7 @@ class Postgres:
             env={"PATH": os.environ["PATH"], "PGHOST": str(self.folder), "PGPORT": str(self.port), "PGUSER": "admin"},
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
             check=False,
             **_as_user(),
         )
@@ -77,11 +77,11 @@ class Postgres:
         return self.run("psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", database, "-c", statement)
 
     def start(self):
-        self.run("pg_ctl", "-D", "data", "-l", "log", "-w", "-t", int(PATIENCE), "start")
+        self.run("pg_ctl", "-D", "data", "-l", "log", "-w", "-t", int(TIMEOUT), "start")
 
     def stop(self, mode="fast"):
         """Stop the server; "immediate" is a crash."""
-        self.run("pg_ctl", "-D", "data", "-m", mode, "-w", "-t", int(PATIENCE), "stop")
+        self.run("pg_ctl", "-D", "data", "-m", mode, "-w", "-t", int(TIMEOUT), "stop")
 
     def new_database(self, port=None, options=""):
         """Create a database, and return its URL."""
@@ -90,13 +90,13 @@ class Postgres:
         return f"postgresql://app:{PASSWORD}@127.0.0.1:{port or self.port}/{name}{options}"
 
 
-def name_of(url):
+def database_name(url):
     return url.partition("?")[0].rpartition("/")[2]
 
 
 @contextmanager
 def run_postgres(*, certificate=None, durable=False):
-    """Run a server. ``certificate`` has its key and chain as PEM; only ``durable`` syncs to disk."""
+    """Run a server. ``certificate`` is a PEM key and chain for TLS. ``durable`` enables fsync."""
     in_memory = not durable and Path("/dev/shm").is_dir() and shutil.disk_usage("/dev/shm").free > 4 << 30
     parent = "/dev/shm" if in_memory else None  # each database has 300 files, which some disks remove slowly
     with tempfile.TemporaryDirectory(prefix="clusterkit-pg-", dir=parent) as name, hold_port() as held:
@@ -141,7 +141,7 @@ def run_pgbouncer(server):
         )
         with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=server.folder, **_as_user()) as process:
             try:
-                deadline = time.monotonic() + PATIENCE
+                deadline = time.monotonic() + TIMEOUT
                 while not listens(port):
                     assert process.poll() is None
                     assert time.monotonic() < deadline

@@ -9,8 +9,8 @@ import pytest
 
 
 @contextmanager
-def opened_when_missed(file: Path, open_file: Callable[[], Any]) -> Iterator[None]:
-    """Create and open a file just after somebody has seen that it is missing; close it after the block."""
+def created_after_exists_check(file: Path, open_file: Callable[[], Any]) -> Iterator[None]:
+    """Create and open a file right after `Path.exists` has reported it missing. Close it after the block."""
     exists = Path.exists
 
     def look(path: Path) -> bool:

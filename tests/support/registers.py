@@ -1,4 +1,4 @@
-"""The registers of locks, in memory."""
+"""An in-memory lock backend with fault injection."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,16 +8,16 @@ from clusterkit.locks.registers import Versioned
 
 
 class MemoryRegisters:
-    """What all clients of one test share. Each change is made, unless ``is_silent``: then it has no answer."""
+    """Registers that all clients of a test share. ``is_silent`` makes changes hang, and ``is_down`` raises `NoQuorum`."""
 
     def __init__(self) -> None:
         self.state: dict[str, Versioned] = {}
         self.ended: set[str] = set()  # sessions of nodes that are known to be dead
         self.is_silent = False
-        self.unanswered: set[str] = set()  # keys whose next change is made, and seems to fail
+        self.unanswered: set[str] = set()  # keys whose next change is applied but raises `NoQuorum`
         self.is_down = False
         self.before_read: dict[str, Callable[[], Awaitable[object]]] = {}
-        """By a key: what happens once, before it is read."""
+        """Callbacks by key. Each runs once, before the next read of its key."""
 
     async def read(self, key: str) -> Versioned:
         if self.is_down:

@@ -1,4 +1,7 @@
-"""A pytest plugin that keeps tests from dropping out of CI unnoticed, by a skip or by a misplaced mark."""
+"""A pytest plugin that keeps tests from dropping out of CI unnoticed, by a skip or by a misplaced mark.
+
+It also applies the mark ``half_long``.
+"""
 
 import os
 import re
@@ -47,10 +50,26 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem(name: str) -> Generator[None, object, object]:
-    """Refuse a ``long`` mark on some parameters of a test that is ``long`` as a whole: the others would not run either."""
+    """Apply ``half_long``, and refuse a ``long`` mark on some parameters of a test that is ``long`` as a whole.
+
+    In such a test, the other parameters would not run either.
+    """
     made = yield
     items = made if isinstance(made, list) else []
     counts = {len(list(item.iter_markers("long"))) for item in items}
     if len(counts) > 1 and 0 not in counts:
         pytest.fail(f"{name} is marked long as a whole, and again in some of its parameters", pytrace=False)
+    _halve([item for item in items if item.get_closest_marker("half_long") and not item.get_closest_marker("long")])
     return made
+
+
+def _halve(cases: list[pytest.Function]) -> None:
+    """Mark cases as ``long`` like the black squares of a chessboard, with one dimension for each ``parametrize``.
+
+    With two or more dimensions, every value of each still runs in CI. With one, every second value does.
+    """
+    rows = [case.callspec._idlist for case in cases]
+    dimensions = [list(dict.fromkeys(column)) for column in zip(*rows, strict=True)]
+    for case, row in zip(cases, rows, strict=True):
+        if sum(values.index(value) for values, value in zip(dimensions, row, strict=True)) % 2:
+            case.add_marker(pytest.mark.long)

@@ -18,7 +18,7 @@ from clusterkit import (
     on,
 )
 from tests.conftest import NodeFactory, eventually
-from tests.integration.actors.actor_locations import Keeper, everywhere, place_of
+from tests.integration.actors.actor_locations import everywhere, place_of
 from tests.integration.actors.rule_actors import over
 
 
@@ -118,33 +118,34 @@ async def test_an_error_without_a_caller_stops_the_actor_and_notifies_monitors(
 
 @pytest.mark.parametrize("fault", ["exception", "stop iteration", "not its own cancellation", "generator exit"])
 async def test_an_error_in_init_is_raised_by_start_and_leaves_no_actor(fault: str, start_node: NodeFactory) -> None:
-    error = FAULTS[fault][0] if fault in FAULTS else GeneratorExit
+    error, expected = FAULTS.get(fault, (GeneratorExit, "GeneratorExit"))
 
     class Stillborn(GenServer):
         async def init(self) -> None:
             raise error()
 
     node = await start_node("a")
-    with pytest.raises(Exception, match=r"no|StopIteration|ancel|GeneratorExit"):
+    with pytest.raises(Exception) as caught:
         await node.start(Stillborn(), name="stillborn")
+    assert expected in f"{caught.typename}: {caught.value}"
     await eventually(lambda: len(node.inspect()) == 1)
     assert node.whereis("stillborn") is None
 
 
-@pytest.mark.parametrize("cls", [Keeper, WrongBeside])
-async def test_an_error_in_terminate_does_not_change_the_exit_reason(
-    cls: type[GenServer], start_node: NodeFactory
-) -> None:
-    class Clumsy(GenServer):
+@pytest.mark.parametrize("cls", [Wrong, WrongBeside])
+async def test_an_error_in_terminate_does_not_change_the_exit_reason(cls: type[Wrong], start_node: NodeFactory) -> None:
+    class Clumsy(cls):
         async def terminate(self, reason: object) -> None:
+            self.reason = reason
             raise asyncio.CancelledError if reason == "cancel" else ValueError("clumsy")
 
     node = await start_node("a")
     for reason in ("tidy", "cancel"):
-        ref = await node.start(Clumsy())
+        ref = await node.start(actor := Clumsy(ValueError))
         async with node.monitor(ref) as down:
             await node.stop(ref, reason)
             assert (await asyncio.wait_for(down, 30)).reason == reason
+        assert actor.reason == reason, "terminate runs"
 
 
 class Suicidal(GenServer):

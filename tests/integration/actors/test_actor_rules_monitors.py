@@ -76,8 +76,7 @@ async def test_monitoring_an_actor_on_an_unknown_node_gives_down_with_noconnecti
         assert (await asyncio.wait_for(down, 30)).reason == "noconnection"
 
 
-@everywhere
-async def test_an_actor_may_monitor_itself_and_link_with_itself(where: str, start_node: NodeFactory) -> None:
+async def test_an_actor_may_monitor_itself_and_link_with_itself(start_node: NodeFactory) -> None:
     place = await place_of(start_node, "here")
     watcher, ref = await watching(place)
     for itself in (ref, place.asker.ref(Watcher, "watcher")):

@@ -8,6 +8,7 @@ import pytest
 from clusterkit import (
     GenServer,
     NameInUse,
+    UsageError,
 )
 from tests.conftest import NodeFactory, eventually
 from tests.integration.actors.actor_locations import Gate, Keeper, everywhere, place_of
@@ -59,7 +60,7 @@ async def test_a_failed_or_cancelled_start_releases_the_name(start_node: NodeFac
     await eventually(lambda: node.whereis("one") is None)
     with pytest.raises(OSError, match="no disk"):
         await node.start(Failing(), name="one")
-    with pytest.raises(Exception, match=r"cannot assign|Frozen"):
+    with pytest.raises(UsageError, match="Frozen cannot be an actor"):
         await node.start(Frozen(), name="one")
     assert [each.name for each in node.inspect()] == ["clusterkit.command"]
     await node.start(Counter(), name="one")

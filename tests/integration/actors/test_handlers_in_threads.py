@@ -135,7 +135,7 @@ async def test_thread_handlers_support_errors_argument_checks_and_stop(start_nod
     _, ref, _, _ = await press(start_node)
     with pytest.raises(RuntimeError, match="StopIteration"):
         await ref.call(Press.fail)
-    with pytest.raises(Exception, match="missing 1 required positional argument: 'text'"):
+    with pytest.raises(TypeError, match="missing 1 required positional argument: 'text'"):
         await ref.call("print")
     assert await ref.call(Press.leave) == "bye"
     with pytest.raises(NoSuchServer):
@@ -206,7 +206,7 @@ async def test_a_thread_handler_called_directly_sees_context_variables() -> None
     assert await Plain().said() == "hello"
 
 
-async def test_on_loop_raises_outside_a_thread_handler(start_node: NodeFactory) -> None:
+async def test_on_loop_raises_outside_a_thread_handler() -> None:
     async def nothing() -> None: ...
 
     with pytest.raises(UsageError, match="use `await`"):

@@ -39,6 +39,7 @@ def ask(otp: Path, rows: list[Row]) -> list[list[str]]:
     return [line.split("|") for line in lines]
 
 
+@pytest.mark.slow
 def test_otp_matches_the_table_of_expected_behaviour(otp: Path) -> None:
     seen = ask(otp, list(ROWS))
     differences = {row.title: (row.seen, steps) for row, steps in zip(ROWS, seen, strict=True) if row.seen != steps}

@@ -24,14 +24,14 @@ from clusterkit.actors.background import BackgroundTasks
 from clusterkit.admin.server import CommandServer
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.support.cpu_waits import fair_time
-from tests.integration.support.dead_port import DEAD
+from tests.integration.support.dead_port import DEAD_ADDRESS
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 LARGE = replace(QUICK, message_limit=32 << 20, outbox_size=64 << 20)
 COMMANDS = sorted(CommandServer.__handlers__)
 ODD: list[Any] = [
     *(None, True, False, 0, 1, -1, 1.5, float("nan"), float("inf"), -1e308, 1 << 63, -(1 << 63)),
-    *("", "a", "b", "x" * 3_000, "@", "a@", f"b@{DEAD}", "::", "\x00", "é\u2028", "clusterkit.command"),
+    *("", "a", "b", "x" * 3_000, "@", "a@", f"b@{DEAD_ADDRESS}", "::", "\x00", "é\u2028", "clusterkit.command"),
     *(b"", b"\xff" * 100, [], {}, [[]], ["a"], [None], [1, [2, [3, [4]]]], {"a": {"b": []}}, ["a@b:1"] * 50, {1.5: 2}),
 ]
 
@@ -52,7 +52,7 @@ def waiting(node: Node) -> int:
     return len(side(node).tasks)
 
 
-async def outcome(client: Client, command: str, *arguments: Any, timeout: float = PATIENCE / 2) -> Any:
+async def outcome(client: Client, command: str, *arguments: Any, timeout: float = TIMEOUT / 2) -> Any:
     """Return a command's reply or the error it raised; a missing reply is raised as a timeout."""
     try:
         return await client.call(command, *arguments, timeout=timeout)
@@ -83,7 +83,7 @@ async def test_a_command_replies_to_any_invalid_argument(command: str, start_nod
         "invalidate": ["g", "k"],
         "join": ["test", []],
         "update": ["b"],
-        "insert": [[f"b@{DEAD}"]],
+        "insert": [[f"b@{DEAD_ADDRESS}"]],
         "owner": ["key"],
         "events": [None],
         "store": ["get", "carts"],
@@ -110,9 +110,9 @@ async def test_a_command_replies_to_any_invalid_argument(command: str, start_nod
 @pytest.mark.slow
 async def test_ten_megabytes_of_names_are_refused_at_once(start_node: NodeFactory) -> None:
     a = await start_node("a", config=LARGE)
-    many = [f"{n:05}{'x' * 160}@{DEAD}" for n in range(60_000)]
+    many = [f"{n:05}{'x' * 160}@{DEAD_ADDRESS}" for n in range(60_000)]
     long = "x" * 10_000_000
-    async with client_of(a, LARGE) as client, asyncio.timeout(PATIENCE):
+    async with client_of(a, LARGE) as client, asyncio.timeout(TIMEOUT):
         for command in (
             ("insert", many),
             ("remove", many),
@@ -137,11 +137,11 @@ async def test_ten_megabytes_of_names_are_refused_at_once(start_node: NodeFactor
         ):
             started = fair_time()
             with pytest.raises(ConfigError) as caught:
-                await client.call(*command, timeout=PATIENCE)
+                await client.call(*command, timeout=TIMEOUT)
             assert len(str(caught.value)) < 200
             assert fair_time() - started < 5.0
         with pytest.raises(UsageError, match="at most 1024 members"):
-            await client.call("insert", [f"b@{DEAD}"] * 1_024)
+            await client.call("insert", [f"b@{DEAD_ADDRESS}"] * 1_024)
         assert [each["name"] for each in await client.call("nodes")] == ["a"]
 
 
@@ -156,14 +156,14 @@ async def test_the_client_rejects_a_request_over_the_message_limit(start_node: N
 async def test_a_flood_of_requests_is_bounded_and_other_clients_are_served(start_node: NodeFactory) -> None:
     a = await start_node("a")
     await start_node("b", seeds=(a,))
-    async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(PATIENCE):
+    async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(TIMEOUT):
         flood = [
             asyncio.create_task(outcome(greedy, *command))
             for _ in range(200)
             for command in (("check",), ("members", True), ("through", "b", "ping"), ("diff", "b"), ("events", 0))
         ]
         while not all(each.done() for each in flood):
-            assert (await other.call("ping", timeout=PATIENCE))["name"] == "a"
+            assert (await other.call("ping", timeout=TIMEOUT))["name"] == "a"
             assert waiting(a) <= 129
         answers = await asyncio.gather(*flood, return_exceptions=True)  # requests of the flooding client may time out
         assert all(isinstance(each, dict | list | MailboxFull | CallTimeout) for each in answers)
@@ -193,7 +193,7 @@ async def test_a_node_can_still_join_after_conflicting_membership_commands(start
     orders: list[list[Any]] = [
         ["join", "test", [a.id.address]],
         ["join", "other"],
-        ["join", "test", [DEAD], 0.2],
+        ["join", "test", [DEAD_ADDRESS], 0.2],
         ["leave"],
         ["leave", True],
         ["meet", a.id.address, 0.5],

@@ -12,11 +12,11 @@ from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now, wall_time
 from clusterkit.testing import ProcessCluster, SimCluster, simulate
 from tests.conftest import NodeFactory, eventually
-from tests.support.clients import client_of
+from tests.support.clients import connect_client
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 class Reader:
@@ -47,7 +47,7 @@ class Reader:
         return any((event["type"], event["node"]) == (kind, name) for event in self.events)
 
     async def until(self, kind: str, name: str) -> dict[str, Any]:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while not self.has(kind, name):
                 await self.poll()
         return next(event for event in self.events if (event["type"], event["node"]) == (kind, name))
@@ -55,7 +55,7 @@ class Reader:
 
 async def test_events_cover_a_member_from_joining_to_removal(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         reader = await Reader.begin(client)
         before = wall_time()
         b = await start_node("b", seeds=(a,))
@@ -85,10 +85,10 @@ async def test_events_cover_a_member_from_joining_to_removal(start_node: NodeFac
 
 async def test_a_leaving_member_produces_an_event_and_clients_produce_none(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         reader = await Reader.begin(client)
         b = await start_node("b", seeds=(a,))
-        async with client_of(a) as another:
+        async with connect_client(a) as another:
             await another.call("ping")
         await b.ring.leave()
         await reader.until("MemberLeft", "b")
@@ -98,7 +98,7 @@ async def test_a_leaving_member_produces_an_event_and_clients_produce_none(start
 @pytest.mark.simulation
 async def test_a_poll_ends_at_the_next_event_or_after_its_wait(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client, asyncio.timeout(PATIENCE):
+    async with connect_client(a) as client, asyncio.timeout(TIMEOUT):
         reader = await Reader.begin(client)
         waiting = asyncio.create_task(reader.poll())
         assert (await client.call("ping"))["name"] == "a"
@@ -114,7 +114,7 @@ async def test_a_poll_ends_at_the_next_event_or_after_its_wait(start_node: NodeF
 
 async def test_nothing_is_lost_between_two_polls(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client, asyncio.timeout(PATIENCE):
+    async with connect_client(a) as client, asyncio.timeout(TIMEOUT):
         reader = await Reader.begin(client)
 
         async def change() -> None:
@@ -135,7 +135,7 @@ async def test_nothing_is_lost_between_two_polls(start_node: NodeFactory) -> Non
 
 async def test_a_slow_reader_receives_the_number_of_missed_events(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         reader = await Reader.begin(client)
         for n in range(MAX_KEPT + 500):
             await a.ring.update("a", weight=n % 2 + 2)
@@ -150,11 +150,11 @@ async def test_a_slow_reader_receives_the_number_of_missed_events(start_node: No
 
 async def test_a_cursor_from_before_a_restart_reports_an_unknown_number_missed(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         cursor = (await client.call("events"))["cursor"]
     await a.aclose()
     again = await start_node("a")
-    async with client_of(again) as client:
+    async with connect_client(again) as client:
         page = await client.call("events", cursor)
         assert page["missed"] == UNKNOWN
         assert [event["type"] for event in page["events"]][:2] == ["MemberJoined", "MemberUp"]
@@ -186,7 +186,7 @@ async def test_a_node_whose_name_was_taken_over_reports_a_name_conflict() -> Non
 )
 async def test_an_invalid_cursor_or_wait_is_rejected(arguments: tuple[Any, ...], start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         with pytest.raises(ConfigError, match=r"(cursor|wait) is"):
             await client.call("events", *arguments)
 
@@ -194,10 +194,10 @@ async def test_an_invalid_cursor_or_wait_is_rejected(arguments: tuple[Any, ...],
 @pytest.mark.simulation
 async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answered(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(PATIENCE):
+    async with connect_client(a) as greedy, connect_client(a) as other, asyncio.timeout(TIMEOUT):
         reader = await Reader.begin(other)
         cursor = (await greedy.call("events"))["cursor"]
-        polls = [asyncio.create_task(greedy.call("events", cursor, timeout=PATIENCE)) for _ in range(3_000)]
+        polls = [asyncio.create_task(greedy.call("events", cursor, timeout=TIMEOUT)) for _ in range(3_000)]
         await eventually(lambda: sum(poll.done() for poll in polls) >= 3_000 - MAX_POLLS_PER_CLIENT)
         assert (await other.call("ping"))["name"] == "a"
         waiting = asyncio.create_task(reader.poll())
@@ -212,7 +212,7 @@ async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answe
 
 async def test_ring_changed_is_subscribed_to_only_after_a_client_polls(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         await client.call("ping")
         assert RingChanged not in a.ring._listeners.callbacks
         await client.call("events")

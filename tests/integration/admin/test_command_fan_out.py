@@ -27,10 +27,10 @@ from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.conftest import QUICK, NodeFactory, eventually
-from tests.integration.support.dead_port import DEAD
-from tests.support.clients import client_of
+from tests.integration.support.dead_port import DEAD_ADDRESS
+from tests.support.clients import connect_client
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def agrees(views: list[dict[str, Any]]) -> bool:
 
 @pytest.mark.simulation
 async def test_check_asks_every_member_for_its_view(abc: list[Node]) -> None:
-    async with client_of(abc[0]) as client:
+    async with connect_client(abc[0]) as client:
         checked = await client.call("check")
         views = checked["views"]
         assert (checked["silent"], [view["name"] for view in views]) == ({}, ["a", "b", "c"])
@@ -85,7 +85,7 @@ async def test_check_lists_down_members_and_how_the_others_see_them(abc: list[No
     a, b, c = abc
     await b.aclose(leave=False)
     await eventually(lambda: all(str(node.ring.members[1].state) == "down" for node in (a, c)), 15.0)
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         checked = await client.call("check")
         assert list(checked["silent"]) == ["b"]
         assert checked["silent"]["b"].startswith("down: ")
@@ -98,7 +98,7 @@ async def test_check_lists_down_members_and_how_the_others_see_them(abc: list[No
 async def test_check_shows_a_view_that_differs(abc: list[Node]) -> None:
     """One member has lost its link to another, and the check runs before the rest of the ring notices."""
     a, b, c = abc
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         links = b.kernel.links
         link = links.get("c")
         assert link is not None
@@ -117,14 +117,14 @@ async def test_check_passes_the_requested_timeout_to_each_member(
         raise CallTimeout(f"nothing in {timeout} s")
 
     monkeypatch.setattr(Others, "ask", no_answer)
-    async with client_of(abc[0]) as client:
+    async with connect_client(abc[0]) as client:
         assert (await client.call("check", 4.0))["silent"] == dict.fromkeys("bc", "no answer within 4 s")
 
 
 @pytest.mark.simulation
 async def test_diff_returns_the_views_of_both_members(abc: list[Node]) -> None:
     a, _, c = abc
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         found = await client.call("diff", "c")
         assert (found["here"]["name"], found["there"]["name"]) == ("a", "c")
         assert agrees([found["here"], found["there"]])
@@ -144,16 +144,16 @@ async def test_check_omits_duplicate_views_when_the_reply_would_be_too_large(sta
     a = await start_node("a", config=config)
     b = await start_node("b", seeds=(a,), config=config)
     c = await start_node("c", seeds=(a,), config=config)
-    ghosts = [f"{n:03}-{'g' * 60}@{DEAD}" for n in range(100)]
+    ghosts = [f"{n:03}-{'g' * 60}@{DEAD_ADDRESS}" for n in range(100)]
     nodes = (a, b, c)
 
     def states() -> list[list[str]]:
         return [[member.state for member in node.ring.members if member.name[0].isdigit()] for node in nodes]
 
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         await client.call("insert", ghosts)
         await eventually(lambda: states() == [["down"] * 100] * 3)
-        checked = await client.call("check", 5.0, timeout=PATIENCE)
+        checked = await client.call("check", 5.0, timeout=TIMEOUT)
         assert sorted([*checked["silent"], "a", "b", "c"]) == [node.name for node in a.ring.nodes]
         whole, *folded = checked["views"]
         assert (whole["name"], len(whole["members"])) == ("a", 103)
@@ -180,7 +180,7 @@ async def test_through_asks_another_members_command_server(abc: list[Node]) -> N
     a, b, _ = abc
     gate = Gate()
     await b.start(gate, name="gate")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         assert (await client.call("through", "b", "ping"))["name"] == "b"
         assert (await client.call("through", f"b@{b.id.address}", "ping", []))["name"] == "b"
         assert [each["self"] for each in await client.call("through", "b", "members", [True])] == [False, True, False]
@@ -199,7 +199,7 @@ async def test_through_asks_another_members_command_server(abc: list[Node]) -> N
 
 @pytest.mark.simulation
 async def test_through_can_target_the_same_node_but_rejects_loops(abc: list[Node]) -> None:
-    async with client_of(abc[0]) as client, asyncio.timeout(PATIENCE):
+    async with connect_client(abc[0]) as client, asyncio.timeout(TIMEOUT):
         assert (await client.call("through", "a", "ping"))["name"] == "a"
         assert len((await client.call("through", "a", "check"))["views"]) == 3
         for member in ("a", "b"):
@@ -214,7 +214,7 @@ async def test_through_can_target_the_same_node_but_rejects_loops(abc: list[Node
 @pytest.mark.simulation
 async def test_leave_through_another_member_returns_a_reply(abc: list[Node]) -> None:
     a, b, c = abc
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         answer = await client.call("through", "b", "leave")
         assert (answer["name"], answer["incarnation"], answer["ring"]) == ("b", b.id.incarnation, "")
         await eventually(lambda: b.ring.id == "" and len(a.ring) == len(c.ring) == 2)
@@ -225,11 +225,11 @@ async def test_leave_through_another_member_returns_a_reply(abc: list[Node]) -> 
         assert a.ring.id == ""
 
 
-async def test_update_insert_and_remove_work_through_another_member(abc: list[Node], start_node: NodeFactory) -> None:
+async def test_update_insert_and_remove_work_through_another_member(abc: list[Node]) -> None:
     a, _, c = abc
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         assert [each["weight"] for each in await client.call("through", "b", "update", ["c", 5])] == [1, 1, 5]
-        assert len(await client.call("through", "b", "insert", [[f"ghost@{DEAD}"]])) == 4
+        assert len(await client.call("through", "b", "insert", [[f"ghost@{DEAD_ADDRESS}"]])) == 4
         assert len(await client.call("through", "b", "remove", [["c", "ghost"]])) == 2
         await eventually(lambda: len(a.ring) == 2 and c.ring.id == "")
         assert a.ring.has("b")
@@ -238,7 +238,7 @@ async def test_update_insert_and_remove_work_through_another_member(abc: list[No
 async def test_a_node_that_is_removed_through_another_still_answers_its_client(abc: list[Node]) -> None:
     """The reply uses the link that the removal closes. If it is lost, the client gets `NodeDown` instead."""
     a, _, _ = abc
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         answers = await asyncio.gather(client.call("through", "b", "remove", [["a"]]), return_exceptions=True)
         assert isinstance(answers[0], list | NodeDown)
         assert not isinstance(answers[0], NodeDown) or answers[0].executed == "maybe"
@@ -282,14 +282,14 @@ async def test_a_hung_member_is_reported_in_time_and_blocks_no_other_request() -
             assert isinstance(differs, CallTimeout | NodeDown)
             assert asked["ok"] is False
             started = now()
-            assert (await client.call("leave", timeout=PATIENCE))["ring"] == ""
+            assert (await client.call("leave", timeout=TIMEOUT))["ring"] == ""
             assert now() - started < 5.0
             cluster.resume("b")
 
 
 @pytest.mark.simulation
 async def test_a_join_with_a_hung_seed_ends_within_the_client_timeout() -> None:
-    async with SimCluster(1) as cluster, asyncio.timeout(PATIENCE):
+    async with SimCluster(1) as cluster, asyncio.timeout(TIMEOUT):
         cluster.pause("a")
         network = cluster.world.network("z")
         async with (
@@ -310,7 +310,7 @@ async def test_pending_requests_fail_when_the_node_closes(abc: list[Node]) -> No
     a, b, _ = abc
     gate = Gate()
     await b.start(gate, name="gate")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         cursor = (await client.call("events"))["cursor"]
         waiting = [
             asyncio.create_task(client.call("ask", "b", "gate", "wait", 1, 30.0, timeout=30.0)),
@@ -330,8 +330,8 @@ async def test_pending_requests_fail_when_the_node_closes(abc: list[Node]) -> No
 
 async def test_a_pending_join_fails_when_the_node_closes(start_node: NodeFactory) -> None:
     b = await start_node("b", ring=None)
-    async with client_of(b) as client:
-        joining = asyncio.create_task(client.call("join", "test", [DEAD], timeout=30.0))
+    async with connect_client(b) as client:
+        joining = asyncio.create_task(client.call("join", "test", [DEAD_ADDRESS], timeout=30.0))
         await eventually(lambda: b.ring.id == "test")
         await b.aclose()
         with pytest.raises((CallError, UsageError)):
@@ -343,7 +343,7 @@ async def test_pending_requests_are_limited_per_client_and_others_are_served(abc
     a, b, _ = abc
     gate = Gate()
     await b.start(gate, name="gate")
-    async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(PATIENCE):
+    async with connect_client(a) as greedy, connect_client(a) as other, asyncio.timeout(TIMEOUT):
         asked = [asyncio.create_task(greedy.call("ask", "b", "gate", "wait", n)) for n in range(500)]
         await eventually(lambda: sum(each.done() for each in asked) == 500 - 128)
         refused = [each.exception() for each in asked if each.done()]
@@ -358,7 +358,7 @@ async def test_pending_requests_are_limited_per_client_and_others_are_served(abc
 
 @pytest.mark.parametrize("timeout", [-1, "2", None, float("nan"), True], ids=str)
 async def test_an_invalid_timeout_is_rejected(timeout: Any, abc: list[Node]) -> None:
-    async with client_of(abc[0]) as client:
+    async with connect_client(abc[0]) as client:
         commands: list[list[Any]] = [["check"], ["through", "b", "ping", []]]
         commands += [[command, "b", "server", "event", 1] for command in ("ask", "tell")]
         for command in commands:

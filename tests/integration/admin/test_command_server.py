@@ -29,10 +29,10 @@ from clusterkit.admin.views import package_version
 from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import wall_time
 from tests.conftest import NodeFactory, eventually
-from tests.integration.support.dead_port import DEAD
-from tests.support.clients import client_of
+from tests.integration.support.dead_port import DEAD_ADDRESS
+from tests.support.clients import connect_client
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ async def abc(start_node: NodeFactory) -> list[Node]:
 @pytest.fixture
 async def client(abc: list[Node]) -> AsyncIterator[Client]:
     """A client of the first of them."""
-    async with client_of(abc[0]) as client:
+    async with connect_client(abc[0]) as client:
         yield client
 
 
@@ -80,7 +80,7 @@ async def test_ping_returns_the_identity_version_and_uptime_of_the_node(abc: lis
     first, second = await client.call("ping"), await client.call("ping")
     assert {key: first[key] for key in told(abc[0])} == told(abc[0])
     assert (first["ring"], first["version"]) == ("test", package_version())
-    assert 0 < first["uptime"] < second["uptime"] < PATIENCE
+    assert 0 < first["uptime"] < second["uptime"] < TIMEOUT
     assert first["at"] <= second["at"] <= wall_time()
 
 
@@ -98,7 +98,7 @@ async def test_members_returns_the_state_of_each_member(abc: list[Node], client:
     assert [each["self"] for each in members] == [True, False, False]
     assert [each["linked"] for each in members] == [True] * 3
     assert [each["rtt"] for each in members] == [None] * 3
-    assert all(0 <= each["since"] < PATIENCE and each["queue"] >= 0 for each in members)
+    assert all(0 <= each["since"] < TIMEOUT and each["queue"] >= 0 for each in members)
     assert sum(each["share"] for each in members) == pytest.approx(1.0)
     assert members[1]["share"] > 0.4
 
@@ -154,7 +154,7 @@ async def test_inspect_describes_the_hash_ring(abc: list[Node], client: Client) 
 async def test_inspect_refuses_to_list_too_many_tokens(start_node: NodeFactory) -> None:
     a = await start_node("a")
     await a.ring.update("a", weight=600)
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         assert (await client.call("inspect"))["tokens"] == 76_800
         with pytest.raises(UsageError, match="76800 tokens"):
             await client.call("inspect", True)
@@ -213,7 +213,7 @@ async def test_actors_with_a_limit_returns_the_busiest_actors(start_node: NodeFa
         await a.start(Desk(), name=f"desk-{n}")
     for n in (3, 17):
         await a.ref(Desk, f"desk-{n}").call(Desk.look, n)
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         found = [each["name"] for each in await client.call("actors", 3)]
         assert sorted(found) == ["clusterkit.command", "desk-17", "desk-3"]
         assert len(await client.call("actors")) == 21
@@ -237,7 +237,7 @@ async def test_call_and_cast_an_actor_of_any_member(abc: list[Node], client: Cli
 
 async def test_join_and_leave(start_node: NodeFactory) -> None:
     a, b = await start_node("a"), await start_node("b", ring=None)
-    async with client_of(b) as client:
+    async with connect_client(b) as client:
         assert (await client.call("ping"))["ring"] == ""
         answer = await client.call("join", "test", [a.id.address])
         assert (answer["name"], answer["ring"], answer["incarnation"]) == ("b", "test", b.id.incarnation)
@@ -258,7 +258,7 @@ async def test_join_and_leave(start_node: NodeFactory) -> None:
 async def test_join_errors_reach_the_client_with_their_original_type(start_node: NodeFactory) -> None:
     a, other, b = await start_node("a"), await start_node("z", ring="other"), await start_node("b", ring=None)
     namesake = await start_node("a", ring=None)
-    async with client_of(b) as client, client_of(namesake) as client_of_namesake:
+    async with connect_client(b) as client, connect_client(namesake) as client_of_namesake:
         with pytest.raises(WrongRing):
             await client.call("join", "test", [other.id.address])
         assert b.ring.id == ""
@@ -275,8 +275,8 @@ async def test_a_join_without_a_live_seed_times_out_and_keeps_dialling(start_nod
     a, b = await start_node("a"), await start_node("b", ring=None)
     port = a.id.port
     await a.aclose()
-    async with client_of(b) as client:
-        async with asyncio.timeout(PATIENCE):
+    async with connect_client(b) as client:
+        async with asyncio.timeout(TIMEOUT):
             with pytest.raises(JoinTimeout, match=f"127.0.0.1:{port}: .*still dialling"):
                 await client.call("join", "test", [f"127.0.0.1:{port}"], timeout=1.5)
             with pytest.raises(JoinTimeout):
@@ -286,7 +286,7 @@ async def test_a_join_without_a_live_seed_times_out_and_keeps_dialling(start_nod
 
 async def test_a_join_goes_on_when_its_client_has_gone(start_node: NodeFactory) -> None:
     a, b = await start_node("a", ring=None), await start_node("b", ring=None)
-    async with client_of(b) as client:
+    async with connect_client(b) as client:
         joining = asyncio.create_task(client.call("join", "test", [a.id.address]))
         await eventually(lambda: b.ring.id == "test")
     with pytest.raises(Exception, match="down|closed"):
@@ -297,7 +297,7 @@ async def test_a_join_goes_on_when_its_client_has_gone(start_node: NodeFactory) 
 
 async def test_meet_merges_two_rings_of_one_id(start_node: NodeFactory) -> None:
     a, b, other = await start_node("a"), await start_node("b"), await start_node("c", ring="other")
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         answer = await client.call("meet", f"b@{b.id.address}")
         assert answer["ring"] == "test"
         assert await names(client) == ["a", "b"]
@@ -312,7 +312,7 @@ async def test_meet_merges_two_rings_of_one_id(start_node: NodeFactory) -> None:
 async def test_insert_update_and_remove(abc: list[Node], client: Client, start_node: NodeFactory) -> None:
     b = abc[1]
     d = await start_node("d")
-    members = await client.call("insert", [f"d@{d.id.address}", f"ghost@{DEAD}"], 4)
+    members = await client.call("insert", [f"d@{d.id.address}", f"ghost@{DEAD_ADDRESS}"], 4)
     assert {each["name"]: each["weight"] for each in members} == {"a": 1, "b": 1, "c": 1, "d": 4, "ghost": 4}
     await eventually(lambda: b.ring.has("d") and d.ring.has("b"))
     members = await client.call("update", "d", 9)
@@ -326,13 +326,13 @@ async def test_insert_update_and_remove(abc: list[Node], client: Client, start_n
     with pytest.raises(UsageError, match="cannot remove itself"):
         await client.call("remove", ["a"])
     with pytest.raises(UsageError, match="b' is a member at"):
-        await client.call("insert", [f"b@{DEAD}"])
+        await client.call("insert", [f"b@{DEAD_ADDRESS}"])
     assert await names(client) == ["a", "b", "c"]
 
 
 async def test_a_node_in_no_ring_answers_for_itself(start_node: NodeFactory) -> None:
     a = await start_node("a", ring=None)
-    async with client_of(a) as client:
+    async with connect_client(a) as client:
         (member,) = await client.call("members", True)
         assert (member["name"], member["self"], member["share"], member["linked"]) == ("a", True, 1.0, True)
         assert (await client.call("inspect"))["digest"] == ""
@@ -341,7 +341,7 @@ async def test_a_node_in_no_ring_answers_for_itself(start_node: NodeFactory) -> 
         checked = await client.call("check")
         assert ([view["name"] for view in checked["views"]], checked["silent"]) == (["a"], {})
         commands: list[list[Any]] = [
-            ["insert", [f"b@{DEAD}"]],
+            ["insert", [f"b@{DEAD_ADDRESS}"]],
             ["remove", ["b"]],
             ["update", "a", 2],
             ["meet", "h:1"],
@@ -353,7 +353,7 @@ async def test_a_node_in_no_ring_answers_for_itself(start_node: NodeFactory) -> 
 
 async def test_a_removed_node_answers_for_itself(abc: list[Node]) -> None:
     a, b, _ = abc
-    async with client_of(b) as client:
+    async with connect_client(b) as client:
         await a.ring.remove("b")
         await eventually(lambda: b.ring.id == "")
         assert (await client.call("ping"))["ring"] == ""
@@ -369,8 +369,8 @@ async def test_a_removed_node_answers_for_itself(abc: list[Node]) -> None:
 async def test_concurrent_joins_and_leaves_are_serialized(start_node: NodeFactory) -> None:
     a, b = await start_node("a"), await start_node("b", ring=None)
     async with AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(client_of(b)) for _ in range(4)]
-        async with asyncio.timeout(PATIENCE):
+        clients = [await stack.enter_async_context(connect_client(b)) for _ in range(4)]
+        async with asyncio.timeout(TIMEOUT):
             answers = await asyncio.gather(
                 *(client.call("join", "test", [a.id.address]) for client in clients), return_exceptions=True
             )

@@ -17,7 +17,7 @@ from clusterkit.actors.ref import Ref
 from clusterkit.testing import ProcessCluster
 from tests.integration.cache.cache_app import SOURCE, Asker, Source, start
 from tests.integration.gossip.real_ring import together
-from tests.integration.support.cpu_waits import waited_for_a_core
+from tests.integration.support.cpu_waits import cpu_wait_time
 
 APP = f"{start.__module__}:{start.__name__}"
 SECOND = 1.0  # the time limit for a get, even if the owner has failed
@@ -102,9 +102,9 @@ async def caches(names: str = "abc") -> AsyncIterator[Caches]:
 async def check_answers(stage: Caches, name: str, group: str, keys: list[str]) -> None:
     """Check that each get returns the right value within the time limit."""
     processes = os.getpid(), stage.cluster[name].pid
-    before = waited_for_a_core(*processes)
+    before = cpu_wait_time(*processes)
     answers = await stage.get(name, group, keys)
-    waited = waited_for_a_core(*processes) - before
+    waited = cpu_wait_time(*processes) - before
     assert [value for value, _ in answers] == [[key, 0] for key in keys]
     assert max(took for _, took in answers) - waited < SECOND
 

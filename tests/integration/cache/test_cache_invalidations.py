@@ -11,6 +11,7 @@ from clusterkit.cache import invalidations, peers
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Fetched, Invalidated
 from clusterkit.core.identity import NodeId
+from clusterkit.errors import LoadFailed
 from clusterkit.testing import SimCluster
 from tests.integration.cache.cache_source import Caches, Source, caches, owned, owned_many
 
@@ -380,7 +381,7 @@ async def test_an_invalidation_during_a_failing_load_removes_the_stale_fallback(
         await them.source.is_asked(2)
         await them["b"].invalidate(key)
         them.source.open.set()
-        with pytest.raises(Exception, match="no database"):
+        with pytest.raises(LoadFailed, match="no database"):
             await getting
 
 

@@ -13,7 +13,7 @@ import pytest
 from clusterkit import ConfigError, Node
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Fetched
-from clusterkit.errors import LoadFailed, UnknownKey, UnsupportedPayload
+from clusterkit.errors import LoadFailed, UnknownKey, UnsupportedPayload, UsageError
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.cache.cache_source import Source, groups_of, owned, serving
 
@@ -344,7 +344,7 @@ async def test_closing_a_group_cancels_running_loads(node: Node) -> None:
     await eventually(lambda: group.stats.loads == 1)
     await group.aclose()
     assert ended.is_set()
-    with pytest.raises(Exception, match="closed"):
+    with pytest.raises(UsageError, match="closed"):
         await waiting
 
 

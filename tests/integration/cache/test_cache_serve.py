@@ -15,8 +15,8 @@ import httpx
 import pytest
 
 from tests.certificates import Authority
-from tests.integration.cli.test_cli import COMMAND, PATIENCE, cli, environment, eventually, without_stalls
-from tests.integration.support.cpu_waits import waited_for_a_core
+from tests.integration.cli.test_cli import COMMAND, TIMEOUT, cli, environment, eventually, without_stalls
+from tests.integration.support.cpu_waits import cpu_wait_time
 from tests.support import forked
 
 pytestmark = pytest.mark.slow
@@ -54,22 +54,22 @@ class Serving:
 
     def client(self, **options: Any) -> httpx.Client:
         base = self.says("answers HTTP on ")
-        return httpx.Client(base_url=base, timeout=PATIENCE, trust_env=False, **options)
+        return httpx.Client(base_url=base, timeout=TIMEOUT, trust_env=False, **options)
 
     def connect(self) -> socket.socket:
         url = httpx.URL(self.says("answers HTTP on "))
-        return socket.create_connection((url.host, url.port), timeout=PATIENCE)
+        return socket.create_connection((url.host, url.port), timeout=TIMEOUT)
 
     def ends_at_once(self) -> str:
         """Send SIGTERM, check for a clean exit within the promised time, and return the output."""
-        began, waited, own = time.monotonic(), 0.0, waited_for_a_core(os.getpid())
+        began, waited, own = time.monotonic(), 0.0, cpu_wait_time(os.getpid())
         self.process.send_signal(signal.SIGTERM)
         while self.process.poll() is None:
-            assert time.monotonic() < began + PATIENCE, self.log.read_text()
-            waited = max(waited, waited_for_a_core(self.process.pid))
+            assert time.monotonic() < began + TIMEOUT, self.log.read_text()
+            waited = max(waited, cpu_wait_time(self.process.pid))
             time.sleep(0.005)
-        took = time.monotonic() - began - waited - (waited_for_a_core(os.getpid()) - own)
-        code = self.process.wait(PATIENCE)
+        took = time.monotonic() - began - waited - (cpu_wait_time(os.getpid()) - own)
+        code = self.process.wait(TIMEOUT)
         text = self.log.read_text()
         assert code == 0, text
         assert re.search("^(left|exiting) after ", text, re.MULTILINE), text
@@ -78,7 +78,7 @@ class Serving:
 
     def end(self) -> None:
         self.process.kill()
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
 
 
 Starter = Callable[..., Serving]
@@ -164,7 +164,7 @@ def test_the_server_exits_promptly_and_replies_503_while_a_loader_hangs(start: S
         waiting = threads.submit(client.get, "/api?key=hangs")
         node.says(sign)  # a second request might not be there yet when the node is told to end
         text = node.ends_at_once()
-        assert waiting.result(PATIENCE).status_code == 503
+        assert waiting.result(TIMEOUT).status_code == 503
     assert "error" not in without_stalls(text)
 
 
@@ -177,7 +177,7 @@ def test_the_server_exits_promptly_while_another_node_awaits_its_load(start: Sta
         owner.ends_at_once()
         asker.says("it hangs")  # nobody owns the key any more
         asker.ends_at_once()
-        assert waiting.result(PATIENCE).status_code == 503
+        assert waiting.result(TIMEOUT).status_code == 503
 
 
 def test_the_server_exits_promptly_while_a_client_does_not_read(start: Starter) -> None:
@@ -201,4 +201,4 @@ def test_the_server_exits_promptly_when_the_handover_target_hangs(start: Starter
         waiting = threads.submit(client.get, "/api?key=hangs")
         node.says("it hangs")
         node.ends_at_once()
-        assert waiting.result(PATIENCE).status_code == 503
+        assert waiting.result(TIMEOUT).status_code == 503

@@ -42,7 +42,7 @@ class Ran:
 
 def run_all(runs: Sequence[Run], *, at_once: int = AT_ONCE) -> list[Ran]:
     """Run them, at most ``at_once`` at a time; the results are in the order of the runs."""
-    forked.get_ready({**os.environ, **STRICT})
+    forked.warm_up({**os.environ, **STRICT})
     waiting, ran = list(enumerate(runs)), dict[int, Ran]()
     running: list[_Running] = []
     with selectors.DefaultSelector() as selector:

@@ -20,14 +20,14 @@ import pytest
 
 from clusterkit.cli.main import run
 from clusterkit.testing import ports
-from tests.integration.support.cpu_waits import waited_for_a_core
-from tests.integration.support.dead_port import DEAD, DEAD_PORT
+from tests.integration.support.cpu_waits import cpu_wait_time
+from tests.integration.support.dead_port import DEAD_ADDRESS, DEAD_PORT
 from tests.support import forked
 
 COOKIE = "the cookie of the command line's tests"
 COMMAND = [sys.executable, "-m", "clusterkit"]
 START_UP = 30.0  # seconds that a Python may take to start on a busy machine
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def environment(**more: str) -> dict[str, str]:
@@ -39,7 +39,7 @@ def environment(**more: str) -> dict[str, str]:
 
 def cli(*arguments: object, env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     command = [*COMMAND, *map(str, arguments)]
-    return forked.run(command, env=env or environment(), capture_output=True, text=True, timeout=PATIENCE)
+    return forked.run(command, env=env or environment(), capture_output=True, text=True, timeout=TIMEOUT)
 
 
 def answer(done: subprocess.CompletedProcess[str]) -> Any:
@@ -54,7 +54,7 @@ def without_stalls(printed: str) -> str:
     return re.sub(r"(?m)^warning: (process|event loop) of node \S+ (paused|blocked) for .*\n(  .*\n)*", "", printed)
 
 
-def eventually(look: Callable[[], Any], what: str, timeout: float = PATIENCE) -> Any:
+def eventually(look: Callable[[], Any], what: str, timeout: float = TIMEOUT) -> Any:
     deadline = time.monotonic() + timeout
     while not (found := look()):
         assert time.monotonic() < deadline, f"never seen: {what}"
@@ -100,24 +100,24 @@ class Started:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    def ends(self, timeout: float = PATIENCE) -> tuple[int, list[str]]:
+    def ends(self, timeout: float = TIMEOUT) -> tuple[int, list[str]]:
         return self.process.wait(timeout), without_stalls(self.printed).splitlines()
 
     def signalled(self, which: signal.Signals, *peers: "Started") -> tuple[int, float]:
         """Send a signal, and wait for the end; the seconds leave out how long the processes waited for a core."""
         processes = [os.getpid(), self.process.pid, *(each.process.pid for each in peers)]
-        start, waited = time.monotonic(), waited_for_a_core(*processes)
+        start, waited = time.monotonic(), cpu_wait_time(*processes)
         latest = waited
         self.process.send_signal(which)
         while (code := self.process.poll()) is None:
-            assert time.monotonic() < start + PATIENCE
-            latest = max(latest, waited_for_a_core(*processes))
+            assert time.monotonic() < start + TIMEOUT
+            latest = max(latest, cpu_wait_time(*processes))
             time.sleep(0.005)
         return code, time.monotonic() - start - (latest - waited)
 
     def end(self) -> None:
         self.process.kill()
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
 
 
 Starter = Callable[..., Started]
@@ -177,7 +177,7 @@ def test_ping_prints_the_name_address_and_ring_of_the_node(three: list[Started])
     node = three[1]
     told = answer(cli("-I", node.name, "-p", node.port, "ping"))
     assert (told["name"], told["address"], told["ring"]) == (node.name, node.address, "test")
-    assert 0 < told["seconds"] < PATIENCE
+    assert 0 < told["seconds"] < TIMEOUT
 
 
 def test_settings_come_from_the_environment_too(three: list[Started], tmp_path: Path) -> None:
@@ -209,7 +209,7 @@ def in_terminal(*arguments: object) -> tuple[int, str]:
     command = [*COMMAND, *map(str, arguments)]
     process = forked.Popen(command, env=environment(TERM="xterm-256color"), stdin=theirs, stdout=theirs, stderr=theirs)
     os.close(theirs)
-    shown, deadline = "", time.monotonic() + PATIENCE
+    shown, deadline = "", time.monotonic() + TIMEOUT
     try:
         while select.select([ours], [], [], max(0.0, deadline - time.monotonic()))[0]:
             shown += os.read(ours, 65536).decode(errors="replace")
@@ -218,7 +218,7 @@ def in_terminal(*arguments: object) -> tuple[int, str]:
     finally:
         os.close(ours)
     assert time.monotonic() < deadline, shown
-    return process.wait(PATIENCE), re.sub(r"\x1b\[[0-9;]*m", "", shown)
+    return process.wait(TIMEOUT), re.sub(r"\x1b\[[0-9;]*m", "", shown)
 
 
 def failure(done: subprocess.CompletedProcess[str]) -> tuple[int, str]:
@@ -275,7 +275,7 @@ def test_a_server_with_another_protocol_exits_with_6() -> None:
         thread = threading.Thread(target=greet)
         thread.start()
         done = cli("-p", server.getsockname()[1], "ping")
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert failure(done) == (6, "wrong-protocol")
 
 
@@ -298,7 +298,7 @@ def test_ctrl_c_is_exit_130(start: Starter) -> None:
     assert asking.stderr is not None
     assert b"selector" in asking.stderr.readline()  # the request has started
     asking.send_signal(signal.SIGINT)
-    assert asking.wait(PATIENCE) == 130
+    assert asking.wait(TIMEOUT) == 130
     asking.stderr.close()
 
 
@@ -317,7 +317,7 @@ def test_a_closed_output_pipe_causes_no_traceback() -> None:
         bound.bind(("127.0.0.1", 0))
         asked = [*COMMAND, "-p", str(bound.getsockname()[1]), "ping"]
         done = subprocess.run(
-            asked, env=environment(), stdout=closed, stderr=subprocess.PIPE, timeout=PATIENCE, check=False
+            asked, env=environment(), stdout=closed, stderr=subprocess.PIPE, timeout=TIMEOUT, check=False
         )
     assert (done.returncode, done.stderr) == (3, b"")
 
@@ -347,7 +347,7 @@ def test_a_cookie_file_from_keygen_starts_a_node_and_must_stay_private(start: St
 def test_start_reads_seeds_from_the_environment_and_locks_its_state_directory(start: Starter, tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     a = start("a", "--state-dir", kept)
-    b = start("b", CLUSTERKIT_SEEDS=f"{DEAD}, {a.address}", CLUSTERKIT_STATE_DIR=str(tmp_path / "other"))
+    b = start("b", CLUSTERKIT_SEEDS=f"{DEAD_ADDRESS}, {a.address}", CLUSTERKIT_STATE_DIR=str(tmp_path / "other"))
     b.says("joined ring test: 2 members: a, b")
     assert (tmp_path / "other").is_dir()
     code, printed = start("a", "--state-dir", kept, ring="elsewhere").ends()
@@ -480,10 +480,10 @@ def test_a_closed_output_pipe_does_not_stop_a_node(three: list[Started]) -> None
         node.stdout.close()
         assert answer(cli("-p", port, "ping"))["name"] == "unread"
         node.send_signal(signal.SIGTERM)
-        assert node.wait(PATIENCE) == 0
+        assert node.wait(TIMEOUT) == 0
     finally:
         node.kill()
-        node.wait(PATIENCE)
+        node.wait(TIMEOUT)
 
 
 # -- the entry point
@@ -496,7 +496,7 @@ def test_missing_cli_packages_are_reported_with_an_install_hint() -> None:
         env=environment(),
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
     assert (done.returncode, done.stdout) == (1, "")
@@ -512,6 +512,6 @@ def test_a_query_does_not_import_rich() -> None:
         "assert code == 3, code; assert 'rich' not in sys.modules"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], env=environment(), capture_output=True, timeout=PATIENCE, check=False
+        [sys.executable, "-c", program], env=environment(), capture_output=True, timeout=TIMEOUT, check=False
     )
     assert done.returncode == 0, done.stderr

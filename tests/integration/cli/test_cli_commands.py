@@ -25,7 +25,7 @@ import pytest
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.request import NodeSession, Target, ask
 from clusterkit.cli.main import run
-from tests.integration.cli.test_cli import COMMAND, COOKIE, PATIENCE, START_UP, Started, environment, eventually
+from tests.integration.cli.test_cli import COMMAND, COOKIE, START_UP, TIMEOUT, Started, environment, eventually
 from tests.support import forked
 
 APP = ("--app", "tests.integration.cli.commands_app:main")
@@ -81,12 +81,12 @@ def shown(*arguments: object, reply: tuple[str, str] | None = None, within: floa
     )
     os.close(theirs)
     try:
-        text = _read(ours, begin + PATIENCE, reply)
-        code, seconds = process.wait(PATIENCE), time.monotonic() - begin
+        text = _read(ours, begin + TIMEOUT, reply)
+        code, seconds = process.wait(TIMEOUT), time.monotonic() - begin
     finally:
         os.close(ours)
         process.kill()
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT)
     assert seconds < within + START_UP
     return Done(code, re.sub(r"\x1b\[[0-9;]*m|\r", "", text), "", seconds)
 
@@ -508,9 +508,9 @@ def test_colours_are_shown_on_a_terminal_unless_disabled(nodes: Nodes) -> None:
         command = [*COMMAND, "-p", str(nodes[0].port), *map(str, arguments), "members"]
         with subprocess.Popen(command, env=env, stdout=theirs, stderr=theirs, start_new_session=True) as process:
             os.close(theirs)
-            text = _read(ours, time.monotonic() + PATIENCE, None).encode()
+            text = _read(ours, time.monotonic() + TIMEOUT, None).encode()
             os.close(ours)
-            assert process.wait(PATIENCE) == 0
+            assert process.wait(TIMEOUT) == 0
         return text
 
     assert b"\x1b[32malive" in raw()
@@ -567,10 +567,10 @@ def test_a_node_starts_from_a_config_file(nodes: Nodes, tmp_path: Path) -> None:
         assert process.stdout.readline().startswith("filed listens on 127.0.0.1:")
         eventually(lambda: "filed" in names(nodes[0]), "it has joined")
         process.send_signal(signal.SIGTERM)
-        assert process.wait(PATIENCE) == 0
+        assert process.wait(TIMEOUT) == 0
         eventually(lambda: "filed" not in names(nodes[0]), "it has left")
     finally:
         process.kill()
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT)
         assert process.stdout is not None
         process.stdout.close()

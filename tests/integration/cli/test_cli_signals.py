@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import COOKIE
-from tests.integration.support.dead_port import DEAD
+from tests.integration.support.dead_port import DEAD_ADDRESS
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ def test_a_second_signal_ends_the_process_while_it_drains(tmp_path: Path, progra
 
 @pytest.mark.parametrize("program", [["-m", "clusterkit"], ["-c", AS_FIRST]], ids=["process", "process 1"])
 def test_a_signal_during_a_join_exits_cleanly(tmp_path: Path, program: list[str]) -> None:
-    with start(tmp_path, program, "--seed", DEAD, "--join-timeout", "10m") as process:
+    with start(tmp_path, program, "--seed", DEAD_ADDRESS, "--join-timeout", "10m") as process:
         read_until(process, "joining ring test")
         process.send_signal(signal.SIGTERM)
         read_until(process, "left after")

@@ -15,13 +15,13 @@ import pytest
 
 from clusterkit.testing import LocalCluster, ProcessCluster
 from tests.integration.support.terminals import (
-    PATIENCE,
+    TIMEOUT,
     Cluster,
     Terminals,
     cookie_of,
     environment,
-    in_pipe,
     port,
+    run_piped,
     terminals,
 )
 from tests.support import forked
@@ -39,7 +39,7 @@ class Monitor:
     async def until(self, kind: str, node: str | None) -> dict[str, Any]:
         """Read until the given event arrives, and return it."""
         assert self.process.stdout is not None
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while line := await self.process.stdout.readline():
                 self.seen.append(json.loads(line))
                 assert RFC_3339.fullmatch(self.seen[-1]["ts"])
@@ -90,7 +90,7 @@ async def test_in_a_pipe_each_event_is_a_json_line(tmp_path: Path, three: Proces
         up = await told.until("MemberUp", "charlie")
         assert up["incarnation"] > down["incarnation"]
         told.process.send_signal(signal.SIGINT)
-        assert await asyncio.wait_for(told.process.wait(), PATIENCE) == 130
+        assert await asyncio.wait_for(told.process.wait(), TIMEOUT) == 130
 
 
 async def test_monitor_reconnects_and_reports_a_node_restart(tmp_path: Path, three: ProcessCluster) -> None:
@@ -125,13 +125,13 @@ async def test_monitor_filters_by_type_and_node_and_stops_at_count(tmp_path: Pat
     options = ("--type", "memberdown", "--node", "charlie", "--node", "bravo", "--count", "2")
     async with monitor(tmp_path, three, "monitor", *options) as told:
         assert told.process.stderr is not None
-        aside = await asyncio.wait_for(told.process.stderr.readline(), PATIENCE)
+        aside = await asyncio.wait_for(told.process.stderr.readline(), TIMEOUT)
         assert b"Connected" in aside
         three["charlie"].kill()
         await told.until("MemberDown", "charlie")
         three["bravo"].kill()
         await told.until("MemberDown", "bravo")
-        assert await asyncio.wait_for(told.process.wait(), PATIENCE) == 0
+        assert await asyncio.wait_for(told.process.wait(), TIMEOUT) == 0
         assert [each["type"] for each in told.seen] == ["MemberDown", "MemberDown"]
 
 
@@ -146,7 +146,7 @@ async def test_monitor_exits_when_its_output_pipe_closes(tmp_path: Path, local: 
     command = f"{sys.executable} -m clusterkit -p {port(local)} monitor | head -1"
     env, pipe = environment(tmp_path, cookie_of(local)), asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_shell(command, env=env, stdout=pipe, stderr=pipe)
-    out, err = await asyncio.wait_for(process.communicate(), PATIENCE)
+    out, err = await asyncio.wait_for(process.communicate(), TIMEOUT)
     assert json.loads(out)["type"] == "Connected"
     assert err == b""
 
@@ -176,11 +176,11 @@ async def test_monitor_uses_the_standard_exit_codes_for_connection_failures(
             ("-p", port(three), "-d", "nobody"): (1, "not-found"),
         }
         for target, (exit_code, word) in cases.items():
-            code, out, err = await in_pipe(*target, "monitor", env=environment(tmp_path, three.cookie))
+            code, out, err = await run_piped(*target, "monitor", env=environment(tmp_path, three.cookie))
             assert (code, json.loads(out)["error"]["code"], err) == (exit_code, word, "")
     other = environment(tmp_path, "quite another cookie")
-    code, out, _ = await in_pipe("-p", port(three), "monitor", env=other)
+    code, out, _ = await run_piped("-p", port(three), "monitor", env=other)
     assert (code, json.loads(out)["error"]["code"]) == (5, "cookie")
     three["alpha"].stop()
-    code, out, _ = await in_pipe("-p", port(three), "-t", "0.5", "monitor", env=environment(tmp_path, three.cookie))
+    code, out, _ = await run_piped("-p", port(three), "-t", "0.5", "monitor", env=environment(tmp_path, three.cookie))
     assert (code, json.loads(out)["error"]["code"]) == (4, "timeout")

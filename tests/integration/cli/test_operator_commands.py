@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.integration.cli.test_cli import COMMAND, PATIENCE, Started, environment, eventually
+from tests.integration.cli.test_cli import COMMAND, TIMEOUT, Started, environment, eventually
 from tests.integration.cli.test_cli_commands import asked
 from tests.integration.cli.troubled_app import ODD
 from tests.support import forked
@@ -47,7 +47,7 @@ def test_every_suggested_command_works_in_a_shell(nodes, tmp_path):
         script = f'clusterkit() {{ {shlex.join(COMMAND)} "$@"; }}; {command}'
         env = environment(CLUSTERKIT_TIMEOUT="60")
         ran = subprocess.run(
-            ["bash", "-c", script], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE, check=False
+            ["bash", "-c", script], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
         assert ran.returncode == 0, (command, ran)
         printed += ran.stdout
@@ -89,7 +89,7 @@ def test_a_topic_is_followed_from_one_node_and_published_to_from_another(nodes):
         assert "room:*" in following.stderr.readline()
         assert asked(shop, "publish", "room:1", '{"text": "\\u001b[2J"}').data["reached"] == ["plain"]
         assert asked(plain, "publish", "room:2", "-", stdin="null").code == 0
-        printed, _ = following.communicate(timeout=PATIENCE)
+        printed, _ = following.communicate(timeout=TIMEOUT)
     finally:
         following.kill()
     messages = [(line["topic"], line["sender"], line["value"]) for line in map(json.loads, printed.splitlines())]

@@ -15,8 +15,8 @@ from tests.integration.support.terminals import (
     CTRL_C,
     CTRL_D,
     ENTER,
-    PATIENCE,
     TAB,
+    TIMEOUT,
     UP,
     Cluster,
     Terminal,
@@ -24,8 +24,8 @@ from tests.integration.support.terminals import (
     address,
     cookie_of,
     environment,
-    in_pipe,
     port,
+    run_piped,
     terminals,
 )
 
@@ -130,7 +130,7 @@ async def test_a_command_to_a_hung_node_times_out_or_can_be_interrupted(terminal
         start = time.monotonic()
         await prompt.enters("nodes")
         await prompt.sees("no answer from", "hint: ", "clusterkit ")
-        assert time.monotonic() - start < 2 + PATIENCE / 2
+        assert time.monotonic() - start < 2 + TIMEOUT / 2
         await prompt.enters("--debug -t 600 nodes")
         await prompt.sees("selector")  # the request has started
         await prompt.interrupts()
@@ -279,7 +279,7 @@ async def test_two_prompts_form_a_cluster_with_start_cluster_and_join_cluster(te
     await two.types(CTRL_D)
     await two.sees(" left ring cluster")
     assert await two.ends() == 0
-    assert time.monotonic() - start < 2 + PATIENCE / 4
+    assert time.monotonic() - start < 2 + TIMEOUT / 4
     await one.sees(" left", "clusterkit one@")
     await one.enters("members")
     await one.sees("1 member: 1 alive, as one sees it")
@@ -306,7 +306,7 @@ async def test_iridium_style_commands_and_node_alias_are_accepted(terminal: Term
 
 @pytest.mark.parametrize("arguments", [["--node-alias=a b"], ["--node-alias="], ["--node-alias=a", "members"]])
 async def test_a_wrong_node_alias_is_refused(arguments: list[str], tmp_path: Path) -> None:
-    code, _, errors = await in_pipe(*arguments, env=environment(tmp_path, COOKIE))
+    code, _, errors = await run_piped(*arguments, env=environment(tmp_path, COOKIE))
     assert (code, "--node-alias" in errors) == (2, True)
 
 
@@ -410,14 +410,18 @@ async def test_the_cookie_may_be_in_a_file(terminal: Terminals, tmp_path: Path) 
 
 async def test_lines_may_come_from_a_pipe(local: LocalCluster, tmp_path: Path) -> None:
     env = environment(tmp_path, cookie_of(local))
-    code, out, err = await in_pipe("-p", port(local), "-o", "table", "shell", env=env, typed="has bravo\nhas nobody\n")
+    code, out, err = await run_piped(
+        "-p", port(local), "-o", "table", "shell", env=env, typed="has bravo\nhas nobody\n"
+    )
     assert (code, out.split(), err) == (1, ["true", "false"], "")
-    code, out, err = await in_pipe("-p", port(local), "shell", env=env, typed="has nobody\nhas 'bravo'\nexit\nleave\n")
+    code, out, err = await run_piped(
+        "-p", port(local), "shell", env=env, typed="has nobody\nhas 'bravo'\nexit\nleave\n"
+    )
     assert (code, err) == (0, "")
 
 
 async def test_no_command_without_a_terminal_prints_help_and_exits_with_2(tmp_path: Path) -> None:
-    code, out, err = await in_pipe(env=environment(tmp_path, COOKIE))
+    code, out, err = await run_piped(env=environment(tmp_path, COOKIE))
     assert code == 2
     assert "Usage: clusterkit" in out + err
 
@@ -432,5 +436,5 @@ async def test_the_prompt_exits_promptly_when_a_member_hangs(terminal: Terminals
     await prompt.types(CTRL_D)
     await prompt.sees(" left ring processes")
     assert await prompt.ends() == 0
-    assert time.monotonic() - start < 2 + PATIENCE / 4
+    assert time.monotonic() - start < 2 + TIMEOUT / 4
     three["charlie"].go_on()

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit.testing import LocalCluster, ProcessCluster
-from tests.integration.support.terminals import PATIENCE, Terminals, cookie_of, environment, in_pipe, port, terminals
+from tests.integration.support.terminals import TIMEOUT, Terminals, cookie_of, environment, port, run_piped, terminals
 
 ALTERNATE, BACK, HIDDEN, SHOWN = "\x1b[?1049h", "\x1b[?1049l", "\x1b[?25l", "\x1b[?25h"
 
@@ -98,7 +98,7 @@ async def test_top_responds_to_keys_while_the_node_hangs(terminal: Terminals) ->
 
 async def test_top_prints_a_single_frame_in_a_pipe(local: LocalCluster, tmp_path: Path) -> None:
     env = environment(tmp_path, cookie_of(local))
-    code, out, err = await in_pipe("-p", port(local), "top", "--interval", "0.2", env=env)
+    code, out, err = await run_piped("-p", port(local), "top", "--interval", "0.2", env=env)
     assert (code, err) == (0, "")
     data = json.loads(out)["data"]
     assert [member["name"] for member in data["members"]] == ["alpha", "bravo", "charlie"]
@@ -106,7 +106,7 @@ async def test_top_prints_a_single_frame_in_a_pipe(local: LocalCluster, tmp_path
     command = next(actor for actor in data["actors"] if actor["name"] == "clusterkit.command")
     assert command["rate"] > 0
     assert "MemberUp" in {event["type"] for event in data["events"]}
-    code, out, err = await in_pipe("-p", port(local), "-o", "table", "top", "--interval", "0.2", env=env)
+    code, out, err = await run_piped("-p", port(local), "-o", "table", "top", "--interval", "0.2", env=env)
     assert (code, err) == (0, "")
     assert "\x1b" not in out
     assert "3/3 alive" in out
@@ -127,7 +127,7 @@ async def test_top_uses_the_standard_exit_codes_for_connection_failures(
     with socket.socket() as bound:  # bound, and nobody listens
         bound.bind(("127.0.0.1", 0))
         dead = bound.getsockname()[1]
-        code, out, _ = await in_pipe("-p", dead, "top", env=env)
+        code, out, _ = await run_piped("-p", dead, "top", env=env)
         assert (code, json.loads(out)["error"]["code"]) == (3, "unreachable")
         shown = terminal("-p", dead, "top", cookie=three.cookie)
         await shown.sees("connection refused", "hint: ")
@@ -137,8 +137,8 @@ async def test_top_uses_the_standard_exit_codes_for_connection_failures(
     await shown.sees("authentication with", "hint: ")
     assert await shown.ends() == 5
     three["alpha"].stop()
-    code, out, _ = await in_pipe("-p", port(three), "-t", "0.5", "top", env=env)
+    code, out, _ = await run_piped("-p", port(three), "-t", "0.5", "top", env=env)
     assert (code, json.loads(out)["error"]["code"]) == (4, "timeout")
     shown = terminal("-p", port(three), "-t", "0.5", "top", cookie=three.cookie)
     await shown.sees("no answer from", "hint: ")
-    assert await shown.ends(PATIENCE) == 4
+    assert await shown.ends(TIMEOUT) == 4

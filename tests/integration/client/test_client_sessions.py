@@ -17,13 +17,13 @@ from clusterkit.wire.proof import Role
 from clusterkit.wire.record import Kind, part
 from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.support.attackers import MOST, Liar, introduction
+from tests.integration.support.attackers import MAX_RECORD_SIZE, Liar, hello_message
 from tests.integration.support.proxied_nodes import Sink
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SHORT = replace(QUICK, client_linger=0.3)
 LONGER = replace(QUICK, client_linger=8.0)
-PATIENT = replace(QUICK, down_after=PATIENCE, connect_timeout=PATIENCE)
+PATIENT = replace(QUICK, down_after=TIMEOUT, connect_timeout=TIMEOUT)
 
 
 def clients(node: Node) -> list[Link]:
@@ -62,10 +62,10 @@ async def test_an_answer_comes_over_the_next_connection(when: str, start_node: N
     downs: list[object] = []
     a.on(DeadLetter, lost.append)
     a.on(LinkDown, downs.append)
-    async with asyncio.timeout(PATIENCE), client_of(a) as (client, proxy):
+    async with asyncio.timeout(TIMEOUT), client_of(a) as (client, proxy):
         if when == "before the question comes":
             proxy.stall()
-        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, PATIENCE))
+        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, TIMEOUT))
         if when == "before the question comes":
             await asyncio.sleep(0)
         else:
@@ -94,8 +94,8 @@ async def test_the_session_of_a_disconnected_client_expires_after_its_timeout(st
     lost: list[DeadLetter] = []
     a.on(LinkDown, downs.append)
     a.on(DeadLetter, lost.append)
-    async with asyncio.timeout(PATIENCE), client_of(a, replace(PATIENT, down_after=0.5)) as (client, proxy):
-        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, PATIENCE))
+    async with asyncio.timeout(TIMEOUT), client_of(a, replace(PATIENT, down_after=0.5)) as (client, proxy):
+        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, TIMEOUT))
         await eventually(lambda: sink._clusterkit_process is not None and sink._clusterkit_process.current is not None)
         proxy.stall()
         sink.gate.set()
@@ -138,7 +138,7 @@ async def test_a_session_of_a_client_that_came_back_in_time_is_kept() -> None:
 
 async def test_a_client_that_says_goodbye_is_forgotten_at_once(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         async with client_of(a):
             assert len(clients(a)) == 1
         await eventually(lambda: not clients(a))
@@ -156,7 +156,7 @@ async def broken(node: Node, name: str) -> Liar:
 
 async def comes_back(node: Node, liar: Liar, name: str, role: Role = Role.CLIENT) -> bool:
     """Whether its session was kept."""
-    again = await Liar.dial(node, name, role=role, resume=Resume(1, liar.theirs.own, 0, MOST))
+    again = await Liar.dial(node, name, role=role, resume=Resume(1, liar.theirs.own, 0, MAX_RECORD_SIZE))
     again.send(part(Kind.GOODBYE, bytes([Reason.STOP])))
     await again.all_parts()
     return again.theirs.own == liar.theirs.own
@@ -164,9 +164,9 @@ async def comes_back(node: Node, liar: Liar, name: str, role: Role = Role.CLIENT
 
 async def test_past_the_limit_the_oldest_session_of_a_client_is_ended(start_node: NodeFactory) -> None:
     a = await start_node("a", config=Config(session_limit=4, drain_timeout=0.2))
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         member = await Liar.dial(a, "member")
-        member.say(introduction(NodeId("member", "127.0.0.1", 9, 1 << 60)))
+        member.say(hello_message(NodeId("member", "127.0.0.1", 9, 1 << 60)))
         await eventually(lambda: "member" in a.ring)
         member.stream.abort()
         callers = {}
@@ -181,7 +181,7 @@ async def test_past_the_limit_the_oldest_session_of_a_client_is_ended(start_node
 
 async def test_evicted_sessions_do_not_count_against_the_session_limit(start_node: NodeFactory) -> None:
     a = await start_node("a", config=Config(session_limit=2, link_limit=4, drain_timeout=0.2))
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         for number in range(12):
             await broken(a, f"cli-{number}")
             await eventually(lambda: not any(link.open for link in a.kernel.links))

@@ -6,7 +6,7 @@ import trustme
 from clusterkit import Config, ConfigError, Node, connect, sync
 from clusterkit.contrib.access import Access
 from clusterkit.settings import variables
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import COOKIE, QUICK
 
 OF_MEMBERS = {
@@ -22,7 +22,7 @@ OF_MEMBERS = {
 
 @pytest.fixture(autouse=True)
 def _own_environment(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     monkeypatch.setattr(variables, "_reported", set())
 
 

@@ -1,4 +1,4 @@
-"""Each test has a group of its own, and closes the nodes and clients that its back ends have opened."""
+"""Fixtures that give each test a separate group, and close the nodes and clients that its backends opened."""
 
 from uuid import uuid4
 
@@ -6,12 +6,12 @@ import pytest
 
 from clusterkit.contrib import django_process
 from clusterkit.contrib.access import Access
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 
 
 @pytest.fixture
 async def group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     for name in ("CLUSTERKIT_DATABASE", "CLUSTERKIT_ROLE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(django_process._serving, "has_begun", False)

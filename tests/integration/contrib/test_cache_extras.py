@@ -167,7 +167,7 @@ for changes in (
 """
 
 
-def test_django_warns_when_sessions_are_only_in_memory(tmp_path):
+def test_django_warns_when_sessions_are_only_in_memory():
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}
     done = subprocess.run([sys.executable, "-c", CHECK], env=environment, capture_output=True, text=True, check=True)
     assert "clusterkit.W001" in done.stderr  # even though the package is not in INSTALLED_APPS

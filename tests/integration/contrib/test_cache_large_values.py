@@ -31,6 +31,7 @@ class Killed(BaseException):
     """Stands for the death of a writer: nothing in the cache handles it."""
 
 
+@pytest.mark.slow
 async def test_readers_always_find_a_whole_value_while_several_writers_replace_it(cache):
     def write(number):
         for _ in range(4):

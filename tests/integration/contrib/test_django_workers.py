@@ -20,15 +20,16 @@ import pytest
 from websockets.asyncio.client import connect as open_websocket
 
 from clusterkit import JobFailed, connect
-from tests.integration.support.web_servers import PATIENCE, serve
+from tests.integration.support.web_servers import TIMEOUT, serve
 from tests.support.nodes import eventually
 from tests.support.pages import ROOT, blocks_of
-from tests.support.postgres import name_of, run_postgres
+from tests.support.postgres import database_name, run_postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("group")]
 
 HAS_TASKS = django.VERSION >= (6, 0)
 needs_tasks = pytest.mark.skipif(not HAS_TASKS, reason="needs Django 6 and so Python 3.12: `.ci/run newest` runs it")
+once_in_ci = pytest.mark.slow if HAS_TASKS else pytest.mark.long  # `.ci/run newest` runs these with jobs and tasks
 ORDINARY = ["in_thread", "on_loop", "in_process", *(["plain_task", "async_task"] if HAS_TASKS else [])]
 DOOMED = ["hung_job", "crashing_job", *(["hung_task", "crashing_task"] if HAS_TASKS else [])]
 NEW_VERSION = f"""
@@ -57,7 +58,7 @@ class Project:
 
     async def run(self, *arguments, code=0):
         process = await self.start(*arguments)
-        assert await asyncio.wait_for(process.wait(), PATIENCE) == code, process.output()
+        assert await asyncio.wait_for(process.wait(), TIMEOUT) == code, process.output()
         return process.output()
 
     async def start_worker(self):
@@ -81,7 +82,7 @@ class Project:
 
 
 async def until(condition):
-    await eventually(condition, PATIENCE)
+    await eventually(condition, TIMEOUT)
 
 
 @pytest.fixture
@@ -129,7 +130,7 @@ async def test_the_chat_example_sends_a_reminder(project, database, monkeypatch)
     async with (
         serve("uvicorn", "--port", "0", "--lifespan", "off", "chat.asgi:application") as server,
         open_websocket(f"ws://127.0.0.1:{server.port}/rooms/lobby", origin="http://127.0.0.1", proxy=None) as socket,
-        asyncio.timeout(PATIENCE),
+        asyncio.timeout(TIMEOUT),
     ):
         await socket.recv()
         await socket.send(json.dumps("/remind 1 tea is ready"))
@@ -150,12 +151,14 @@ async def test_the_command_runs_what_is_selected_and_exits_when_the_queue_is_emp
         assert {words[2] for words in lines if words[1:2] == ["done"]} == expected
 
 
+@once_in_ci
 @pytest.mark.parametrize("option", ["--queue=nonsense", "--concurrency=-7"])
 async def test_the_command_names_a_wrong_option(project, option):
     [line] = (await project.run("clusterkit_worker", option, code=1)).splitlines()
     assert option.partition("=")[2] in line
 
 
+@once_in_ci
 @pytest.mark.timeout(600)
 async def test_a_site_works_through_a_database_restart_a_deploy_bad_jobs_and_kill_9(project, monkeypatch):
     with run_postgres() as postgres:
@@ -169,13 +172,13 @@ async def test_a_site_works_through_a_database_restart_a_deploy_bad_jobs_and_kil
         gunicorn = ("gunicorn", "--bind", "127.0.0.1:0", "--workers", "2", "--timeout", "120")
         async with (
             serve(*gunicorn, "django.core.wsgi:get_wsgi_application()") as server,
-            httpx.AsyncClient(base_url=server.url, trust_env=False, timeout=PATIENCE) as http,
+            httpx.AsyncClient(base_url=server.url, trust_env=False, timeout=TIMEOUT) as http,
         ):
             accepted = {}  # the id of the job by the number of its order
 
             async def order(name):
                 """Ask until the site has accepted an order. It refuses while PostgreSQL is down."""
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT):
                     while True:
                         with suppress(httpx.HTTPError):
                             number, accepted[number] = (await http.get(name)).raise_for_status().text.split()
@@ -225,13 +228,13 @@ async def test_a_site_works_through_a_database_restart_a_deploy_bad_jobs_and_kil
                 ordering.cancel()
 
             async with connect("shop", database=queue) as client:
-                results = {number: await client.jobs.handle(job).result(PATIENCE) for number, job in accepted.items()}
+                results = {number: await client.jobs.handle(job).result(TIMEOUT) for number, job in accepted.items()}
                 assert (results[drained], results[interrupted]) == (1, 2)  # the numbers of their last attempts
                 assert (await client.jobs.handle(accepted[new]).info()).attempts == 1
                 for name, job in doomed.items():
                     with pytest.raises(JobFailed, match="TimeoutError" if "hung" in name else "ProcessDied"):
-                        await client.jobs.handle(job).result(PATIENCE)
-            shipped = postgres.sql("SELECT id FROM shop_order WHERE shipped", name_of(own.geturl()))
+                        await client.jobs.handle(job).result(TIMEOUT)
+            shipped = postgres.sql("SELECT id FROM shop_order WHERE shipped", database_name(own.geturl()))
             assert accepted.keys() <= set(shipped.split())
             workers[0].terminate()
             assert await workers[0].wait() == 0

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.support.web_servers import PATIENCE, own_group
+from tests.integration.support.web_servers import TIMEOUT, isolate_group
 
 PAGE = Path(__file__).parents[3] / "docs/start/redis.md"
 IMPORTS = """
@@ -31,8 +31,8 @@ os._exit(0)  # the threads of the server never end
 
 @pytest.mark.slow
 def test_an_emitter_without_an_app_reaches_a_browser_of_another_process(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     site, emitter = re.findall(r"^(?:site|emitter) = SocketIO\(.*", PAGE.read_text(), re.MULTILINE)
     task = f"{IMPORTS}{emitter}\nemitter.emit('news', {{'text': 'hello'}})"
-    printed = subprocess.check_output([sys.executable, "-c", IMPORTS + site + BROWSER, task], timeout=PATIENCE)
+    printed = subprocess.check_output([sys.executable, "-c", IMPORTS + site + BROWSER, task], timeout=TIMEOUT)
     assert printed == b'42["news",{"text":"hello"}]\n'

@@ -6,18 +6,18 @@ from textwrap import dedent
 
 import pytest
 
-from tests.integration.support.web_servers import PATIENCE, own_group
+from tests.integration.support.web_servers import TIMEOUT, isolate_group
 
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     """Run a program that has a database, and return the words that it prints. It must print no error."""
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/shop.db")
 
     def run(program):
         command = [sys.executable, "-c", dedent(program)]
-        result = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         assert (result.returncode, "Traceback" in result.stderr) == (0, False), result.stderr
         return result.stdout.split()
 

@@ -18,7 +18,7 @@ from websockets.asyncio.client import connect as connect_websocket
 from clusterkit import connect
 from clusterkit.contrib.socketio import AsyncManager, Manager
 from tests.integration.support.browser import CHROMIUM, chromium
-from tests.integration.support.web_servers import PATIENCE, WORKERS, serve
+from tests.integration.support.web_servers import TIMEOUT, WORKERS, serve
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("group")]
 
@@ -99,12 +99,12 @@ class SocketIoClient:
 
 @pytest.mark.parametrize("command", [(*UVICORN, f"{APPS}:asgi_socketio"), (*GUNICORN, f"{APPS}:wsgi_socketio")])
 async def test_socketio_events_reach_clients_on_different_workers(command):
-    async with serve(*command) as server, AsyncExitStack() as stack, asyncio.timeout(PATIENCE):
+    async with serve(*command) as server, AsyncExitStack() as stack, asyncio.timeout(TIMEOUT):
         await request(server.port, "/")
 
         async def new_client():
             url = f"ws://127.0.0.1:{server.port}/socket.io/?EIO=4&transport=websocket"
-            socket = await connect_websocket(url, proxy=None, max_size=None, open_timeout=PATIENCE, close_timeout=0.1)
+            socket = await connect_websocket(url, proxy=None, max_size=None, open_timeout=TIMEOUT, close_timeout=0.1)
             stack.push_async_callback(socket.close)
             return await SocketIoClient(socket).open(stack)
 
@@ -115,7 +115,7 @@ async def test_socketio_events_reach_clients_on_different_workers(command):
         await ada.do("enter_room", sid=bob.sid, room="kitchen")
         await ada.do("emit", event="hello", data={"a": 1}, to="kitchen")
         assert await bob.events.get() == ["hello", {"a": 1}]
-        assert await ada.do("call", event="ping", to=bob.sid, timeout=PATIENCE) == "pong"
+        assert await ada.do("call", event="ping", to=bob.sid, timeout=TIMEOUT) == "pong"
         assert await bob.events.get() == ["ping"]
 
         async with connect("apps") as client:
@@ -140,7 +140,7 @@ async def log_in(browser, server, name):
 
 async def worker_of(page, other_than=None):
     """Wait until a page is connected to a worker, and reconnect while that is ``other_than``."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while (worker := await page.until("typeof worker == 'number' && worker")) == other_than:
             await page.run("worker = null; socket.close()")
     return worker

@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit import Config
 from clusterkit.contrib.channels import ChannelLayer
-from tests.integration.support.web_servers import PATIENCE
+from tests.integration.support.web_servers import TIMEOUT
 
 pytestmark = pytest.mark.slow
 
@@ -32,9 +32,9 @@ asyncio.run(consume())
 
 @pytest.mark.parametrize("stalled", ["the task's member", "another member", "another member, before the first send"])
 async def test_a_client_does_not_wait_for_the_worker_and_each_message_arrives_once(group, database, stalled):
-    settings = {"database": database, "config": Config(call_timeout=PATIENCE)}
+    settings = {"database": database, "config": Config(call_timeout=TIMEOUT)}
     healthy, task = ChannelLayer(group, **settings), ChannelLayer(group, role="client", **settings)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         if stalled == "another member":
             await healthy.new_channel()
             await task.group_send("nobody", {})

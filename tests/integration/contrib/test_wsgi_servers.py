@@ -13,7 +13,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.integration.support.web_servers import PATIENCE, own_group
+from tests.integration.support.web_servers import TIMEOUT, isolate_group
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ def browser_of(server, log):
             command_of(server, descriptor), stdout=output, stderr=output, pass_fds=[descriptor], start_new_session=True
         )
     try:
-        with httpx.Client(base_url=url, trust_env=False, timeout=PATIENCE, headers={"Connection": "close"}) as browser:
+        with httpx.Client(base_url=url, trust_env=False, timeout=TIMEOUT, headers={"Connection": "close"}) as browser:
             yield browser
     finally:
         with suppress(ProcessLookupError):
@@ -58,13 +58,13 @@ def browser_of(server, log):
 def test_all_workers_share_the_session_and_what_was_cached_at_import(
     server, has_database, workers, tmp_path, monkeypatch
 ):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/chat.db" if has_database else "")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, [HERE, HERE.parents[2] / "examples" / "django_chat"])))
     with browser_of(server, log := tmp_path / "log") as browser:
         token = browser.get("/").cookies["csrftoken"]
         assert browser.post("/", data={"name": "Ada", "csrfmiddlewaretoken": token}).status_code == 302
-        seen, deadline = set(), time.monotonic() + PATIENCE
+        seen, deadline = set(), time.monotonic() + TIMEOUT
         while len(seen) < workers and time.monotonic() < deadline:  # more than two are replacements, forked later
             page = browser.get("/")
             assert (">Ada<" in page.text, page.headers["Loads"]) == (True, "1"), log.read_text()

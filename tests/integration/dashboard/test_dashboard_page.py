@@ -14,13 +14,13 @@ import pytest
 
 from clusterkit import Config, JobFailed
 from clusterkit.testing import ProcessCluster
-from tests.integration.support.browser import CHROMIUM, PATIENCE, chromium
+from tests.integration.support.browser import CHROMIUM, TIMEOUT, chromium
 from tests.support import forked
 from tests.support.dashboard_app import Cart
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.timeout(5 * PATIENCE),
+    pytest.mark.timeout(5 * TIMEOUT),
     pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium"),
 ]
 
@@ -42,7 +42,7 @@ async def command(*words, **environment):
     )
     try:
         printed = ""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while not (url := re.search(r"http://\S+", printed)):
                 printed += (line := (await process.stdout.readline()).decode())
                 assert line, await process.stderr.read()
@@ -80,7 +80,7 @@ async def press(page, key):
 
 async def stop_with_ctrl_c(process):
     process.send_signal(signal.SIGINT)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         _, errors = await process.communicate()
     assert (process.returncode, errors) == (0, b"")
 
@@ -91,7 +91,7 @@ async def test_an_operator_uses_the_page(tmp_path):
         command(
             "-p",
             cluster.address("a").rpartition(":")[2],
-            *("--timeout", str(PATIENCE)),
+            *("--timeout", str(TIMEOUT)),
             "dashboard",
             "--allow-changes",
             CLUSTERKIT_COOKIE=cluster.cookie,
@@ -100,7 +100,7 @@ async def test_an_operator_uses_the_page(tmp_path):
     ):
         await requests_without_the_token_are_refused(url)
         page = await opened(browser, url)
-        async with cluster.observer(config=Config(call_timeout=PATIENCE, lock_lease=PATIENCE)) as node:
+        async with cluster.observer(config=Config(call_timeout=TIMEOUT, lock_lease=TIMEOUT)) as node:
             await node.store("notes").put(ODD, {ODD: MARKUP.encode()})
             await node.actors(Cart)[ODD].add(ODD)
             job = await node.jobs.enqueue("charge", ODD, id=MARKUP)
@@ -131,7 +131,7 @@ async def test_an_operator_uses_the_page(tmp_path):
 async def requests_without_the_token_are_refused(url):
     base, token = url.rstrip("/").rsplit("/", 1)
     assert base.startswith("http://127.0.0.1:")
-    async with httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as http:
+    async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT) as http:
         for path in ("/", "/main.js", "/api/overview", f"/{token[:-1]}/api/overview", f"/{token}x/", "/%ff/"):
             assert (await http.get(base + path)).status_code == 403
         assert (await http.get(url, headers={"host": "rebound.example"})).status_code == 403
@@ -197,7 +197,7 @@ async def a_failed_job_is_retried_with_the_keyboard(page):
 
 async def test_the_demo_restarts_a_killed_process(tmp_path):
     (folder := tmp_path / "demo").mkdir()
-    words = "demo", "--dashboard", "--nodes", "3", "--step-timeout", str(PATIENCE)
+    words = "demo", "--dashboard", "--nodes", "3", "--step-timeout", str(TIMEOUT)
     async with command(*words, TMPDIR=str(folder)) as (process, url, printed), chromium(tmp_path / "b") as browser:
         page, row = await opened(browser, url), "[aria-label=Members] [data-key=charlie] .badge"
         await page.until("Number(document.querySelector('.chart strong').textContent) > 0")

@@ -74,7 +74,7 @@ async def test_a_browser_frees_a_lock_through_a_proxy_that_drops_the_port(start_
                     await page.until("Boolean(document.querySelector('[data-change=free]'))")
                     await page.run("document.querySelector('[data-change=free]').click()")
                     await page.run("document.querySelector('dialog [value=yes]').click()")
-                    await asyncio.sleep(browser.PATIENCE)
+                    await asyncio.sleep(browser.TIMEOUT)
 
             with pytest.raises(clusterkit.LockLost):
                 await hold_until_freed()
@@ -82,6 +82,8 @@ async def test_a_browser_frees_a_lock_through_a_proxy_that_drops_the_port(start_
         await app.aclose()
         await server.stop(0.5)
         await server.aclose()
+    # uvicorn does not cancel the keep-alive timer of a connection that was reset, and the check for leaks would find it.
+    await eventually(lambda: "timeout_keep_alive" not in repr(asyncio.get_running_loop()._scheduled), timeout=30)
 
 
 async def test_all_members_are_replaced_before_a_tab_is_opened(start_node, monkeypatch):

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from clusterkit.testing.ports import hold_port
-from tests.integration.support.browser import CHROMIUM, PATIENCE, chromium
-from tests.integration.support.web_servers import get, own_group, serve
+from tests.integration.support.browser import CHROMIUM, TIMEOUT, chromium
+from tests.integration.support.web_servers import get, isolate_group, serve
 from tests.support.pages import ROOT, blocks_of
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.timeout(5 * PATIENCE),
+    pytest.mark.timeout(5 * TIMEOUT),
     pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium"),
 ]
 
@@ -66,7 +66,7 @@ async def shows(page, *answers):
     expected = "".join(f"> {QUESTION}\n{''.join(f'{word} ' for word in WORDS[:count])}\n\n" for count in answers)
     shown = None
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while (shown := await page.run("document.querySelector('#log')?.textContent")) != expected:
                 await asyncio.sleep(0.05)
     except TimeoutError:
@@ -85,7 +85,7 @@ async def reload(page):
 
 
 async def test_an_answer_survives_a_reload_a_deploy_and_the_death_of_every_process(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     monkeypatch.chdir(tmp_path)
     Path("chat.py").write_text(CHAT.replace("sleep(0.2)", "sleep(0)") + HELD_BACK)
     Path("app.py").write_text(APP)

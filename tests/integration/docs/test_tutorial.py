@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 import httpx
 import pytest
 
-from tests.integration.support.web_servers import PATIENCE, listen, serve
+from tests.integration.support.web_servers import TIMEOUT, listen, serve
 from tests.support.pages import ROOT, blocks_of
 
 BLOCKS = list(blocks_of(ROOT / "docs/start/tutorial.md"))
@@ -42,8 +42,8 @@ async def ask_cluster(command):
 async def test_the_tutorial_works_as_written(tmp_path, monkeypatch):  # noqa: C901 - one branch for each kind of step
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
-    client = httpx.AsyncClient(trust_env=False, timeout=PATIENCE, headers={"Connection": "close"})
-    async with asyncio.timeout(2 * PATIENCE), client, AsyncExitStack() as running, AsyncExitStack() as listening:
+    client = httpx.AsyncClient(trust_env=False, timeout=TIMEOUT, headers={"Connection": "close"})
+    async with asyncio.timeout(2 * TIMEOUT), client, AsyncExitStack() as running, AsyncExitStack() as listening:
         server = start = events = cart = None
 
         async def restart():

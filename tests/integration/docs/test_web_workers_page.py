@@ -13,7 +13,7 @@ import pytest
 
 from clusterkit import Node
 from tests.conftest import eventually
-from tests.integration.web.test_web_workers import PATIENCE, serving
+from tests.integration.web.test_web_workers import TIMEOUT, serving
 
 PAGE = Path(__file__).parents[3] / "docs/operations/deployment.md"
 
@@ -47,14 +47,14 @@ async def test_a_worker_answers_with_the_names_of_all(program: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.timeout(5 * TIMEOUT)
 async def test_a_killed_worker_is_replaced_under_its_name() -> None:
     async with Node("web") as node, serving("uvicorn", "", "web:app") as server:
         names = [f"web-{number}" for number in range(1, 6)]
-        await eventually(lambda: [each.name for each in node.ring.alive] == names, PATIENCE)
+        await eventually(lambda: [each.name for each in node.ring.alive] == names, TIMEOUT)
         workers = subprocess.check_output(["pgrep", "-P", str(server.pid), "-f", "spawn_main"], timeout=60).split()
         incarnations = {each.incarnation for each in node.ring.alive}
         os.kill(int(workers[0]), signal.SIGKILL)
-        await eventually(lambda: len({each.incarnation for each in node.ring.alive} - incarnations) == 1, PATIENCE)
-        await eventually(lambda: [each.name for each in node.ring.alive] == names, PATIENCE)
+        await eventually(lambda: len({each.incarnation for each in node.ring.alive} - incarnations) == 1, TIMEOUT)
+        await eventually(lambda: [each.name for each in node.ring.alive] == names, TIMEOUT)
         assert len(node.ring) == 5

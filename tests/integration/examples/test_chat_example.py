@@ -11,13 +11,13 @@ import httpx
 import pytest
 
 from tests.integration.support.browser import CHROMIUM, Page, chromium
-from tests.integration.support.web_servers import PATIENCE, WORKERS, WebServer, listen, own_group, pids, serve
+from tests.integration.support.web_servers import TIMEOUT, WORKERS, WebServer, isolate_group, listen, pids, serve
 
 ODD = "<script>document.title = 'hurt'</script> \"quoted\" & 'single'\n\\n {\"text\": 1}"
 ADA, BOB = 'Ada "<i>', "Bob</b>"
 SAID = "document.querySelectorAll('#messages > :not(.note)')"
 
-own_group = pytest.fixture(autouse=True)(own_group)
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 
 
 async def shown(page: Page) -> list[str]:
@@ -53,7 +53,7 @@ async def leave_worker(page: Page, name: str, worker: str) -> str:
     Each connection has a name of its own, because the list of people may still show earlier ones.
     """
     latest, numbers = name, count(2)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while await worker_of(page, latest, refresh=True) == worker:
             latest = f"{name} {next(numbers)}"
             await enter(page, latest)
@@ -62,7 +62,7 @@ async def leave_worker(page: Page, name: str, worker: str) -> str:
 
 async def write(page: Page, text: str) -> None:
     """Send a message; again, if a worker was killed before it answered."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         await page.run(f"text.value = {json.dumps(text)}")
         while await page.run("form.onsubmit(new Event('submit')).then(() => text.value)"):
             await asyncio.sleep(0.05)
@@ -71,7 +71,7 @@ async def write(page: Page, text: str) -> None:
 async def talk_by_streams(server: WebServer) -> None:
     """Two clients without a browser: one reads, comes back later, and gets what it missed."""
     url = f"{server.url}/rooms/help/messages"
-    async with httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+    async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT) as client:
         async with listen(f"{url}?name=reader") as events:
             for text in ("one", "two"):
                 (await client.post(url, json={"name": "writer", "text": text})).raise_for_status()
@@ -104,7 +104,7 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
             await write(bob, text)
         await bob.until("messages.children.length == 3")
         assert await said(ada, 3) == await shown(bob)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while (await pids(server, 4))[worker] == killed:  # until another process has its name
                 await asyncio.sleep(0.05)
         await write(ada, "back again")
@@ -120,7 +120,7 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.timeout(5 * TIMEOUT)
 async def test_users_on_different_workers_can_chat(tmp_path: Path) -> None:
     async with serve("uvicorn", "--port", "0", *WORKERS, "tests.integration.examples.chat_app:app") as server:
         assert (await pids(server, 4)).keys() == {f"chat-{number}" for number in range(1, 5)}

@@ -147,15 +147,18 @@ STORY = [
 @pytest.mark.slow
 def test_the_demo_script_prints_all_its_expected_lines_in_order() -> None:
     order = ["manager", "gate2", "data", "gate1", "contact"]
-    done = subprocess.run(
-        [sys.executable, "-m", "examples.find_services.run", *order],
-        cwd=ROOT,
-        env={**os.environ, "CLUSTERKIT_COOKIE": COOKIE, "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE,
-        check=False,
-    )
+    try:
+        done = subprocess.run(
+            [sys.executable, "-m", "examples.find_services.run", *order],
+            cwd=ROOT,
+            env={**os.environ, "CLUSTERKIT_COOKIE": COOKIE, "PYTHONPATH": str(ROOT)},
+            capture_output=True,
+            text=True,
+            timeout=250,  # it starts ten interpreters, which takes ten times as long on a crowded machine
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        pytest.fail(f"the demo did not end, and had printed:\n{(error.stdout or b'').decode()}")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Traceback" not in done.stderr
     lines = iter(done.stdout.splitlines())

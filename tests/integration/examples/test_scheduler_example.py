@@ -11,7 +11,7 @@ import pytest
 from clusterkit.cli.ask.cookie import new_cookie
 from clusterkit.runtime import Tasks
 from examples.scheduler import run
-from tests.integration.support.web_servers import PATIENCE
+from tests.integration.support.web_servers import TIMEOUT
 
 MARK = "SCHEDULER_TEST"  # a variable that all processes of this test inherit
 LEASE = 16.0  # seconds: a busy machine must not look like a dead host
@@ -52,14 +52,14 @@ async def watch(mark: str, seen: list[str]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(6 * PATIENCE)
+@pytest.mark.timeout(6 * TIMEOUT)
 async def test_the_desired_number_runs_whatever_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     mark = str(tmp_path)
     monkeypatch.setenv(MARK, mark)
     monkeypatch.setenv("CLUSTERKIT_COOKIE", await new_cookie())
-    monkeypatch.setattr(run, "TIMEOUT", PATIENCE)
+    monkeypatch.setattr(run, "TIMEOUT", TIMEOUT)
     hosts, watching, seen = run.Hosts(tmp_path, LEASE), Tasks("watch"), list[str]()
     try:
         await hosts.start()
@@ -71,6 +71,6 @@ async def test_the_desired_number_runs_whatever_is_killed(
         await hosts.end()
     assert capsys.readouterr().out.count("30 workers run after") == 4
     assert seen == []
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while processes(mark):  # the guard of the agent that was killed ends with its lease
             await asyncio.sleep(0.1)

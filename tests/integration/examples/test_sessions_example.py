@@ -6,9 +6,9 @@ import signal
 import httpx
 import pytest
 
-from tests.integration.support.web_servers import PATIENCE, WORKERS, own_group, pids, serve
+from tests.integration.support.web_servers import TIMEOUT, WORKERS, isolate_group, pids, serve
 
-own_group = pytest.fixture(autouse=True)(own_group)
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 NEW_CONNECTIONS = httpx.Limits(max_keepalive_connections=0)  # each reaches any of the workers
 
 
@@ -26,12 +26,12 @@ async def visit(client: httpx.AsyncClient) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(3 * PATIENCE)
+@pytest.mark.timeout(3 * TIMEOUT)
 async def test_a_session_survives_the_death_of_a_worker() -> None:
     async with serve("uvicorn", "--port", "0", *WORKERS, "tests.integration.examples.sessions_app:app") as server:
         workers = await pids(server, 4)
         async with httpx.AsyncClient(
-            base_url=server.url, limits=NEW_CONNECTIONS, trust_env=False, timeout=PATIENCE
+            base_url=server.url, limits=NEW_CONNECTIONS, trust_env=False, timeout=TIMEOUT
         ) as client:
             assert (await client.get("/")).status_code == 401
             assert (await client.post("/login?name=Ada")).status_code == 204

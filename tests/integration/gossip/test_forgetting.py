@@ -8,7 +8,7 @@ from clusterkit import Config
 from clusterkit.gossip import upkeep
 from clusterkit.gossip.membership import Membership
 from clusterkit.testing import Processes
-from tests.integration.support.store_members import environment_of, unpack_release
+from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import eventually
 
 MEMBER = "tests.integration.gossip.plain_member:serve"
@@ -27,7 +27,7 @@ async def test_an_earlier_release_delays_forgetting_and_can_join_afterwards(star
             await (await start_node(name, seeds=(first,), config=Config())).ring.leave()
         await eventually(lambda: not any(map(first.ring.has, names)))
 
-    environment = environment_of(unpack_release("4383212", tmp_path / "earlier"))
+    environment = release_environment(unpack_release("4383212", tmp_path / "earlier"))
     async with Processes(environment=environment, fork=False) as earlier:
         gone = await start_node("gone", seeds=(first,), config=Config())
         old = await earlier.start("old", MEMBER, settings)

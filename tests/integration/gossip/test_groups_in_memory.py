@@ -6,7 +6,14 @@ import signal
 import pytest
 
 from clusterkit import NoQuorum
-from tests.integration.support.group_workers import SOON, Workers, contents, line, settled, writing
+from tests.integration.support.group_workers import (
+    TIMEOUT,
+    Workers,
+    contents,
+    continuous_writes,
+    read_line,
+    wait_until_replicated,
+)
 from tests.support.nodes import eventually
 
 
@@ -23,10 +30,10 @@ def warnings(caplog):
 
 async def test_the_survivors_continue_down_to_one_process(workers):
     processes = [await workers.process(None) for _ in range(3)]
-    async with writing(node := await workers.node(None)):
+    async with continuous_writes(node := await workers.node(None)):
         await node.store("kept").put("ada", "logged in")
         for process in processes:
-            await settled(node)
+            await wait_until_replicated(node)
             process.kill()
             await process.wait()
             await eventually(lambda: len(node.ring.alive) == 1 + sum(p.returncode is None for p in processes))
@@ -35,8 +42,8 @@ async def test_the_survivors_continue_down_to_one_process(workers):
 
 async def test_the_last_process_continues_when_all_others_die_at_once(workers):
     processes = [await workers.process(None) for _ in range(2)]
-    async with writing(node := await workers.node(None)) as written:
-        await settled(node)
+    async with continuous_writes(node := await workers.node(None)) as written:
+        await wait_until_replicated(node)
     for process in processes:
         process.kill()
     await asyncio.gather(*(process.wait() for process in processes))
@@ -47,8 +54,8 @@ async def test_the_last_process_continues_when_all_others_die_at_once(workers):
 
 async def test_a_process_that_dies_after_it_was_declared_down_is_known_to_be_dead(workers):
     process = await workers.process(None)
-    async with writing(node := await workers.node(None)):
-        await settled(node)
+    async with continuous_writes(node := await workers.node(None)):
+        await wait_until_replicated(node)
         process.send_signal(signal.SIGSTOP)
         await eventually(lambda: node.ring.member("shop-1").is_out)
         process.kill()
@@ -82,22 +89,25 @@ async def test_no_warning_is_logged_when_no_key_is_lost(workers, caplog, state_d
 async def test_a_member_that_was_removed_automatically_rejoins(workers):
     node, _ = await workers.node(None, auto_remove_after=0.1), await workers.node(None)
     paused = await workers.process(None)
-    async with writing(node):
+    async with continuous_writes(node):
         former = node.ring.get("shop-3")
         paused.send_signal(signal.SIGSTOP)
         await eventually(lambda: "shop-3" not in node.ring)
         paused.send_signal(signal.SIGCONT)
-        assert await line(paused) == "removed"
+        assert await read_line(paused) == "removed"
         await eventually(lambda: len(node.ring.alive) == 3)
         assert node.ring.get("shop-3").incarnation > former.incarnation
-        await settled(node)
+        await wait_until_replicated(node)
 
 
-async def test_a_member_that_the_program_has_removed_stays_out(workers):
+async def test_a_member_that_the_program_has_removed_stays_out(workers, caplog):
     node, removed = await workers.node(None), await workers.node(None, call_timeout=1.0)
     await node.store("carts").put("ada", 1)
     await node.ring.remove(removed.id)
-    await eventually(lambda: not removed.ring.id, SOON)
+    await eventually(lambda: not removed.ring.id, TIMEOUT)
     with pytest.raises(NoQuorum, match="was removed from its ring"):
         await removed.store("carts").get("ada")
     assert (removed.ring.id, node.ring.nodes) == ("", [node.id])
+    assert "does not rejoin by itself" in caplog.text
+    await removed.ring.join("shop")
+    assert await removed.store("carts").get("ada") == 1

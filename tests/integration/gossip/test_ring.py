@@ -324,7 +324,7 @@ async def test_a_port_in_use_raises_an_error_that_names_the_port(start_node: Nod
             pass
 
 
-async def test_a_node_cannot_be_used_before_start_or_after_close(start_node: NodeFactory) -> None:
+async def test_a_node_cannot_be_used_before_start_or_after_close() -> None:
     node = Node("foo@127.0.0.1:0", cookie=COOKIE)
     for use in (lambda: node.id, lambda: node.ring, lambda: node.ref(Counter, "c")):
         with pytest.raises(UsageError, match="not started"):

@@ -15,7 +15,7 @@ from clusterkit.cli.ask.failure import ExitCode
 from tests.integration.cli.test_cli import COMMAND, environment
 from tests.integration.dashboard.test_dashboard_page import MARKUP, command, go, opened, shows
 from tests.integration.support.browser import CHROMIUM, chromium
-from tests.integration.support.store_members import environment_of, unpack_release
+from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.slow
@@ -53,7 +53,7 @@ def database(tmp_path, monkeypatch):
 
 async def start(*words, release=None, **pipes):
     env = environment(CLUSTERKIT_LOCAL_DIR=os.environ["CLUSTERKIT_LOCAL_DIR"], TERM="xterm")
-    env |= environment_of(release) if release else {}
+    env |= release_environment(release) if release else {}
     del env["CLUSTERKIT_COOKIE"]
     return await asyncio.create_subprocess_exec(*words, env=env, stdout=asyncio.subprocess.PIPE, **pipes)
 

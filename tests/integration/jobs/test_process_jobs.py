@@ -312,6 +312,11 @@ def render() -> None:
     current_job().sync.store("notes").put("attempt", current_job().attempt)
     print("attempt", node.store("notes").get("attempt"), "members", len(node.run(lambda client: client.members())))
 
+def announce_and_drain(drain=node._shared.drain):
+    (folder / "draining").touch()
+    drain()
+
+node._shared.drain = announce_and_drain
 print("started")
 with node:
     node.jobs.work(render)
@@ -337,7 +342,7 @@ async def test_children_drain_and_end_with_their_worker(tmp_path, number):
         if number != signal.SIGKILL:
             for pid in (pids[0], pids[-1]):  # systemd signals every process of a service
                 os.kill(pid, number)
-            await asyncio.sleep(0.3)
+            await eventually((tmp_path / "draining").exists, WAIT)
             (tmp_path / "go").touch()
         output, _ = await asyncio.wait_for(worker.communicate(), WAIT)
     finally:

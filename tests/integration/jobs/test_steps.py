@@ -16,13 +16,13 @@ import pytest
 from clusterkit import GenServer, JobFailed, Node, NoQuorum, call, current_job, job
 from clusterkit.jobs.table import JobTable
 from tests.integration.support.store_members import unpack_release
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK, eventually
 
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
 
 
 def note(path: str, text: str) -> tuple[int, int]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from clusterkit import ClusterError, Config, Lock, LockLost, Node, StaleToken
 from clusterkit.testing.child import report
-from tests.support.lock_checker import SIZES, Recorded
+from tests.support.lock_checker import SIZES, RecordingRegisters
 
 LEASE = 2.0  # seconds
 
@@ -21,7 +21,9 @@ async def member(given: dict[str, Any]) -> None:
         while len(node.ring.members) < 3:
             await asyncio.sleep(0.05)
         client = await node.locks.client()
-        client.registers = Recorded(client.registers, str(os.getpid()), monotonic, lambda its: report(access=its))
+        client.registers = RecordingRegisters(
+            client.registers, str(os.getpid()), monotonic, lambda its: report(access=its)
+        )
         for name in SIZES:
             tasks.create_task(use(node, name))
 

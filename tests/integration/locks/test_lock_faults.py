@@ -15,11 +15,11 @@ from clusterkit.testing.ports import hold_port
 from clusterkit.testing.proxy import ChaosProxy
 from tests.conftest import COOKIE
 from tests.integration.locks.lock_faults_app import LEASE
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.etcd import run_etcd
-from tests.support.lock_checker import Access, Event, find_faults, find_unexplained
+from tests.support.lock_checker import Access, Event, find_faults, find_nonlinearizable
 
-own_group = pytest.fixture(autouse=True)(own_group)
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 NAMES = "abc"
 HUNG = 120.0  # seconds
 FAULTS = ["stop", "kill", "cut"] * 5
@@ -97,7 +97,7 @@ async def test_no_two_processes_hold_a_lock(place: str, tmp_path: Path) -> None:
             await members.suffer(fault, await members.next_round(), chance.uniform(0.5, 3) * LEASE)
         await members.next_round()
     assert list(find_faults(members.events())) == []
-    assert list(find_unexplained(Access(*each["access"]) for each in members.reports("access"))) == []
+    assert list(find_nonlinearizable(Access(*each["access"]) for each in members.reports("access"))) == []
     stored = [each["stored"] for each in members.reports("stored")]
     assert stored
     assert [pair for pair in stored if pair != sorted(set(pair))] == []

@@ -15,9 +15,9 @@ from clusterkit import Config, Lock, LockLost, LockTimeout, Node, StaleToken, Us
 from clusterkit.errors import ConfigError
 from clusterkit.testing import Processes
 from tests.conftest import COOKIE, eventually
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 
-own_group = pytest.fixture(autouse=True)(own_group)
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 HUNG = 60.0  # seconds
 PATIENT = Config(lock_lease=600.0, call_timeout=HUNG, watchdog=None)  # no lease ends because the machine is busy
 HASTY = Config(lock_lease=1.0, watchdog=None)

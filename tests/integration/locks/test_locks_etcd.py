@@ -13,7 +13,7 @@ from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 from tests.support.etcd import run_etcd
 
-PATIENCE = 60.0  # seconds
+TIMEOUT = 60.0  # seconds
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ async def test_two_nodes_exclude_each_other(etcd: str) -> None:
                 async with b.lock("report", wait=0):
                     pass
             token = first.token
-        async with b.lock("report", wait=PATIENCE) as second:
+        async with b.lock("report", wait=TIMEOUT) as second:
             assert second.token > token
 
 

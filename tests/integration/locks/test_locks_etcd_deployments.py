@@ -15,7 +15,7 @@ import trustme
 from clusterkit import Config, ConfigError, Node, NoQuorum, StateError, UsageError
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
-from tests.support.etcd import PATIENCE, run_members
+from tests.support.etcd import TIMEOUT, run_members
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ async def member(name="a", seeds=(), **settings):
         yield node
 
 
-async def token(node, wait=PATIENCE):
+async def token(node, wait=TIMEOUT):
     async with node.lock("report", wait=wait) as lock:
         return lock.token
 

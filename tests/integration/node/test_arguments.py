@@ -30,7 +30,7 @@ from clusterkit import (
     sync,
     web,
 )
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.carts import Cart
 from tests.support.nodes import QUICK
 
@@ -40,7 +40,7 @@ COOKIE = "a cookie that is long enough"
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize("value", [5.5, {"call_timeout": 1.5}, [object()]])

@@ -45,6 +45,7 @@ async def test_a_worker_keeps_no_port_and_no_connection_of_a_killed_parent(start
                 assert again.id.port == said["port"]
 
 
+@pytest.mark.half_long
 @pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("story", STORIES)

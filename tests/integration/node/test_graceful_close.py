@@ -17,7 +17,7 @@ from tests.integration.support.cluster_app import Witness
 from tests.integration.support.cpu_waits import fair_time
 from tests.integration.support.proxied_nodes import Pair, Sink, pair
 
-PATIENCE = 90.0
+TIMEOUT = 90.0
 APP = "tests.integration.support.cluster_app:start"
 GRACE = 2.0  # seconds that a close may take beyond its budget
 KIB = bytes(1024)
@@ -29,7 +29,7 @@ UNHURRIED = replace(QUICK, drain_timeout=30.0, down_after=30.0, connect_timeout=
 
 async def test_dialling_a_closing_node_raises_peer_leaving(start_node: NodeFactory) -> None:
     """The node finishes its running calls and refuses new connections, and then stops listening."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         a = await start_node("a", config=UNHURRIED)
         b = await start_node("b", ring=None)
         c = await start_node("c")
@@ -55,7 +55,7 @@ async def test_dialling_a_closing_node_raises_peer_leaving(start_node: NodeFacto
 
 @pytest.mark.simulation
 async def test_peers_see_a_graceful_close_as_leaving(start_node: NodeFactory) -> None:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         a = await start_node("a")
         b = await start_node("b", seeds=(a,), config=replace(QUICK, drain_timeout=0.3))
         sink, downs = Sink(), list[LinkDown]()
@@ -74,7 +74,7 @@ async def test_peers_see_a_graceful_close_as_leaving(start_node: NodeFactory) ->
 
 
 async def test_peers_distinguish_a_killed_process_from_a_terminated_process() -> None:
-    async with asyncio.timeout(PATIENCE), ProcessCluster(2, app=APP) as cluster, cluster.observer() as node:
+    async with asyncio.timeout(TIMEOUT), ProcessCluster(2, app=APP) as cluster, cluster.observer() as node:
         for name in "ab":
             assert await node.ref(Witness, "witness", on=name).call(Witness.run, 1) == 1
         cluster["a"].kill()
@@ -98,7 +98,7 @@ def states(node: Any) -> dict[str, str]:
 async def test_a_goodbye_lost_to_a_reset_is_resent_on_the_next_connection() -> None:
     """The peer learns of the leave even if the connection is reset at or shortly before the close."""
     for turns in range(10):
-        async with asyncio.timeout(PATIENCE), pair(UNHURRIED) as both:
+        async with asyncio.timeout(TIMEOUT), pair(UNHURRIED) as both:
             both.reset()
             for _ in range(turns):
                 await asyncio.sleep(0.001)
@@ -114,8 +114,8 @@ async def test_a_late_dial_does_not_replace_the_connection_of_a_goodbye(start_no
     link = b.kernel.links.get("a")
     assert link is not None
     stream, proven = await b.kernel.links.dial(a.id.host, a.id.port, "a", lambda: None)
-    await link.settle(now() + PATIENCE)
-    parting = asyncio.create_task(link.part(Reason.LEAVE, now() + PATIENCE))
+    await link.settle(now() + TIMEOUT)
+    parting = asyncio.create_task(link.part(Reason.LEAVE, now() + TIMEOUT))
     while link.open:
         await asyncio.sleep(0)
     await link.carry(stream, proven, dialled=True)
@@ -153,7 +153,7 @@ async def all_that_was_taken_arrives(both: Pair) -> None:
 
 
 async def test_a_close_under_load_delivers_all_accepted_casts() -> None:
-    async with asyncio.timeout(PATIENCE), pair(UNHURRIED) as both:
+    async with asyncio.timeout(TIMEOUT), pair(UNHURRIED) as both:
         await all_that_was_taken_arrives(both)
         assert both.a.downs[-1].why == "left"
 
@@ -161,7 +161,7 @@ async def test_a_close_under_load_delivers_all_accepted_casts() -> None:
 async def test_a_close_with_connection_resets_delivers_all_accepted_casts() -> None:
     """The connection is slow and breaks repeatedly during the close, so the node has to redial."""
     slow = Plan(delay=(0.005, 0.005))
-    async with asyncio.timeout(PATIENCE), pair(UNHURRIED, plan=slow, send_buffer=64 << 10) as both:
+    async with asyncio.timeout(TIMEOUT), pair(UNHURRIED, plan=slow, send_buffer=64 << 10) as both:
         resetting = asyncio.create_task(reset_for_ever(both))
         await all_that_was_taken_arrives(both)
         resetting.cancel()
@@ -179,7 +179,7 @@ async def reset_for_ever(both: Pair) -> None:
 
 
 async def test_casts_to_a_closing_node_are_handled_or_become_dead_letters() -> None:
-    async with asyncio.timeout(PATIENCE), pair(UNHURRIED) as both:
+    async with asyncio.timeout(TIMEOUT), pair(UNHURRIED) as both:
         taken: list[tuple[int, int]] = []
         async with asyncio.TaskGroup() as group:
             for sender in range(3):
@@ -202,7 +202,7 @@ async def test_casts_to_a_closing_node_are_handled_or_become_dead_letters() -> N
 async def test_a_close_with_a_paused_peer_ends_in_time_and_reports_dead_letters() -> None:
     budget = replace(QUICK, drain_timeout=0.5)
     letters: list[Any] = []
-    async with asyncio.timeout(PATIENCE), ProcessCluster(1, app=APP) as cluster:
+    async with asyncio.timeout(TIMEOUT), ProcessCluster(1, app=APP) as cluster:
         async with cluster.observer(config=budget) as node:
             ref = node.ref(Witness, "witness", on="a")
             assert await ref.call(Witness.run, 1) == 1
@@ -219,7 +219,7 @@ async def test_a_close_with_a_paused_peer_ends_in_time_and_reports_dead_letters(
 
 
 async def test_all_nodes_can_close_concurrently_under_load(start_node: NodeFactory) -> None:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         nodes = [await start_node("a", ring=None, config=UNHURRIED)]
         await nodes[0].ring.join("test")
         for name in "bc":

@@ -77,6 +77,16 @@ def test_a_wildcard_address_is_rejected_with_a_hint_to_use_listen(host: str, mon
         Node()
 
 
+async def test_the_name_of_the_horizon_is_refused_as_a_node_name() -> None:
+    with pytest.raises(ConfigError, match="reserved"):
+        Node("clusterkit.horizon@127.0.0.1:0", cookie=TEXT)
+    async with Node("a@127.0.0.1:0", cookie=TEXT, config=CONFIG) as node:
+        await node.ring.join("shop")
+        with pytest.raises(ConfigError, match="reserved"):
+            await node.ring.insert(f"clusterkit.horizon@{node.id.address}")
+        assert node.ring.nodes == [node.id]
+
+
 async def test_a_node_with_listen_starts_despite_a_kubernetes_port_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CLUSTERKIT_PORT", "tcp://10.96.0.12:7022")  # as Kubernetes sets it
     async with Node("a@127.0.0.1:0", listen="127.0.0.1:0", cookie=TEXT, config=CONFIG) as node:

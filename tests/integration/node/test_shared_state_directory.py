@@ -11,7 +11,14 @@ from clusterkit import Config, ConfigError, GenServer, Node, NoQuorum, StateErro
 from clusterkit.disk import shared_directory
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.events import CatalogChanged
-from tests.integration.support.group_workers import SOON, Workers, contents, holds, settled, writing
+from tests.integration.support.group_workers import (
+    TIMEOUT,
+    Workers,
+    contents,
+    continuous_writes,
+    holds_directory,
+    wait_until_replicated,
+)
 from tests.support.nodes import eventually
 
 VOTERS = ["a", "b.example", "shop-c"]
@@ -47,7 +54,7 @@ async def test_data_outlives_all_workers_whatever_their_number(workers):
     expected = {}
     for run, number in enumerate((4, 1, 3)):
         nodes = await asyncio.gather(*(workers.node() for _ in range(number)))
-        assert sum(map(holds, nodes)) == 1
+        assert sum(map(holds_directory, nodes)) == 1
         for node in nodes:
             await node.store("carts").put(f"{run} {node.id.name}", run)
             expected[f"{run} {node.id.name}"] = run
@@ -58,15 +65,15 @@ async def test_data_outlives_all_workers_whatever_their_number(workers):
 
 async def test_the_directory_passes_from_worker_to_worker_under_writes(workers):
     killed, stopped = await workers.process(), await workers.process()
-    async with writing(script := await workers.node(None)):
+    async with continuous_writes(script := await workers.node(None)):
         seen = voters_seen(script)
         killed.kill()
         await killed.wait()
         await script.store("other").put("after", "the kill")
         last = await workers.node()
-        assert not holds(last)
+        assert not holds_directory(last)
         stopped.terminate()
-        await eventually(lambda: holds(last))
+        await eventually(lambda: holds_directory(last))
     assert {voters for voters in seen if len(voters) == 1} == {frozenset([member_of(last).me])}
     assert not (await last.store.status()).losses
 
@@ -75,7 +82,7 @@ async def test_the_directory_passes_from_worker_to_worker_under_writes(workers):
 async def test_a_paused_holder_keeps_the_directory_and_is_named(workers):
     holder = await workers.process()
     node, _ = await workers.node(auto_remove_after=0.1, call_timeout=2.0), await workers.node()
-    async with writing(node) as written:
+    async with continuous_writes(node) as written:
         pass
     holder.send_signal(signal.SIGSTOP)
     for condition in (lambda: True, lambda: "shop-1" not in node.ring):
@@ -83,16 +90,16 @@ async def test_a_paused_holder_keeps_the_directory_and_is_named(workers):
         with pytest.raises(NoQuorum, match="shop-1 did not answer") as raised:
             await node.store("carts").get("cart-0")
         assert raised.value.silent == ("shop-1",)
-    assert not any(map(holds, workers.nodes))
+    assert not any(map(holds_directory, workers.nodes))
     holder.send_signal(signal.SIGCONT)
     assert await contents(workers.nodes[1]) == written
 
 
 async def test_a_holder_that_leaves_the_ring_releases_the_directory(workers):
     first, second = await workers.node(), await workers.node()
-    async with writing(second) as written:
+    async with continuous_writes(second) as written:
         await first.ring.leave()
-    assert (holds(first), holds(second)) == (False, True)
+    assert (holds_directory(first), holds_directory(second)) == (False, True)
     await first.ring.join("shop", [second.id.address])
     await second.aclose()
     assert await contents(first) == written
@@ -104,7 +111,7 @@ async def test_a_worker_writes_while_it_closes_after_the_holder(workers):
             await first.aclose()
             await self.node.store("carts").put("saved", "at the end")
 
-    first, second = await workers.node(), await workers.node(drain_timeout=SOON)
+    first, second = await workers.node(), await workers.node(drain_timeout=TIMEOUT)
     await second.store("carts").put("saved", "at the start")
     await second.start(Saver())
     await second.aclose()
@@ -113,11 +120,11 @@ async def test_a_worker_writes_while_it_closes_after_the_holder(workers):
 
 async def test_workers_with_a_directory_each_may_swap_their_names(workers):
     nodes = [await workers.node(name) for name in "abc"]
-    async with writing(nodes[0]) as written:
-        await settled(nodes[0])
+    async with continuous_writes(nodes[0]) as written:
+        await wait_until_replicated(nodes[0])
     await asyncio.gather(*(node.aclose(leave=False) for node in nodes))
     nodes = [await workers.node(name) for name in "dcab"]  # "d" is named after shop-1, as "a" is
-    assert all(map(holds, nodes))
+    assert all(map(holds_directory, nodes))
     assert await contents(nodes[1]) == written
 
 
@@ -135,7 +142,7 @@ async def test_only_workers_that_can_meet_share_a_directory(workers, tmp_path, m
     with pytest.raises(StateError, match="belongs to node 'shop-1'"):
         await Node("chat", state_dir=state).open()
     (state / "clusterkit.group").write_text("[")  # it is only a hint
-    assert holds(await workers.node())
+    assert holds_directory(await workers.node())
 
 
 async def test_a_deleted_state_directory_is_not_taken_over(workers, tmp_path, caplog):
@@ -143,7 +150,7 @@ async def test_a_deleted_state_directory_is_not_taken_over(workers, tmp_path, ca
     waiting = await workers.node()
     shutil.rmtree(tmp_path / "state")
     await eventually(lambda: "cannot take over" in caplog.text)
-    assert not holds(waiting)
+    assert not holds_directory(waiting)
     assert not (tmp_path / "state").exists()
 
 
@@ -153,43 +160,43 @@ async def test_a_deleted_state_directory_is_not_taken_over(workers, tmp_path, ca
 async def test_each_machine_keeps_one_replica_and_one_vote_across_holder_changes(workers):
     a1, a2, b1, b2, c1 = [await workers.on(machine, voters=VOTERS) for machine in "aabbc"]
     tokens = []
-    async with writing(b2):
-        await settled(b2)
+    async with continuous_writes(b2):
+        await wait_until_replicated(b2)
         seen = voters_seen(c1)
         replicas = frozenset(member_of(node).me for node in (a1, b1, c1))
         for holder, successor in ((a1, a2), (b1, b2)):
-            async with b2.lock("job", wait=SOON) as lock:
+            async with b2.lock("job", wait=TIMEOUT) as lock:
                 tokens.append(lock.token)
             await holder.aclose()
-            await eventually(lambda successor=successor: holds(successor))
-            await settled(b2)
+            await eventually(lambda successor=successor: holds_directory(successor))
+            await wait_until_replicated(b2)
         assert seen == {replicas}
-        assert (await settled(b2)).can_stop
+        assert (await wait_until_replicated(b2)).can_stop
         await c1.aclose(leave=False)
-        async with b2.lock("job", wait=SOON) as lock:  # only the votes that were taken over are left
+        async with b2.lock("job", wait=TIMEOUT) as lock:  # only the votes that were taken over are left
             assert lock.token > tokens[1] > tokens[0]
 
 
 @pytest.mark.parametrize("has_holder_gone_first", [False, True])
 async def test_the_last_worker_of_a_machine_hands_its_replicas_over(workers, has_holder_gone_first):
     *leaving, survivor = [await workers.on(machine) for machine in "aaab"]
-    async with writing(survivor):
-        await settled(survivor)
+    async with continuous_writes(survivor):
+        await wait_until_replicated(survivor)
         order = leaving if has_holder_gone_first else reversed(leaving)
         await asyncio.gather(*(node.aclose() for node in order))
 
 
 async def test_a_new_worker_on_the_machine_ends_the_replica_handover(workers, monkeypatch, caplog):
     old, other = await workers.on("a"), await workers.on("b")
-    async with writing(other):
-        await settled(other)
+    async with continuous_writes(other):
+        await wait_until_replicated(other)
         with monkeypatch.context() as patch:
             patch.setattr(Context, "wanted", lambda _, __, sets: sets[0] if sets else ())  # no replica ever moves
             closing = asyncio.create_task(old.aclose())
             await eventually(lambda: member_of(old).presence.is_leaving)
             new = await workers.on("a")
             await closing
-        await eventually(lambda: holds(new))
+        await eventually(lambda: holds_directory(new))
     assert "without having handed over" not in caplog.text
 
 

@@ -23,7 +23,7 @@ from tests.support import forked
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 90.0  # seconds
+TIMEOUT = 90.0  # seconds
 LEASE = "120"  # seconds: a busy machine must not look like a dead host
 TASKS = '[nap]\ncommand = "sleep 600"\n'
 
@@ -52,7 +52,7 @@ def _start(tmp_path: Path, portal: tuple[str, Transfer]) -> Iterator[Starter]:
     for process in running:
         if process.poll() is None:
             process.kill()
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
     for each in read_state(str(tmp_path / "state" / "workers.json")).get("workers", {}).values():
         os.killpg(each["pid"], signal.SIGKILL)  # only after a failure
 
@@ -63,7 +63,7 @@ def pids(transfer: Transfer) -> set[int]:
 
 async def end(process: subprocess.Popen[bytes], how: signal.Signals) -> int:
     process.send_signal(how)
-    await eventually(lambda: process.poll() is not None, PATIENCE)
+    await eventually(lambda: process.poll() is not None, TIMEOUT)
     return process.returncode
 
 
@@ -72,30 +72,30 @@ async def test_the_next_agent_takes_over_the_workers(
 ) -> None:
     transfer = portal[1]
     first = start("state")
-    await eventually(transfer.hosts, PATIENCE)
+    await eventually(transfer.hosts, TIMEOUT)
     await transfer.create("nap", 3)
-    await eventually(lambda: len(pids(transfer)) == 3, PATIENCE)
+    await eventually(lambda: len(pids(transfer)) == 3, TIMEOUT)
     workers = pids(transfer)
     state = read_state(str(tmp_path / "state" / "workers.json"))
     assert {each["pid"] for each in state["workers"].values()} == workers
 
     rival = start("other")
-    await eventually(lambda: rival.poll() is not None, PATIENCE)
+    await eventually(lambda: rival.poll() is not None, TIMEOUT)
     assert rival.returncode == 1
     assert "another agent runs as host 'one'" in (tmp_path / "1.log").read_text()
 
     twin = start("state")
-    await eventually(lambda: twin.poll() is not None, PATIENCE)
+    await eventually(lambda: twin.poll() is not None, TIMEOUT)
     assert "choose another --state-dir, or stop that agent" in (tmp_path / "2.log").read_text()
 
     await end(first, signal.SIGKILL)
     second = start("state", "--leave-running")
-    await eventually(lambda: "is connected" in (tmp_path / "3.log").read_text(), PATIENCE)
+    await eventually(lambda: "is connected" in (tmp_path / "3.log").read_text(), TIMEOUT)
     assert await end(second, signal.SIGTERM) == 0
     third = start("state")
-    await eventually(lambda: "is connected" in (tmp_path / "4.log").read_text(), PATIENCE)
+    await eventually(lambda: "is connected" in (tmp_path / "4.log").read_text(), TIMEOUT)
     await transfer.create("nap", 4)
-    await eventually(lambda: len(pids(transfer)) == 4, PATIENCE)
+    await eventually(lambda: len(pids(transfer)) == 4, TIMEOUT)
     assert workers < pids(transfer)
 
     guard = read_state(str(tmp_path / "state" / "workers.json"))["guard"]
@@ -114,19 +114,19 @@ async def test_jobs_that_end_without_an_agent_do_not_run_again(portal: tuple[str
     }
     async with PortalClient(address) as keys:
         async with Agent("one", tasks, keys, tmp_path / "state", lease=float(LEASE), leave_running=True):
-            await eventually(transfer.hosts, PATIENCE)
+            await eventually(transfer.hosts, TIMEOUT)
             for task in tasks:
                 await transfer.create(task, 1)
-            await eventually(lambda: len(pids(transfer)) == 2, PATIENCE)
+            await eventually(lambda: len(pids(transfer)) == 2, TIMEOUT)
         (tmp_path / "finish").touch()
         state = read_state(str(tmp_path / "state" / "workers.json"))
-        await eventually(lambda: not any(is_running(*each) for each in state["keepers"].values()), PATIENCE)
+        await eventually(lambda: not any(is_running(*each) for each in state["keepers"].values()), TIMEOUT)
         async with Agent("one", tasks, keys, tmp_path / "state", lease=float(LEASE)):
             expected = [("failed", "exit code 3"), ("done", None)]
             await eventually(
-                lambda: [(row["state"], row.get("why")) for row in transfer.workers()] == expected, PATIENCE
+                lambda: [(row["state"], row.get("why")) for row in transfer.workers()] == expected, TIMEOUT
             )
-            await eventually(lambda: not list((tmp_path / "state" / "exits").iterdir()), PATIENCE)
+            await eventually(lambda: not list((tmp_path / "state" / "exits").iterdir()), TIMEOUT)
     assert sorted((tmp_path / "runs").read_text().split()) == ["bad-1", "good-1"]
 
 
@@ -143,13 +143,13 @@ async def test_an_agent_says_why_no_portal_answers(
         async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
             used = silent if cause == "connection refused" else server.sockets[0]
             address = f"127.0.0.1:{used.getsockname()[1]}"
-            async with PortalClient(address, timeout=PATIENCE) as keys:
+            async with PortalClient(address, timeout=TIMEOUT) as keys:
                 request = asyncio.create_task(keys.get("x"))
-                await eventually(lambda: f"{address} ({cause}" in keys.portals, PATIENCE)
+                await eventually(lambda: f"{address} ({cause}" in keys.portals, TIMEOUT)
                 request.cancel()
-                await asyncio.wait({request}, timeout=PATIENCE)
+                await asyncio.wait({request}, timeout=TIMEOUT)
                 async with Agent("one", {"nap": Task(("sleep", "600"))}, keys, tmp_path):
-                    await eventually(lambda: f"no Portal answers at {address} ({cause}" in caplog.text, PATIENCE)
+                    await eventually(lambda: f"no Portal answers at {address} ({cause}" in caplog.text, TIMEOUT)
 
 
 async def test_the_old_java_client_creates_workers(portal: tuple[str, Transfer]) -> None:
@@ -160,7 +160,7 @@ async def test_the_old_java_client_creates_workers(portal: tuple[str, Transfer])
     payload = b"\x0a" + bytes([len(key)]) + key + b"\x12" + bytes([len(value)]) + value
 
     async def ask(expected: int) -> None:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             reader, writer = await asyncio.open_connection(host, int(port))
             for part in (bytes(4), len(payload).to_bytes(4, "big"), payload):
                 writer.write(part)
@@ -168,7 +168,7 @@ async def test_the_old_java_client_creates_workers(portal: tuple[str, Transfer])
             assert await reader.read(1024) == b"\0\0\0\1" + (2 + len(key)).to_bytes(4, "big") + payload[: 2 + len(key)]
             writer.close()
             await writer.wait_closed()
-        await eventually(lambda: len(transfer.workers()) == expected, PATIENCE)
+        await eventually(lambda: len(transfer.workers()) == expected, TIMEOUT)
 
     await ask(222)
     await ask(444)

@@ -17,7 +17,7 @@ from tests.conftest import eventually
 from tests.integration.cli.test_cli import COMMAND, cli, environment
 from tests.support import forked
 
-PATIENCE = 90.0  # seconds
+TIMEOUT = 90.0  # seconds
 
 
 class Serving:
@@ -31,7 +31,7 @@ class Serving:
 
     async def says(self, words: str) -> str:
         """Wait until it says these words, and return the next one."""
-        await eventually(lambda: words in self.log.read_text() or self.process.poll() is not None, PATIENCE)
+        await eventually(lambda: words in self.log.read_text() or self.process.poll() is not None, TIMEOUT)
         found = re.search(rf"{words}(\S*)", self.log.read_text())
         assert found, self.log.read_text()
         return found[1]
@@ -39,7 +39,7 @@ class Serving:
     async def ends(self) -> None:
         """Stop it cleanly."""
         self.process.send_signal(signal.SIGTERM)
-        await eventually(lambda: self.process.poll() is not None, PATIENCE)
+        await eventually(lambda: self.process.poll() is not None, TIMEOUT)
         assert self.process.returncode == 0, self.log.read_text()
 
 
@@ -57,7 +57,7 @@ def _start(tmp_path: Path) -> Iterator[Starter]:
     yield start
     for each in running:
         each.process.kill()
-        each.process.wait(PATIENCE)
+        each.process.wait(TIMEOUT)
 
 
 async def test_a_standalone_portal_keeps_its_keys_in_a_file(start: Starter, tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ async def test_a_standalone_portal_keeps_its_keys_in_a_file(start: Starter, tmp_
         portal = start("--data", str(tmp_path), *files.options)
         address = await portal.says("serves keys on ")
         async with PortalClient(
-            address, tls=TLS.from_files(files.certificate, files.key, files.authority), timeout=PATIENCE
+            address, tls=TLS.from_files(files.certificate, files.key, files.authority), timeout=TIMEOUT
         ) as client:
             item = await client.get("n")
             assert (item.value if item else "0") == str(number)
@@ -82,7 +82,7 @@ async def test_a_watch_goes_on_when_its_portal_is_killed(start: Starter) -> None
         portal = start(f"{name}@127.0.0.1:0", *ring)
         ring += ["--seed", await portal.says(f"{name} listens on ")]
         portals[await portal.says("serves keys on ")] = portal
-    async with PortalClient(*portals, timeout=PATIENCE) as client, client.watch("n") as changes:
+    async with PortalClient(*portals, timeout=TIMEOUT) as client, client.watch("n") as changes:
 
         async def write() -> None:
             for number in range(60):
@@ -92,7 +92,7 @@ async def test_a_watch_goes_on_when_its_portal_is_killed(start: Starter) -> None
 
         writing = asyncio.ensure_future(write())
         seen: dict[str, str] = {}
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while len(seen) < 60:
                 change = await anext(changes)
                 if isinstance(change, KeyPut):

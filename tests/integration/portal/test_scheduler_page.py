@@ -10,7 +10,7 @@ from clusterkit.portal.scheduler import Task
 from clusterkit.portal.scheduler.records import AgentHost
 from tests.integration.portal.scheduler_hosts import scheduler
 from tests.integration.support.browser import CHROMIUM, Page, chromium
-from tests.integration.support.web_servers import PATIENCE
+from tests.integration.support.web_servers import TIMEOUT
 
 TASKS = {"resize": Task(("sleep", "600")), "report": Task(("true",), restart="never")}
 ODD = "<img src=x onerror=\"document.title='hurt'\">"
@@ -30,7 +30,7 @@ async def unnamed(page: Page) -> list[Any]:
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium")
-@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.timeout(5 * TIMEOUT)
 @pytest.mark.slow
 async def test_a_person_starts_and_stops_workers(tmp_path: Path) -> None:
     async with scheduler(tmp_path, ["one", "two"], TASKS) as (url, keys, transfer), chromium(tmp_path / "b") as browser:
@@ -74,7 +74,7 @@ async def test_a_person_starts_and_stops_workers(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium")
-@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.timeout(5 * TIMEOUT)
 @pytest.mark.slow
 async def test_the_page_asks_for_the_token(tmp_path: Path) -> None:
     token = "the-token-of-this-test"

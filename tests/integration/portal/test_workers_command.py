@@ -11,7 +11,7 @@ from clusterkit.portal.scheduler import Task
 from tests.conftest import eventually
 from tests.integration.cli.test_cli_commands import piped
 from tests.integration.portal.scheduler_hosts import scheduler
-from tests.integration.support.dead_port import DEAD
+from tests.integration.support.dead_port import DEAD_ADDRESS
 
 TOKEN = "the-token-of-this-test"
 
@@ -91,7 +91,7 @@ def test_an_invalid_url_is_refused(url):
 
 
 def test_an_address_without_a_transfer_is_unreachable():
-    assert piped("workers", "list", "--url", DEAD).code == ExitCode.UNREACHABLE
+    assert piped("workers", "list", "--url", DEAD_ADDRESS).code == ExitCode.UNREACHABLE
 
 
 def test_a_token_comes_from_a_private_file_or_the_environment(tmp_path):

@@ -16,7 +16,7 @@ from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 from clusterkit.wire import handshake
-from tests.integration.support.cpu_waits import fair_time, waited_for_a_core
+from tests.integration.support.cpu_waits import cpu_wait_time, fair_time
 
 PAUSE = 0.004  # seconds between two calls of the honest member
 RING = "siege"
@@ -106,13 +106,13 @@ class Honest(GenServer):
     async def _call_for_ever(self) -> None:
         witness, number = self.node.ref(Witness, "witness", on=self.victim).with_(timeout=60.0), 0
         while True:
-            number, began, waited = number + 1, now(), waited_for_a_core(*self.processes)
+            number, began, waited = number + 1, now(), cpu_wait_time(*self.processes)
             try:
                 if await witness.call(Witness.echo, number) != number:
                     self.failed.append("a wrong answer")
             except Exception as error:
                 self.failed.append(repr(error))
-            self.took.append(now() - began - max(0.0, waited_for_a_core(*self.processes) - waited))
+            self.took.append(now() - began - max(0.0, cpu_wait_time(*self.processes) - waited))
             await asyncio.sleep(PAUSE)
 
     @call

@@ -16,10 +16,10 @@ from clusterkit.transport.base import Network, Stream
 from clusterkit.transport.tcp import TcpNetwork, TcpStream
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 BURST, RATE = 5, 20.0
 FEW = replace(QUICK, proof_burst=BURST, proof_rate=RATE)
-NO_REFILL = replace(FEW, proof_rate=0.001, connect_timeout=PATIENCE, proof_timeout=PATIENCE, handshake_timeout=PATIENCE)
+NO_REFILL = replace(FEW, proof_rate=0.001, connect_timeout=TIMEOUT, proof_timeout=TIMEOUT, handshake_timeout=TIMEOUT)
 
 
 class From(TcpNetwork):
@@ -46,7 +46,7 @@ async def simulated(config: Config) -> AsyncIterator[tuple[Node, World]]:
     world = World()
     network = world.network("a")
     async with (
-        asyncio.timeout(PATIENCE),
+        asyncio.timeout(TIMEOUT),
         Node(f"a@{network.host}:0", cookie=COOKIE, config=config, network=network) as node,
     ):
         await node.ring.join("test")
@@ -69,7 +69,7 @@ async def test_proofs_over_the_burst_are_delayed_only_for_their_own_address() ->
 
 async def test_wrong_proofs_consume_only_the_allowance_of_their_own_address(start_node: NodeFactory) -> None:
     a = await start_node("a", config=NO_REFILL)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         for _ in range(BURST):
             with contextlib.suppress(AuthFailed):
                 await prove(a, From("127.0.0.1"), cookie="the cookie of another cluster")
@@ -83,7 +83,7 @@ async def test_wrong_proofs_consume_only_the_allowance_of_their_own_address(star
 
 async def test_connections_without_a_proof_consume_no_allowance(start_node: NodeFactory) -> None:
     a = await start_node("a", config=NO_REFILL)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         for _ in range(10 * BURST):
             _, writer = await asyncio.open_connection("127.0.0.1", a.id.port)
             writer.write(b"CKT1\x01" + os.urandom(32))

@@ -29,7 +29,7 @@ from tests.integration.cli.test_cli import environment
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 60.0  # seconds
+TIMEOUT = 60.0  # seconds
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 PING = pack(proto.PingRequest(id=1))
 
@@ -42,7 +42,7 @@ def connect() -> Iterator[Connect]:
     with ExitStack() as stack:
 
         def connect(port: int, data: bytes = b"") -> socket.socket:
-            client = stack.enter_context(socket.create_connection(("127.0.0.1", port), PATIENCE))
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT))
             with suppress(ConnectionError):
                 client.sendall(data)
             return client
@@ -109,19 +109,17 @@ async def test_tls_handshakes_count_as_connections(connect: Connect, monkeypatch
     async with serve_keys(tls=authority.tls("portal")) as (portal, port):
         for _ in range(20):
             connect(port, b"\x16")
-        async with PortalClient(portal.address, tls=authority.tls("client"), timeout=PATIENCE) as client:
+        async with PortalClient(portal.address, tls=authority.tls("client"), timeout=TIMEOUT) as client:
             assert await client.get("none") is None
         await eventually(lambda: len(portal._clients) <= 4)
 
 
-async def test_unread_answers_are_bounded(
-    connect: Connect, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_unread_answers_are_bounded(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_UNSENT", 8 << 20)
     async with serve_keys() as (portal, port):
         for _ in range(20):
             connect(port, pack(proto.GetRequest(key="large")) * 20)
-        async with PortalClient(portal.address, timeout=PATIENCE) as client:
+        async with PortalClient(portal.address, timeout=TIMEOUT) as client:
             assert len((await client.get("large")).value) == 1_000_000
         await eventually(lambda: len(portal._clients) <= 8)
         assert sum(stream.unsent for stream in portal._clients) <= 8 << 20
@@ -134,16 +132,16 @@ async def test_a_portal_keeps_serving_under_low_file_and_memory_limits(connect: 
     command += ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
     with log.open("wb") as out, subprocess.Popen(command, env=environment(), stdout=out, stderr=out) as process:
         try:
-            await eventually(lambda: "manages" in log.read_text(), PATIENCE)
+            await eventually(lambda: "manages" in log.read_text(), TIMEOUT)
             keys, web = map(int, re.findall(r"127.0.0.1:(\d+)", log.read_text()))
             cap = psutil.Process(process.pid).memory_info().vms + (200 << 20)
             resource.prlimit(process.pid, resource.RLIMIT_AS, (cap, cap))
             unfinished = HEADER.pack(0, MAX_LENGTH) + bytes(MAX_LENGTH - 1)
             await in_thread(lambda: [connect(keys, unfinished) for _ in range(200)])
             await in_thread(lambda: [connect(web) for _ in range(400)] + [connect(keys) for _ in range(200)])
-            async with PortalClient(f"127.0.0.1:{keys}", timeout=PATIENCE) as client:
+            async with PortalClient(f"127.0.0.1:{keys}", timeout=TIMEOUT) as client:
                 await client.set("large", "x" * 1_000_000)
-            async with httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as browser:
+            async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT) as browser:
                 assert (await browser.get(f"http://127.0.0.1:{web}/manage/hosts")).json() == {"hosts": []}
         finally:
             process.kill()
@@ -184,7 +182,7 @@ async def serve_http(monkeypatch: pytest.MonkeyPatch, **constants: float) -> Asy
 async def test_an_unfinished_http_request_is_closed_at_the_timeout(
     connect: Connect, monkeypatch: pytest.MonkeyPatch, begun: bytes
 ) -> None:
-    async with serve_http(monkeypatch, REQUEST_TIMEOUT=0.5) as (server, port), asyncio.timeout(PATIENCE):
+    async with serve_http(monkeypatch, REQUEST_TIMEOUT=0.5) as (server, port), asyncio.timeout(TIMEOUT):
         slow = connect(port, begun)
         while await (dribble(slow) if begun else receive(slow)):
             pass
@@ -218,7 +216,7 @@ async def test_a_full_server_closes_streams_but_no_waiting_requests(
 
 
 async def test_a_burst_of_requests_waits_for_its_turn(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with serve_http(monkeypatch, MAX_CONNECTIONS=4, _GRACE=PATIENCE) as (_, port):
+    async with serve_http(monkeypatch, MAX_CONNECTIONS=4, _GRACE=TIMEOUT) as (_, port):
         clients = [connect(port, GET[:-2] + b"Connection: close\r\n\r\n") for _ in range(40)]
         assert [(await receive(client))[:12] for client in clients] == [b"HTTP/1.1 200"] * 40
 

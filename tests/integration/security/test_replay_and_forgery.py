@@ -25,19 +25,19 @@ from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.support.attackers import (
     HELLO,
-    MOST,
+    MAX_RECORD_SIZE,
     SLOW,
-    Between,
+    Connection,
+    Direction,
     Inbox,
+    Interceptor,
     Liar,
-    Passage,
-    Way,
     cast_to_inbox,
     data,
-    introduction,
+    hello_message,
     send_stranger,
+    start_inbox,
     until_closed,
-    with_inbox,
 )
 
 MARK = "the marked message"
@@ -66,14 +66,14 @@ async def lie() -> AsyncIterator[LiarFactory]:
 async def test_a_captured_frame_cannot_be_replayed(start_node: NodeFactory) -> None:
     """The second copy of a frame ends the link, and is not delivered."""
 
-    async def twice(passage: Passage, way: Way, _: int, frame: bytes) -> None:
+    async def twice(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
         passage.send(way, frame)
         if MARK.encode() in frame:
             passage.send(way, frame)
 
     a, b = await start_node("a"), await start_node("b", ring=None)
-    inbox = await with_inbox(a)
-    async with Between(a, twice) as between:
+    inbox = await start_inbox(a)
+    async with Interceptor(a, twice) as between:
         await b.ring.join("test", [between.address])
         ref = b.ref(Inbox, "inbox", on="a")
         await ref.cast(Inbox.take, MARK)
@@ -87,13 +87,13 @@ async def test_a_captured_frame_cannot_be_replayed(start_node: NodeFactory) -> N
 async def test_a_recorded_session_cannot_be_replayed_to_either_side(start_node: NodeFactory) -> None:
     """A whole recorded session gets a challenge, and nothing else."""
     a = await start_node("a", config=SLOW)
-    async with Between(a) as between:
+    async with Interceptor(a) as between:
         async with Client("127.0.0.1", between.port, cookie=COOKIE) as client:
             assert (await client.call("ping"))["name"] == "a"
         recorded = between.passages[0].frames
 
         async def play(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            writer.write(b"".join(recorded[Way.BACK]))
+            writer.write(b"".join(recorded[Direction.BACK]))
             await until_closed(reader)
             writer.transport.abort()
 
@@ -104,7 +104,7 @@ async def test_a_recorded_session_cannot_be_replayed_to_either_side(start_node: 
         server.close()
     refused = a.stats()["refused"]
     for _ in range(20):
-        assert (await send_stranger(a, *recorded[Way.OUT]))[37:] == b""
+        assert (await send_stranger(a, *recorded[Direction.OUT]))[37:] == b""
     assert a.stats()["refused"] == refused + 20
 
 
@@ -125,7 +125,7 @@ def shown(secret: bytes) -> list[str]:
     ]
 
 
-def forged(passage: Passage, number: int, frame: bytes) -> tuple[bytes, bytes]:
+def forged(passage: Connection, number: int, frame: bytes) -> tuple[bytes, bytes]:
     """A record changed in its payload, and the tag that would be right for it."""
     changed = frame.replace(MARK.encode(), MARK.upper().encode())
     signed = number.to_bytes(8, "big") + changed[:-16]
@@ -142,15 +142,15 @@ async def test_no_log_error_event_or_response_reveals_a_valid_mac(
     texts: list[str] = []
     proven = bytearray()
 
-    async def forge(passage: Passage, way: Way, number: int, frame: bytes) -> None:
+    async def forge(passage: Connection, way: Direction, number: int, frame: bytes) -> None:
         if MARK.encode() in frame:
             frame, tag = forged(passage, number - 2, frame)
             secrets.append(tag)
-        elif way is Way.BACK and number == 1 and passage is not between.passages[0]:
+        elif way is Direction.BACK and number == 1 and passage is not between.passages[0]:
             auth, _ = passage.keys(SECRET)
             frame = frame[:-33] + b"x" + frame[-32:]
-            secrets.append(hmac.digest(auth.by_responder, passage.frames[Way.OUT][1] + frame[:-32], "sha256"))
-        elif way is Way.OUT and number == 1:
+            secrets.append(hmac.digest(auth.by_responder, passage.frames[Direction.OUT][1] + frame[:-32], "sha256"))
+        elif way is Direction.OUT and number == 1:
             proven[:] = frame
         passage.send(way, frame)
 
@@ -163,7 +163,7 @@ async def test_no_log_error_event_or_response_reveals_a_valid_mac(
         node.on(DeadLetter, tell)
         node.on(LinkUp, tell)
         node.on(LinkDown, tell)
-    async with Between(a, forge) as between:
+    async with Interceptor(a, forge) as between:
         await b.ring.join("test", [between.address])
         await b.ref(Inbox, "inbox", on="a").cast(Inbox.take, MARK)
         await between.passages[0].over.wait()
@@ -289,13 +289,13 @@ async def test_a_record_is_verified_before_parsing(
     caplog.set_level(logging.DEBUG, TRANSPORT)
     a = await start_node("a", config=SLOW)
     liar = await lie(a)
-    liar.say(introduction(NodeId("liar", "127.0.0.1", 9, 1 << 60)))  # a member: its session waits for it
+    liar.say(hello_message(NodeId("liar", "127.0.0.1", 9, 1 << 60)))  # a member: its session waits for it
     sealed = liar.seal(MALFORMED[what])
     liar.stream.write(sealed if right else sealed[:-1] + bytes([sealed[-1] ^ 1]))
     await liar.all_parts()
     await eventually(lambda: caplog.messages)
     assert ("INVALID_CHECKSUM" in caplog.text) is not right
-    again = await lie(a, resume=Resume(1, liar.theirs.own, 1, MOST))
+    again = await lie(a, resume=Resume(1, liar.theirs.own, 1, MAX_RECORD_SIZE))
     assert (again.theirs.own == liar.theirs.own) is not right
 
 
@@ -305,7 +305,7 @@ async def test_a_record_is_verified_before_parsing(
 async def test_a_peer_cannot_answer_a_call_made_to_another_peer(start_node: NodeFactory, lie: LiarFactory) -> None:
     """Only the peer that was called can answer, even if another one guesses the id of the call."""
     a, b = await start_node("a"), await start_node("b", ring=None)
-    inbox = await with_inbox(a)
+    inbox = await start_inbox(a)
     await b.ring.join("test", [a.id.address])
     waiting = asyncio.create_task(b.ref(Inbox, "inbox", on="a").call(Inbox.wait))
     liars = [await lie(b, "c"), await lie(b, "a", role=Role.CLIENT)]
@@ -323,7 +323,7 @@ async def test_the_sender_name_comes_from_the_handshake_and_cannot_be_spoofed(
 ) -> None:
     """The handshake identifies the sender, and nobody can take a live member's name."""
     a, b = await start_node("a"), await start_node("b", ring=None)
-    inbox = await with_inbox(a)
+    inbox = await start_inbox(a)
     await b.ring.join("test", [a.id.address])
     with pytest.raises(NameConflict):
         await lie(a, "b")
@@ -337,11 +337,11 @@ async def test_the_sender_name_comes_from_the_handshake_and_cannot_be_spoofed(
 async def test_a_hello_that_announces_another_identity_is_ignored(start_node: NodeFactory, lie: LiarFactory) -> None:
     """A member announces itself: not a ghost, nor a later incarnation or another address of a living one."""
     a, b = await start_node("a"), await start_node("b", ring=None)
-    inbox = await with_inbox(a)
+    inbox = await start_inbox(a)
     await b.ring.join("test", [a.id.address])
     liar = await lie(a, "c", boot=1 << 60)
     for name, boot in (("ghost", 1), ("b", 1 << 63), ("b", b.id.incarnation), ("c", (1 << 60) + 1)):
-        liar.say(introduction(NodeId(name, "127.0.0.1", 9, boot)))
+        liar.say(hello_message(NodeId(name, "127.0.0.1", 9, boot)))
     liar.say(cast_to_inbox("take", "the end"))
     await eventually(lambda: inbox.seen)
     assert a.ring.nodes == [a.id, b.id]
@@ -354,14 +354,14 @@ async def test_a_hello_that_announces_another_identity_is_ignored(start_node: No
 async def test_a_record_reflected_to_its_sender_is_rejected(start_node: NodeFactory) -> None:
     """A record that is sent back to its author ends the link."""
 
-    async def reflect(passage: Passage, way: Way, _: int, frame: bytes) -> None:
+    async def reflect(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
         passage.send(way, frame)
         if MARK.encode() in frame:
-            passage.send(Way.BACK if way is Way.OUT else Way.OUT, frame)
+            passage.send(Direction.BACK if way is Direction.OUT else Direction.OUT, frame)
 
     a, b = await start_node("a"), await start_node("b", ring=None)
-    inboxes = [await with_inbox(a), await with_inbox(b)]
-    async with Between(a, reflect) as between:
+    inboxes = [await start_inbox(a), await start_inbox(b)]
+    async with Interceptor(a, reflect) as between:
         await b.ring.join("test", [between.address])
         await b.ref(Inbox, "inbox", on="a").cast(Inbox.take, MARK)
         await between.passages[0].over.wait()
@@ -372,7 +372,7 @@ async def test_a_record_reflected_to_its_sender_is_rejected(start_node: NodeFact
 async def test_a_record_is_valid_only_on_its_own_link_and_direction(start_node: NodeFactory, lie: LiarFactory) -> None:
     """A record with the right sequence number is refused on another link, and in the other direction."""
     a, d = await start_node("a", config=SLOW), await start_node("d", config=SLOW)
-    inboxes = [await with_inbox(a), await with_inbox(d)]
+    inboxes = [await start_inbox(a), await start_inbox(d)]
     author = await lie(a, "author")
     sealed = author.seal(data([cast_to_inbox("take", MARK)]))
     others = [await lie(a, "other"), await lie(d, "author")]
@@ -392,20 +392,20 @@ async def test_a_record_is_valid_only_on_its_own_link_and_direction(start_node: 
 async def test_a_handshake_relayed_to_another_node_is_refused(start_node: NodeFactory) -> None:
     """The proof names the node that answers, so the dialler sees that it reached the wrong one."""
     a, b, c = await start_node("a"), await start_node("b"), await start_node("c", ring=None)
-    inbox = await with_inbox(b)
-    async with Between(b) as relay:
+    inbox = await start_inbox(b)
+    async with Interceptor(b) as relay:
         with pytest.raises(WrongNode, match="'a'.*'b'"):
             await c.ring.join("test", [f"a@{relay.address}"])
-        assert len(relay.passages[0].frames[Way.OUT]) == 2  # HELLO and the proof, and no record
+        assert len(relay.passages[0].frames[Direction.OUT]) == 2  # HELLO and the proof, and no record
     assert (a.ring.nodes, b.ring.nodes, inbox.seen) == ([a.id], [b.id], [])
 
 
 async def test_a_handshake_relayed_to_its_sender_is_refused(start_node: NodeFactory) -> None:
     """A node that receives its own handshake recognizes its name, and does not link to itself."""
     a = await start_node("a", ring=None)
-    async with Between(a) as relay:
+    async with Interceptor(a) as relay:
         await a.ring.join("test", [relay.address])
         await relay.passages[0].over.wait()
-        assert len(relay.passages[0].frames[Way.OUT]) == 2
+        assert len(relay.passages[0].frames[Direction.OUT]) == 2
     assert a.ring.nodes == [a.id]
     assert list(a.kernel.links) == []

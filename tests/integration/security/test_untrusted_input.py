@@ -21,18 +21,18 @@ from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.support.attackers import (
     HELLO,
-    MOST,
-    PATIENCE,
+    MAX_RECORD_SIZE,
     SLOW,
-    Between,
+    TIMEOUT,
+    Connection,
+    Direction,
+    FrameHandler,
+    Interceptor,
     Liar,
-    Passage,
-    Passes,
-    Way,
     cast_to_inbox,
     data,
     send_stranger,
-    with_inbox,
+    start_inbox,
 )
 
 pytestmark = pytest.mark.slow
@@ -78,7 +78,7 @@ async def test_an_unauthenticated_bad_frame_closes_only_its_own_connection(
         as_proof = max(46, len(frame)).to_bytes(2, "big") + frame.ljust(46, b"\0")
         return [len(await send_stranger(a, *pieces)) for pieces in ([frame], [HELLO, frame], [HELLO, as_proof])]
 
-    async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT), asyncio.TaskGroup() as group:
         sent = {what: group.create_task(send(frame)) for what, frame in FRAMES.items()}
     told = {what: task.result() for what, task in sent.items() if not {0, 37}.issuperset(task.result())}
     assert (told, failures, [each for each in caplog.records if each.levelno > logging.INFO]) == ({}, [], [])
@@ -95,7 +95,7 @@ async def test_an_unauthenticated_bad_frame_closes_only_its_own_connection(
 async def test_partial_frames_on_other_connections_do_not_corrupt_a_message(start_node: NodeFactory) -> None:
     """Each connection has its own buffer, so a stranger's partial frame cannot corrupt a member's message."""
     a, b = await start_node("a", config=SLOW), await start_node("b", ring=None)
-    inbox = await with_inbox(a)
+    inbox = await start_inbox(a)
     await b.ring.join("test", [a.id.address])
     liars = [await Liar.dial(a, f"c{number}") for number in range(2)]
     records = [
@@ -156,7 +156,7 @@ async def test_a_20_mib_unauthenticated_flood_is_not_buffered(opening: bytes, st
 def push(port: int, flood: memoryview) -> None:
     """Send until the other side closes, from a thread of its own."""
     with socket.create_connection(("127.0.0.1", port)) as stranger:
-        stranger.settimeout(PATIENCE)
+        stranger.settimeout(TIMEOUT)
         with pytest.raises(ConnectionError):
             stranger.sendall(flood)
             while stranger.recv(65536):
@@ -164,7 +164,7 @@ def push(port: int, flood: memoryview) -> None:
             raise ConnectionResetError
 
 
-@pytest.mark.parametrize("length", [0, 4, MOST + 1, 1 << 31, (1 << 32) - 1])
+@pytest.mark.parametrize("length", [0, 4, MAX_RECORD_SIZE + 1, 1 << 31, (1 << 32) - 1])
 async def test_a_record_with_an_invalid_length_is_refused_at_its_header(length: int, start_node: NodeFactory) -> None:
     """The four bytes of the length end the link, and nothing is allocated."""
     a = await start_node("a", config=SLOW)
@@ -176,7 +176,7 @@ async def test_a_record_with_an_invalid_length_is_refused_at_its_header(length: 
 # -- errors and forged replies
 
 
-async def command(port: int, *arguments: str, timeout: float = PATIENCE) -> tuple[int | None, str, str]:
+async def command(port: int, *arguments: str, timeout: float = TIMEOUT) -> tuple[int | None, str, str]:
     """Run ``clusterkit`` against a port of this machine; its exit code, stdout and stderr."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("CLUSTERKIT_")}
     process = await asyncio.create_subprocess_exec(
@@ -186,7 +186,7 @@ async def command(port: int, *arguments: str, timeout: float = PATIENCE) -> tupl
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    async with asyncio.timeout(timeout + 2 * PATIENCE):
+    async with asyncio.timeout(timeout + 2 * TIMEOUT):
         out, error = await process.communicate()
     return process.returncode, out.decode(), error.decode()
 
@@ -230,11 +230,11 @@ async def test_a_peer_that_violates_the_protocol_receives_no_error_details(what:
 async def test_the_cli_rejects_a_tampered_reply(start_node: NodeFactory) -> None:
     """A reply that was changed in transit is refused, and not printed."""
 
-    async def change(passage: Passage, way: Way, _: int, frame: bytes) -> None:
-        passage.send(way, frame.replace(b"incarnation", b"reincarnate") if way is Way.BACK else frame)
+    async def change(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
+        passage.send(way, frame.replace(b"incarnation", b"reincarnate") if way is Direction.BACK else frame)
 
     a = await start_node("a")
-    async with Between(a, change) as between:
+    async with Interceptor(a, change) as between:
         asking = [command(between.port, each, timeout=1) for each in ("ping", "members")]
         for code, out, error in await asyncio.gather(*asking):
             assert (code not in (0, None), json.loads(out)["ok"]) == (True, False)
@@ -247,18 +247,18 @@ async def test_the_cli_rejects_a_tampered_reply(start_node: NodeFactory) -> None
 async def test_a_client_detects_any_changed_byte_in_a_reply(start_node: NodeFactory) -> None:
     """In each of many connections another byte of the answer is changed: a client has the true one, or an error."""
 
-    async def change(passage: Passage, way: Way, number: int, frame: bytes) -> None:
-        if way is Way.BACK and number >= 2 and (which := between.passages.index(passage)):
-            at = which - 1 - sum(map(len, passage.frames[Way.BACK][2:number]))
+    async def change(passage: Connection, way: Direction, number: int, frame: bytes) -> None:
+        if way is Direction.BACK and number >= 2 and (which := between.passages.index(passage)):
+            at = which - 1 - sum(map(len, passage.frames[Direction.BACK][2:number]))
             frame = frame[:at] + bytes([frame[at] ^ (1 << at % 8)]) + frame[at + 1 :] if 0 <= at < len(frame) else frame
         passage.send(way, frame)
 
     a = await start_node("a")
-    async with Between(a, change) as between:
-        truth = await asked(between.port, PATIENCE)
-        size = sum(map(len, between.passages[0].frames[Way.BACK][2:4]))
+    async with Interceptor(a, change) as between:
+        truth = await asked(between.port, TIMEOUT)
+        size = sum(map(len, between.passages[0].frames[Direction.BACK][2:4]))
         answers = await asyncio.gather(*(asked(between.port, 0.5) for _ in range(size)))
-        await asyncio.wait_for(asyncio.gather(*(each.over.wait() for each in between.passages)), PATIENCE)
+        await asyncio.wait_for(asyncio.gather(*(each.over.wait() for each in between.passages)), TIMEOUT)
     assert truth[0]["name"] == "a"
     assert [answer for answer in answers if answer != truth and not isinstance(answer, ClusterError)] == []
 
@@ -266,7 +266,7 @@ async def test_a_client_detects_any_changed_byte_in_a_reply(start_node: NodeFact
 async def asked(port: int, timeout: float) -> Any:
     """Return the reply that a client receives, or its error."""
     try:
-        async with asyncio.timeout(PATIENCE), Client("127.0.0.1", port, cookie=COOKIE) as client:
+        async with asyncio.timeout(TIMEOUT), Client("127.0.0.1", port, cookie=COOKIE) as client:
             return await client.call("nodes", timeout=timeout)
     except ClusterError as error:
         return error
@@ -300,7 +300,7 @@ async def test_the_cli_shows_a_remote_traceback_only_with_debug(start_node: Node
     """The traceback of a handler crosses to members, who are trusted; the command shows its last line, and no more."""
     a = await start_node("a")
     for options in ((), ("--debug",)):
-        async with Between(a, instead_of_the_reply(raised_deep_inside())) as between:
+        async with Interceptor(a, instead_of_the_reply(raised_deep_inside())) as between:
             code, out, error = await command(between.port, *options, "-o", "table", "ping")
         assert (code, out) == (1, "")
         assert "what the user may know" in error
@@ -316,17 +316,17 @@ def raised_deep_inside() -> bytes:
         return pack_exception(error)
 
 
-def instead_of_the_reply(payload: bytes) -> Passes:
+def instead_of_the_reply(payload: bytes) -> FrameHandler:
     """Act as a relay that knows the cookie and replaces each reply with this error."""
-    writers: dict[Passage, tuple[RecordReader, RecordWriter]] = {}
+    writers: dict[Connection, tuple[RecordReader, RecordWriter]] = {}
 
-    async def passes(passage: Passage, way: Way, number: int, frame: bytes) -> None:
-        if way is Way.OUT or number < 2:
+    async def passes(passage: Connection, way: Direction, number: int, frame: bytes) -> None:
+        if way is Direction.OUT or number < 2:
             passage.send(way, frame)
             return
         if passage not in writers:
             key = passage.keys()[1].by_responder
-            writers[passage] = RecordReader(key, MOST), RecordWriter(key)
+            writers[passage] = RecordReader(key, MAX_RECORD_SIZE), RecordWriter(key)
         reader, writer = writers[passage]
         for parts in reader.feed(frame):
             told = [part(kind, body) for kind, body in parts]

@@ -1,11 +1,11 @@
-"""The storages that a node can have, behind one fixture."""
+"""Fixtures that run a test on each kind of storage: memory, a state directory, SQLite and PostgreSQL."""
 
 import pytest
 import trustme
 
 from clusterkit import Node
 from tests.integration.storages.partitioned_members import Site
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK
 from tests.support.postgres import run_pgbouncer, run_postgres
 
@@ -38,12 +38,12 @@ def pgbouncer(postgres):
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     monkeypatch.delenv("CLUSTERKIT_DATABASE", raising=False)
 
 
 class Storage:
-    """Where the nodes of one test keep their data."""
+    """The storage of one test, and the nodes that were started on it."""
 
     def __init__(self, kind, folder, url):
         self.kind = kind
@@ -106,7 +106,7 @@ def site(database):
 
 
 @pytest.fixture(params=("strangers", "split"))
-def two_apart(request, site):
+def start_separated(request, site):
     """Return a function that starts two members which cannot reach each other."""
 
     async def start(app, config=QUICK):

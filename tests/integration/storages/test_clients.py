@@ -27,6 +27,8 @@ async def test_a_client_uses_the_storage_of_the_members(make_storage, kind):
     async with connect("shop", config=QUICK) as shop:
         await check_single_keys(shop.store("prices"), first.store("prices"))
         await check_many_keys(shop.store("stock"), first.store("stock"))
+        await check_watch_of_one_key(shop.store("users"), first.store("users"))
+        await check_watch_of_one_key(second.store("guests"), first.store("guests"))
         await check_locks(shop, first)
         assert await shop.actors(Cart)["ada"].add("pear") == 1
         assert [key async for key in shop.actors(Cart).keys()] == ["ada"]  # noqa: SIM118
@@ -52,6 +54,22 @@ async def check_single_keys(store, theirs):
     assert await store.update("sold", lambda sold: sold * 2) == 40
     status = await store.status()
     assert (type(status), status.unavailable) == (StoreStatus, 0)
+
+
+async def check_watch_of_one_key(store, theirs):
+    await theirs.put_many({f"adam-{number}": bytes(300_000) for number in range(8)})  # more than one page holds
+    version = await theirs.put("ada", 1)
+    async with store.watch(key="ada") as changes, store.watch(key="ad") as missing, asyncio.timeout(120):
+        assert [await anext(changes), await anext(changes)] == [KeyPut("ada", 1, version), Synced()]
+        assert await anext(missing) == Synced()
+        await theirs.put("adam", 2)
+        await theirs.delete("ada")
+        assert await anext(changes) == KeyDeleted("ada")
+        version = await theirs.put("ad", 3, ttl=0.2)
+        assert [await anext(missing), await anext(missing)] == [
+            KeyPut("ad", 3, version),
+            KeyDeleted("ad", expired=True),
+        ]
 
 
 async def check_many_keys(store, theirs):

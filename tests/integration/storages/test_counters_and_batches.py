@@ -7,7 +7,7 @@ import pytest
 from clusterkit import MessageTooLarge, NoQuorum, StaleToken, UsageError
 
 
-@pytest.fixture(params=("memory", "sqlite", "postgresql"))
+@pytest.fixture(params=("memory", "sqlite", pytest.param("postgresql", marks=pytest.mark.slow)))
 def storage(request, make_storage):
     return make_storage(request.param)
 

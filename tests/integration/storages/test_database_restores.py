@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import StoreError, Synced
-from tests.support.postgres import name_of
+from tests.support.postgres import database_name
 
 TABLES = "clusterkit_meta, clusterkit_entry, clusterkit_change, clusterkit_request"
 MANUAL = (Path(__file__).parents[3] / "docs/operations/storage.md").read_text()
@@ -89,13 +89,13 @@ async def test_a_backup_that_replaces_a_file_in_use_is_not_damaged(make_storage)
 async def test_a_dump_of_postgresql_restores(postgres, make_storage, selection, is_new_database):
     storage = make_storage("postgresql")
     node = await fill(storage)
-    postgres.run("pg_dump", "--format=custom", "--file=backup.dump", *selection, name_of(storage.url))
+    postgres.run("pg_dump", "--format=custom", "--file=backup.dump", *selection, database_name(storage.url))
     await node.store("carts").put("000", "later")
     await storage.stop()
     target = make_storage("postgresql") if is_new_database else storage
     restore = "pg_restore --clean --if-exists --single-transaction --dbname=shop backup.dump"
     assert restore in MANUAL
-    postgres.run(*restore.replace("shop", name_of(target.url)).split())
+    postgres.run(*restore.replace("shop", database_name(target.url)).split())
     await check_restored(target)
 
 
@@ -104,11 +104,11 @@ async def test_a_node_starts_empty_after_all_tables_were_dropped_but_not_after_s
     storage = make_storage("postgresql")
     await fill(storage)
     await storage.stop()
-    postgres.sql("DROP TABLE clusterkit_meta", name_of(storage.url))
+    postgres.sql("DROP TABLE clusterkit_meta", database_name(storage.url))
     with pytest.raises(StoreError, match="lacks clusterkit_meta") as refused:
         await storage.start()
     assert refused.value.reason == "damaged"
     assert f"DROP TABLE IF EXISTS {TABLES}" in MANUAL
-    postgres.sql(f"DROP TABLE IF EXISTS {TABLES}", name_of(storage.url))
+    postgres.sql(f"DROP TABLE IF EXISTS {TABLES}", database_name(storage.url))
     [node] = await storage.start()
     await node.store("carts").put("000", "new", version="")

@@ -18,8 +18,8 @@ from clusterkit.store.sql import sqlite
 from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
-from tests.integration.support.store_members import environment_of, unpack_release
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.store_members import release_environment, unpack_release
+from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK
 
 UNSYNCED = Mode(synced=False, logged=False)
@@ -40,7 +40,7 @@ for number in itertools.count():
 
 @pytest.fixture
 def path(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     return tmp_path / "shop.db"
 
 
@@ -280,7 +280,7 @@ def test_a_member_of_an_earlier_release_shares_the_cache(node, path, tmp_path):
     settings = {"database": f"sqlite:///{path}", "config": QUICK, "role": "member"}
     cache = Cache("shop", {"OPTIONS": settings | {"fsync": False, "max_size": 10**9}})
     command = [sys.executable, "-c", EARLIER, settings["database"]]
-    environment = os.environ | environment_of(unpack_release("4383212", tmp_path / "earlier"))
+    environment = os.environ | release_environment(unpack_release("4383212", tmp_path / "earlier"))
     try:
         cache.set_many({"text": "hello", "count": 0, "large": bytes(1_100_000)}, None)
         count = 0

@@ -11,7 +11,7 @@ import pytest
 from clusterkit import KeyDeleted, KeyPut, LockLost, Node, NoQuorum, Resynced, UnknownJob, job
 from clusterkit.testing.ports import hold_port
 from tests.support.nodes import QUICK, eventually
-from tests.support.postgres import PATIENCE, Postgres, run_postgres
+from tests.support.postgres import TIMEOUT, Postgres, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ class Pair:
         await asyncio.to_thread(server.sql, "SELECT pg_reload_conf()")
 
     async def wait_for(self, condition):
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while await asyncio.to_thread(self.primary.sql, f"SELECT {condition}") != "t":
                 await asyncio.sleep(0.05)
 
@@ -50,7 +50,7 @@ class Pair:
 
     async def fail_over(self):
         await asyncio.to_thread(self.primary.stop, "immediate")
-        await asyncio.to_thread(self.standby.run, "pg_ctl", "-D", "data", "-w", "-t", int(PATIENCE), "promote")
+        await asyncio.to_thread(self.standby.run, "pg_ctl", "-D", "data", "-w", "-t", int(TIMEOUT), "promote")
 
 
 @contextmanager
@@ -135,7 +135,7 @@ class Load:
     async def run_phase(self, nodes, phase):
         """Wait until each member has finished some operations of each kind that began in a phase."""
         self.phase = phase
-        await eventually(lambda: all(self.done[node, kind, phase] >= 5 for node in nodes for kind in KINDS), PATIENCE)
+        await eventually(lambda: all(self.done[node, kind, phase] >= 5 for node in nodes for kind in KINDS), TIMEOUT)
 
 
 @pytest.mark.parametrize("standby", ["synchronous", "lagging"])
@@ -162,7 +162,7 @@ async def test_a_failover_loses_at_most_what_the_standby_lacked(pair, standby):
         await pair.fail_over()
         await load.run_phase(nodes, PROMOTED)
         load.is_over = True
-        await asyncio.wait_for(asyncio.gather(*loops), PATIENCE)
+        await asyncio.wait_for(asyncio.gather(*loops), TIMEOUT)
 
         def must_survive(began, ended):
             return not is_lagging or ended == REPLICATED or began == PROMOTED
@@ -176,13 +176,13 @@ async def test_a_failover_loses_at_most_what_the_standby_lacked(pair, standby):
 
         for handle, number, *phases in load.jobs:  # a job that has survived must end, even if its outcome was lost
             with suppress(*(() if must_survive(*phases) else (UnknownJob,))):
-                assert await handle.result(timeout=PATIENCE) == 2 * number
+                assert await handle.result(timeout=TIMEOUT) == 2 * number
 
         if not is_lagging:
             tokens = [token for token, _ in load.turns]
             assert (load.overlaps, tokens) == ([], sorted(set(tokens)))
         load.overlaps, load.turns = [], []
-        await asyncio.wait_for(asyncio.gather(*(load.lock(node, 0, PROMOTED) for node in nodes * 3)), PATIENCE)
+        await asyncio.wait_for(asyncio.gather(*(load.lock(node, 0, PROMOTED) for node in nodes * 3)), TIMEOUT)
         assert (load.overlaps, load.turns) == ([], sorted(set(load.turns)))
         for watch in watches:
             watch.cancel()

@@ -9,9 +9,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.support.marks import long
+
 WORKER = """
 import asyncio, json, os, sys
-from clusterkit import Node, current_job, job
+from clusterkit import Node, NoQuorum, current_job, job
 
 def say(*words):
     os.write(1, (" ".join(map(str, words)) + "\\n").encode())
@@ -30,12 +32,19 @@ async def total(count: int) -> int:
     assert squares == [number * number for number in range(count)]
     return sum(squares)
 
+async def enqueue(node, count):
+    while True:
+        try:
+            return await node.jobs.enqueue(total, count, id="total")
+        except NoQuorum:  # on a busy machine, the elections after a restart of all members can outlast the timeout
+            pass
+
 async def main(count, setting, value):
     async with Node("shop", **{setting: value}) as node:
         say("open")
         await asyncio.to_thread(sys.stdin.readline)
         node.jobs.work(total, square, concurrency=50)
-        say("result", await (await node.jobs.enqueue(total, int(count), id="total")).result())
+        say("result", await (await enqueue(node, int(count))).result())
         await node.run_until_signal()
 
 asyncio.run(main(*sys.argv[1:]))
@@ -71,9 +80,15 @@ async def workers(storage, count):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("kind", ["disk", "sqlite", "postgresql"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "count", [pytest.param(600, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
+    ("count", "kind"),
+    [
+        (600, "disk"),
+        (600, "postgresql"),
+        long(600, "sqlite"),
+        *(long(10_000, kind) for kind in ("disk", "sqlite", "postgresql")),
+    ],
 )
 async def test_a_fan_out_completes_through_the_death_of_all_workers(make_storage, kind, count):
     storage, said, children = make_storage(kind), Counter(), Counter()

@@ -11,9 +11,9 @@ from clusterkit import connect, current_job, hooks, job
 from clusterkit.jobs import backlog
 from clusterkit.jobs.records import JobRecord
 from clusterkit.store.sql.postgres_tables import ddl
-from tests.integration.support.store_members import environment_of, unpack_release
+from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import QUICK
-from tests.support.postgres import name_of
+from tests.support.postgres import database_name
 
 EARLIER = """
 import asyncio, sys
@@ -49,7 +49,9 @@ async def ids(jobs, *name, **filters):
     return [info.id async for info in jobs.list(*name, **filters)]
 
 
-@pytest.mark.parametrize("kind", ["memory", "sqlite", "postgresql", "pgbouncer"])
+@pytest.mark.parametrize(
+    "kind", ["memory", "sqlite", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("postgresql", "pgbouncer"))]
+)
 async def test_a_stored_queue_runs_in_order_past_a_busy_key(make_storage, kind):
     started, gate = [], asyncio.Event()
 
@@ -125,7 +127,7 @@ async def test_the_index_is_rebuilt_after_writes_that_it_has_missed(database):
 
 async def test_a_role_that_may_not_create_the_index_keeps_it_in_memory(make_storage, postgres, caplog):
     storage = make_storage("postgresql")
-    name = name_of(storage.url)
+    name = database_name(storage.url)
     postgres.sql(f"ALTER DATABASE {name} OWNER TO admin")
     postgres.sql(f"REVOKE CREATE ON SCHEMA public FROM PUBLIC; {ddl(role='app')}", name)
     [node] = await storage.start()
@@ -147,7 +149,7 @@ async def test_a_role_that_may_not_create_the_index_keeps_it_in_memory(make_stor
 
 @asynccontextmanager
 async def earlier_worker(url, folder):
-    environment = {**os.environ, **environment_of(unpack_release("4383212", folder))}
+    environment = {**os.environ, **release_environment(unpack_release("4383212", folder))}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", EARLIER, url, env=environment, cwd=folder, stdout=asyncio.subprocess.PIPE
     )

@@ -12,7 +12,7 @@ from tests.integration.storages.test_copies import at_port, copy_of, member, mov
 from tests.integration.storages.test_partitioned_actors import Account
 from tests.integration.storages.test_postgres import Wire
 from tests.support.nodes import COOKIE, QUICK, eventually
-from tests.support.postgres import PATIENCE, name_of, run_postgres
+from tests.support.postgres import TIMEOUT, database_name, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ def server():
 def url(server):
     url = server.new_database(options="?sslmode=disable")
     yield url
-    server.sql(f"DROP DATABASE {name_of(url)} WITH (FORCE)")  # keeps the next copy small
+    server.sql(f"DROP DATABASE {database_name(url)} WITH (FORCE)")  # keeps the next copy small
 
 
 async def alone(node):
@@ -37,7 +37,7 @@ async def alone(node):
 
 @pytest.mark.parametrize("later", [1, 2, 5])
 async def test_a_watch_starts_again_however_far_the_new_history_is(server, url, later):
-    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE):
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(TIMEOUT):
         await alone(node)
         async with copy_of(server) as copy, node.store("s").watch() as changes:
             for key in "xy":
@@ -62,7 +62,7 @@ async def test_locks_are_repaired(server, url, holder):
             tokens[name] = lock.token
             await asyncio.Event().wait()
 
-    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE), AsyncExitStack() as stack:
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(TIMEOUT), AsyncExitStack() as stack:
         await alone(node)
         if holder == "client":
             node = await stack.enter_async_context(connect(node.id.address, cookie=COOKIE, config=QUICK))  # noqa: PLW2901
@@ -104,7 +104,7 @@ async def test_a_job_whose_outcome_was_lost_runs_again_and_gives_its_slot_back(s
         await may_end.wait()
         return len(runs)
 
-    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE):
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(TIMEOUT):
         (await alone(node)).jobs.work(report)
         handle = await node.jobs.enqueue(report)
         await eventually(lambda: runs)
@@ -116,7 +116,7 @@ async def test_a_job_whose_outcome_was_lost_runs_again_and_gives_its_slot_back(s
 
 
 async def test_an_actor_continues_from_the_stored_state(server, url):
-    async with movable_member("a", url, server) as (node, move), asyncio.timeout(PATIENCE):
+    async with movable_member("a", url, server) as (node, move), asyncio.timeout(TIMEOUT):
         account = (await alone(node)).actors(Account)["ada"]
         await account.set(1)
         async with copy_of(server) as copy:
@@ -131,10 +131,10 @@ async def test_an_actor_continues_from_the_stored_state(server, url):
 
 async def test_a_write_that_waits_for_the_former_server_moves_to_the_new_one(server, url):
     wire = Wire(server.port)
-    async with await asyncio.start_server(wire.serve, "127.0.0.1", 0) as listener, asyncio.timeout(PATIENCE):
+    async with await asyncio.start_server(wire.serve, "127.0.0.1", 0) as listener, asyncio.timeout(TIMEOUT):
         try:
             async with member("a", at_port(url, server, listener.sockets[0].getsockname()[1])) as node:
-                store = (await alone(node)).store.find("s", None, 10 * PATIENCE)
+                store = (await alone(node)).store.find("s", None, 10 * TIMEOUT)
                 async with copy_of(server) as copy:
                     wire.fault = "silence"
                     writing = asyncio.create_task(store.put("trigger", "payload"))

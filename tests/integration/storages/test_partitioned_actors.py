@@ -103,8 +103,9 @@ async def until_agreed(node, count):
             await asyncio.sleep(0.02)
 
 
-async def test_reads_errors_and_changes_without_effect_see_the_other_side(two_apart):
-    one, other = (node.actors(Account)["ada"] for node in await two_apart(hold))
+@pytest.mark.half_long
+async def test_reads_errors_and_changes_without_effect_see_the_other_side(start_separated):
+    one, other = (node.actors(Account)["ada"] for node in await start_separated(hold))
     for number in range(2, 6):
         await one.set(1)
         await other.set(number)
@@ -121,9 +122,10 @@ async def test_reads_errors_and_changes_without_effect_see_the_other_side(two_ap
     assert await one.read() == 0
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("handler", ["add", "add_concurrently"])
-async def test_concurrent_changes_all_succeed_and_run_once(two_apart, handler):
-    accounts = [node.actors(Account)["ada"] for node in await two_apart(hold)]
+async def test_concurrent_changes_all_succeed_and_run_once(start_separated, handler):
+    accounts = [node.actors(Account)["ada"] for node in await start_separated(hold)]
 
     async def add(account):
         return [await getattr(account, handler)() for _ in range(15)]
@@ -133,9 +135,12 @@ async def test_concurrent_changes_all_succeed_and_run_once(two_apart, handler):
     assert Account.runs["add"] == 90
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("save", ["before", "after"])
-async def test_casts_and_calls_of_both_sides_are_kept(two_apart, save):
-    accounts = [node.actors(Account)["ada"] for node in await two_apart(lambda node: node.actors(Account, save=save))]
+async def test_casts_and_calls_of_both_sides_are_kept(start_separated, save):
+    accounts = [
+        node.actors(Account)["ada"] for node in await start_separated(lambda node: node.actors(Account, save=save))
+    ]
     assert [await account.read() for account in accounts] == [0, 0]
     for account in accounts * 10:
         await account.add_later()
@@ -209,7 +214,12 @@ async def test_a_connected_ring_reads_from_memory_also_after_a_split(site, monke
         await until_agreed(a, 2)
         account = a.actors(Account)[key := key_of(b)]
         assert await account.add() == total
-        comparisons.clear()
+        async with asyncio.timeout(60):
+            while True:  # b compares for each message until its next read of the register shows it the agreement
+                comparisons.clear()
+                await account.read()
+                if not comparisons:
+                    break
         assert [await account.read() for _ in range(100)] == [total] * 100
         assert len(comparisons) < 5
         await site.split(["a"], ["b"])
@@ -235,8 +245,9 @@ async def test_both_sides_serve_through_a_split_that_outlasts_the_removal(site):
     assert [await node.actors(Account)[key].add() for node in (a, c, b)] == [7, 8, 9]
 
 
-async def test_an_alarm_that_both_sides_know_fires_once(two_apart):
-    sides = [node.actors(Account) for node in await two_apart(hold)]
+@pytest.mark.half_long
+async def test_an_alarm_that_both_sides_know_fires_once(start_separated):
+    sides = [node.actors(Account) for node in await start_separated(hold)]
     keys = [f"key-{number}" for number in range(10)]
 
     async def remind(key):

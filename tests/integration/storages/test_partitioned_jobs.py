@@ -81,10 +81,11 @@ async def test_a_running_job_is_not_taken_from_a_live_worker(site, cause):
     assert (await handle.info()).attempts == 1
 
 
-async def test_both_sides_share_the_jobs_and_their_limit(two_apart):
+@pytest.mark.half_long
+async def test_both_sides_share_the_jobs_and_their_limit(start_separated):
     work = Work(cluster_concurrency=2)
     work.may_finish.set()
-    nodes = await two_apart(work.work)
+    nodes = await start_separated(work.work)
     names = [f"job-{number:02}" for number in range(20)]
     handles = [await nodes[number % 2].jobs.enqueue(work.job, name) for number, name in enumerate(names)]
     assert [await handle.result(120) for handle in handles] == names
@@ -92,9 +93,10 @@ async def test_both_sides_share_the_jobs_and_their_limit(two_apart):
     assert work.most <= 2
 
 
-async def test_progress_and_cancellation_cross_the_gap(two_apart):
+@pytest.mark.half_long
+async def test_progress_and_cancellation_cross_the_gap(start_separated):
     work = Work()
-    producer, worker = await two_apart(do_nothing)
+    producer, worker = await start_separated(do_nothing)
     work.work(worker)
     handle = await producer.jobs.enqueue(work.job, "slow")
     async with asyncio.timeout(60):
@@ -107,14 +109,15 @@ async def test_progress_and_cancellation_cross_the_gap(two_apart):
     assert work.runs == ["slow"]
 
 
-async def test_each_occurrence_of_a_schedule_runs_once(two_apart):
+@pytest.mark.half_long
+async def test_each_occurrence_of_a_schedule_runs_once(start_separated):
     occurrences = []
 
     @job
     async def tick() -> None:
         occurrences.append(current_job().id)
 
-    for node in await two_apart(do_nothing):
+    for node in await start_separated(do_nothing):
         await node.jobs.cron(tick, "* * * * * *", overlap=True)
     await eventually(lambda: len(occurrences) >= 3)
     assert len(set(occurrences)) == len(occurrences)
@@ -192,8 +195,9 @@ async def test_two_rings_that_run_one_job_are_reported_once(site, caplog):
     assert warnings() == [("shop", "staging", "export"), ("staging", "shop", "export")]
 
 
-async def test_locks_elections_and_once_exclude_the_other_side(two_apart):
-    one, other = await two_apart(do_nothing)
+@pytest.mark.half_long
+async def test_locks_elections_and_once_exclude_the_other_side(start_separated):
+    one, other = await start_separated(do_nothing)
     async with one.elected("leader") as first:
         with pytest.raises(LockTimeout):
             async with other.lock("leader", wait=1):
@@ -205,8 +209,9 @@ async def test_locks_elections_and_once_exclude_the_other_side(two_apart):
     assert sorted(ran) == [False, True]
 
 
-async def test_stores_and_watches_see_the_other_side(two_apart):
-    one, other = (node.store("stock") for node in await two_apart(do_nothing))
+@pytest.mark.half_long
+async def test_stores_and_watches_see_the_other_side(start_separated):
+    one, other = (node.store("stock") for node in await start_separated(do_nothing))
     async with other.watch() as changes, asyncio.timeout(60):
         assert await anext(changes) == Synced()
         await one.put("pears", 1)

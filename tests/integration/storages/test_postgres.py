@@ -13,7 +13,7 @@ import trustme
 from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced
 from tests.integration.storages.test_sqlite import check_sample
 from tests.support.nodes import QUICK, eventually
-from tests.support.postgres import PASSWORD, name_of
+from tests.support.postgres import PASSWORD, database_name
 
 pytestmark = pytest.mark.slow
 
@@ -155,7 +155,7 @@ async def test_a_foreign_lock_delays_writes_but_not_reads(make_storage):
 @pytest.mark.parametrize("level", ["repeatable read", "serializable"])
 async def test_a_stricter_default_isolation_changes_nothing(postgres, make_storage, level):
     storage = make_storage("postgresql")
-    postgres.sql(f"ALTER DATABASE {name_of(storage.url)} SET default_transaction_isolation = '{level}'")
+    postgres.sql(f"ALTER DATABASE {database_name(storage.url)} SET default_transaction_isolation = '{level}'")
 
     async def count(store):
         for _ in range(30):
@@ -177,7 +177,7 @@ async def test_no_error_or_log_has_the_password(postgres, make_storage, caplog, 
         (url.replace("/shop", "/missing"), "does not exist"),
         (url.replace("disable", "sometimes"), "sslmode"),
         (url.replace("disable", f"verify-full&sslrootcert={tmp_path}/other.pem"), "CERTIFICATE_VERIFY_FAILED"),
-        (url.replace(name_of(url), "postgres"), "permission denied"),
+        (url.replace(database_name(url), "postgres"), "permission denied"),
         (f"{url}&work_mem={PASSWORD}", "work_mem"),
     ]:
         with pytest.raises(StoreError, match=cause) as refused:
@@ -191,7 +191,7 @@ async def test_no_error_or_log_has_the_password(postgres, make_storage, caplog, 
 async def test_all_tables_have_the_prefix_and_a_later_schema_is_refused(postgres, make_storage):
     storage = make_storage("postgresql")
     [node] = await storage.start()
-    name = name_of(storage.url)
+    name = database_name(storage.url)
     tables = postgres.sql("SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace", name).split()
     assert {table.partition("_")[0] for table in tables} == {"clusterkit"}
     postgres.sql("UPDATE clusterkit_meta SET schema_version = 2", name)

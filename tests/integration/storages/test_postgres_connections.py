@@ -11,7 +11,7 @@ from clusterkit.store.sql.dialect import NEWEST
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.url import parse_url
 from tests.support.nodes import QUICK
-from tests.support.postgres import name_of, run_postgres
+from tests.support.postgres import database_name, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +49,9 @@ async def test_a_silent_host_does_not_hide_the_next_one(postgres):
 
 async def test_an_abandoned_statement_is_cancelled_on_the_server(postgres):
     url = postgres.new_database(options="?connect_timeout=60")
-    waiting = f"SELECT count(*) FROM pg_stat_activity WHERE datname = '{name_of(url)}' AND wait_event_type = 'Lock'"
+    waiting = (
+        f"SELECT count(*) FROM pg_stat_activity WHERE datname = '{database_name(url)}' AND wait_event_type = 'Lock'"
+    )
     async with opened(url) as database:
         administrator = await asyncpg.connect(url.partition("?")[0])
         await administrator.execute("BEGIN; LOCK TABLE clusterkit_change, clusterkit_meta")
@@ -88,7 +90,9 @@ async def test_a_missing_socket_is_waited_for_and_a_missing_certificate_is_not(t
         url = server.new_database()
         with pytest.raises(StoreError, match="^cannot use database"):
             await open_database(parse_url(f"{url}?sslmode=verify-full&sslrootcert={tmp_path}/missing.pem"), QUICK)
-        async with opened(f"postgresql://app@/{name_of(url)}?host={server.folder}&port={server.port}") as database:
+        async with opened(
+            f"postgresql://app@/{database_name(url)}?host={server.folder}&port={server.port}"
+        ) as database:
             await asyncio.to_thread(server.stop)
             with pytest.raises(NoQuorum):
                 await database.query(NEWEST, timeout=0.3)

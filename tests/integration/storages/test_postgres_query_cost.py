@@ -11,7 +11,7 @@ from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.postgres_tables import COMMIT, translate
 from clusterkit.store.sql.url import parse_url
-from tests.support.postgres import name_of
+from tests.support.postgres import database_name
 
 pytestmark = pytest.mark.slow
 
@@ -51,6 +51,7 @@ async def most_visited(database, newest):
     return await dialect._connections.use(measure)
 
 
+@pytest.mark.half_long
 @pytest.mark.parametrize("kind", ["postgresql", "pgbouncer"])
 @pytest.mark.parametrize("few", [0, 1, 3])
 async def test_work_stays_small_after_a_burst_and_during_a_long_transaction(postgres, make_storage, kind, few):
@@ -84,8 +85,8 @@ async def test_the_function_of_an_earlier_release_is_replaced_if_the_role_owns_i
     await connection.execute((Path(__file__).parent / "samples" / "database_1.sql").read_text())
     await connection.close()
     if not is_owner:
-        postgres.sql("ALTER FUNCTION clusterkit_commit OWNER TO admin", name_of(storage.url))
+        postgres.sql("ALTER FUNCTION clusterkit_commit OWNER TO admin", database_name(storage.url))
     [node] = await storage.start()
     await node.store("s").put("key", 1, version="")
-    source = postgres.sql("SELECT prosrc FROM pg_proc WHERE proname = 'clusterkit_commit'", name_of(storage.url))
+    source = postgres.sql("SELECT prosrc FROM pg_proc WHERE proname = 'clusterkit_commit'", database_name(storage.url))
     assert ("LEFT JOIN" in source) is not is_owner

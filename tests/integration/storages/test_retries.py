@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import ConfigError, NoQuorum, sync
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 
 
 def lose_replies(backend, count):
@@ -38,7 +38,7 @@ def test_a_blocking_store_retries(tmp_path, monkeypatch):
     async def lose_two(member):
         lose_replies(member.store.backend, 2)
 
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
     with sync.Node("shop", database=f"sqlite:///{tmp_path}/shop.db") as node:
         store = node.store("numbers")
         node.run(lose_two)

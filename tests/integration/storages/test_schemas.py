@@ -9,7 +9,7 @@ import trustme
 
 from clusterkit import ConfigError, Node, StoreError
 from tests.support.nodes import QUICK
-from tests.support.postgres import PASSWORD, name_of
+from tests.support.postgres import PASSWORD, database_name
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +25,7 @@ class Server:
         self.sql("CREATE SCHEMA blog AUTHORIZATION app")
 
     def sql(self, statement):
-        return self._postgres.sql(statement, name_of(self.url))
+        return self._postgres.sql(statement, database_name(self.url))
 
     def schemas(self):
         return self.sql("SELECT schemaname FROM pg_tables WHERE tablename = 'clusterkit_meta' ORDER BY 1").split()
@@ -80,7 +80,7 @@ async def test_empty_tables_in_a_later_schema_are_used_at_every_start(server):
 
 
 async def test_a_role_that_may_not_create_starts_after_the_printed_statements(server):
-    role, schema = f"{name_of(server.url)}_user", 'My "app" ON clusterkit_'
+    role, schema = f"{database_name(server.url)}_user", 'My "app" ON clusterkit_'
     server.sql(f"""CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'; CREATE SCHEMA "My ""app"" ON clusterkit_" """)
     server.url = server.url.replace("app:", f"{role}:")
     with pytest.raises(StoreError, match="clusterkit store ddl"):

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from clusterkit.testing.ports import hold_port
-from tests.integration.support.web_servers import PATIENCE, listen
+from tests.integration.support.web_servers import TIMEOUT, listen
 from tests.support.nodes import eventually
 from tests.support.postgres import listens
 
@@ -53,13 +53,13 @@ class Shop:
     async def until_started(self, workers):
         goal = self.log.read_text().count(STARTED) + workers
         yield
-        await eventually(lambda: self.log.read_text().count(STARTED) >= goal or self.process.returncode, PATIENCE)
+        await eventually(lambda: self.log.read_text().count(STARTED) >= goal or self.process.returncode, TIMEOUT)
         assert self.process.returncode is None, self.log.read_text()
-        await eventually(lambda: listens(self.port), PATIENCE)
+        await eventually(lambda: listens(self.port), TIMEOUT)
 
     async def stop(self):
         self.process.terminate()
-        await asyncio.wait_for(self.process.wait(), PATIENCE)
+        await asyncio.wait_for(self.process.wait(), TIMEOUT)
 
     async def kill(self):
         with suppress(ProcessLookupError):
@@ -67,7 +67,7 @@ class Shop:
         await self.process.wait()
 
     def client(self):
-        return httpx.AsyncClient(base_url=self.url, trust_env=False, timeout=PATIENCE, verify=False)
+        return httpx.AsyncClient(base_url=self.url, trust_env=False, timeout=TIMEOUT, verify=False)
 
 
 @asynccontextmanager
@@ -137,7 +137,7 @@ async def test_no_deploy_loses_or_repeats_a_change(make_storage, request, server
     async def progress():
         goals = [len(customer.acknowledged) + 3 for customer in customers]
         await eventually(
-            lambda: all(len(c.acknowledged) >= goal for c, goal in zip(customers, goals, strict=True)), PATIENCE
+            lambda: all(len(c.acknowledged) >= goal for c, goal in zip(customers, goals, strict=True)), TIMEOUT
         )
 
     async with run_shop(server, make_storage(kind), 4) as shop, asyncio.TaskGroup() as tasks:

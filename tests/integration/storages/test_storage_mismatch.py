@@ -8,7 +8,7 @@ from clusterkit import ConfigError, Node, WrongDatabase
 from clusterkit.gossip import addresses
 from clusterkit.store.sql import sqlite
 from tests.support.nodes import COOKIE, QUICK
-from tests.support.postgres import name_of
+from tests.support.postgres import database_name
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ async def test_one_database_may_have_several_urls_and_a_copy_is_another(make_sto
     storage = make_storage("postgresql")
     await storage.start()
     await storage.stop()
-    postgres.sql(f"CREATE DATABASE copy_of_{name_of(storage.url)} TEMPLATE {name_of(storage.url)}")
+    postgres.sql(f"CREATE DATABASE copy_of_{database_name(storage.url)} TEMPLATE {database_name(storage.url)}")
     await storage.start()
     with pytest.raises(WrongDatabase):
         await Node("shop", database=storage.url.replace("/shop", "/copy_of_shop")).open()

@@ -14,7 +14,7 @@ from tests.conftest import COOKIE
 from tests.integration.cli.test_status import look, row, states
 from tests.integration.support.store_members import unpack_release
 from tests.support.nodes import QUICK, eventually
-from tests.support.postgres import PASSWORD, name_of
+from tests.support.postgres import PASSWORD, database_name
 
 EARLIER = """
 import asyncio, sys, clusterkit
@@ -94,7 +94,7 @@ async def test_a_node_that_has_not_found_its_cluster_says_so():
 async def test_a_role_that_may_not_create_anything_is_a_full_member(postgres, make_storage, caplog):
     storage = make_storage("postgresql")
     [owner] = await storage.start()
-    name = name_of(storage.url)
+    name = database_name(storage.url)
     postgres.sql(
         f"CREATE ROLE user_of_{name} LOGIN PASSWORD '{PASSWORD}'; REVOKE CREATE ON SCHEMA public FROM PUBLIC;"
         f" GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO user_of_{name}",

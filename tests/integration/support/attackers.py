@@ -1,7 +1,7 @@
 """Misbehaving peers, which tests connect to their own nodes over TCP.
 
-`send_stranger` acts as a peer without the cookie. `Between` sits between two nodes and handles whole wire messages.
-`Liar` is a member that sends false information.
+`send_stranger` acts as a peer without the cookie. `Interceptor` is a proxy that can alter the wire messages between
+two nodes. `Liar` is a member that sends false information.
 """
 
 import asyncio
@@ -32,13 +32,15 @@ from tests.conftest import COOKIE, QUICK
 from tests.support.messages import pack_cast
 
 HELLO = b"CKT1\x01" + bytes(32)
-MOST = 1 << 20
-PATIENCE = 30.0
-SLOW = replace(QUICK, proof_timeout=60.0, handshake_timeout=60.0, drain_timeout=0.2)  # no deadline saves the node
+MAX_RECORD_SIZE = 1 << 20
+TIMEOUT = 30.0
+SLOW = replace(
+    QUICK, proof_timeout=60.0, handshake_timeout=60.0, drain_timeout=0.2
+)  # so that no handshake ends by a timeout
 
 
-def introduction(node: NodeId) -> bytes:
-    """The Hello with which ``node`` becomes a member."""
+def hello_message(node: NodeId) -> bytes:
+    """Return the packed Hello that makes ``node`` a member."""
     ring = RingState(Actor(node.name, node.incarnation))
     change = ring.announce(node.host, node.port, b"", 0.0)
     claim = Claim(node.incarnation, 0, Rank.ALIVE, True)
@@ -71,18 +73,18 @@ class Inbox(GenServer):
         return "the answer"
 
 
-async def with_inbox(node: Node) -> Inbox:
-    """Start an `Inbox` under its name."""
+async def start_inbox(node: Node) -> Inbox:
+    """Start an `Inbox` actor named "inbox"."""
     inbox = Inbox()
     await node.start(inbox, name="inbox")
     return inbox
 
 
-# -- a stranger
+# -- a peer without the cookie
 
 
 async def send_stranger(node: Node, *pieces: bytes) -> bytes:
-    """Connect without a cookie, send each piece in a write of its own, and return all that comes until the end."""
+    """Connect without a cookie, write each piece separately, and return all bytes received until the node closes."""
     reader, writer = await asyncio.open_connection(node.id.host, node.id.port)
     try:
         for piece in pieces:
@@ -96,76 +98,76 @@ async def send_stranger(node: Node, *pieces: bytes) -> bytes:
 
 
 async def until_closed(reader: asyncio.StreamReader) -> bytes:
-    """All that comes until the other end closes, which it must do soon."""
+    """Return all bytes received until the other end closes. Fails after `TIMEOUT` seconds."""
     seen = b""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         with contextlib.suppress(ConnectionError):
             while more := await reader.read(65536):
                 seen += more
     return seen
 
 
-# -- somebody between
+# -- a proxy between two nodes
 
 
-class Way(Enum):
+class Direction(Enum):
     """The direction of a message."""
 
     OUT = "to the one that was dialled"
     BACK = "to the one that dialled"
 
 
-class Passage:
+class Connection:
     """One intercepted connection: the messages sent so far, and both ends."""
 
     def __init__(self, listener: asyncio.StreamWriter, dialler: asyncio.StreamWriter) -> None:
-        self.ends = {Way.OUT: listener, Way.BACK: dialler}
-        self.frames: dict[Way, list[bytes]] = {Way.OUT: [], Way.BACK: []}
+        self.ends = {Direction.OUT: listener, Direction.BACK: dialler}
+        self.frames: dict[Direction, list[bytes]] = {Direction.OUT: [], Direction.BACK: []}
         self.over = asyncio.Event()
 
-    def send(self, way: Way, data: bytes) -> None:
-        """Hand bytes to the end that ``way`` leads to."""
+    def send(self, way: Direction, data: bytes) -> None:
+        """Send bytes in the direction ``way``."""
         self.ends[way].write(data)
 
     def keys(self, cookie: str | bytes = COOKIE) -> tuple[RecordKeys, RecordKeys]:
         """Derive the keys for proofs and records from the sent messages, as a holder of the cookie would."""
-        (hello, auth_i, *_), (chal, auth_r, *_) = self.frames[Way.OUT], self.frames[Way.BACK]
+        (hello, auth_i, *_), (chal, auth_r, *_) = self.frames[Direction.OUT], self.frames[Direction.BACK]
         secret, t1 = prepare_cookies(cookie)[0], sha256(hello, chal)
         t2 = sha256(t1, auth_i, auth_r)
         auth, records = expand(secret, b"clusterkit/1 auth", t1), expand(secret, b"clusterkit/1 records", t2)
         return RecordKeys(*auth), RecordKeys(*records)
 
 
-Passes = Callable[[Passage, Way, int, bytes], Awaitable[None]]
+FrameHandler = Callable[[Connection, Direction, int, bytes], Awaitable[None]]
 
 
-async def honestly(passage: Passage, way: Way, _: int, frame: bytes) -> None:
-    """Pass on."""
+async def forward_unchanged(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
+    """Forward a frame without altering it."""
     passage.send(way, frame)
 
 
-class Between:
-    """Is dialled instead of ``target``, and hands each whole message to ``passes``, which may alter it.
+class Interceptor:
+    """A proxy in front of ``target``. It gives each complete message to ``passes``, which forwards or alters it.
 
     In each direction, message 0 is HELLO or CHAL, 1 is the proof, and 2 is the first record.
     """
 
-    def __init__(self, target: Node, passes: Passes = honestly) -> None:
+    def __init__(self, target: Node, passes: FrameHandler = forward_unchanged) -> None:
         self.target = target
-        self.passages: list[Passage] = []
+        self.passages: list[Connection] = []
         self._passes = passes
         self._tasks = Tasks("between")
         self._server: asyncio.Server | None = None
 
     @property
     def port(self) -> int:
-        """What is dialled instead of the target's."""
+        """The port to dial instead of the target's port."""
         assert self._server is not None
         return int(self._server.sockets[0].getsockname()[1])
 
     @property
     def address(self) -> str:
-        """The same as a seed."""
+        """The proxy's address, for use as a seed."""
         return f"127.0.0.1:{self.port}"
 
     async def __aenter__(self) -> Self:
@@ -183,18 +185,18 @@ class Between:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         there, to_target = await asyncio.open_connection(self.target.id.host, self.target.id.port)
-        passage = Passage(to_target, writer)
+        passage = Connection(to_target, writer)
         self.passages.append(passage)
         try:
             async with asyncio.TaskGroup() as both:
-                both.create_task(self._carry(passage, Way.OUT, reader))
-                both.create_task(self._carry(passage, Way.BACK, there))
+                both.create_task(self._carry(passage, Direction.OUT, reader))
+                both.create_task(self._carry(passage, Direction.BACK, there))
         finally:
             passage.over.set()
             for end in passage.ends.values():
                 end.transport.abort()
 
-    async def _carry(self, passage: Passage, way: Way, reader: asyncio.StreamReader) -> None:
+    async def _carry(self, passage: Connection, way: Direction, reader: asyncio.StreamReader) -> None:
         frames = passage.frames[way]
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
             while True:
@@ -224,7 +226,7 @@ class Liar:
         self.theirs: Resume
         self.heard = b""  # the node's records
         self._writer = RecordWriter(keys.by_initiator)
-        self._reader = RecordReader(keys.by_responder, MOST)
+        self._reader = RecordReader(keys.by_responder, MAX_RECORD_SIZE)
         self._parts: list[Part] = []
 
     @classmethod
@@ -237,7 +239,7 @@ class Liar:
         boot: int = 1 << 60,
         resume: Resume | None = None,
     ) -> Self:
-        """Prove the cookie to a node and open a link; raises the error that says why it will not."""
+        """Authenticate to a node and open a link. Raises the handshake's error if the node refuses."""
         me = Party(name, boot, "test", role)
         stream = await TcpNetwork().connect(node.id.host, node.id.port)
         key = prepare_cookies(COOKIE)[0]
@@ -248,27 +250,27 @@ class Liar:
             stream.abort()
             raise
         liar = cls(stream, proven.keys)
-        liar.send(part(Kind.RESUME, (resume or Resume(1, 0, 0, MOST)).pack()))
+        liar.send(part(Kind.RESUME, (resume or Resume(1, 0, 0, MAX_RECORD_SIZE)).pack()))
         kind, body = (await liar.parts(1))[0]
         assert kind == Kind.RESUME
         liar.theirs = Resume.unpack(body)
         return liar
 
     def seal(self, *parts: bytes) -> bytes:
-        """Make its next record."""
+        """Build the next record without sending it."""
         return self._writer.seal(parts)
 
     def send(self, *parts: bytes) -> None:
-        """Send its next record."""
+        """Send the parts as the next record."""
         self.stream.write(self.seal(*parts))
 
     def say(self, *messages: bytes) -> None:
-        """Send messages of the kernel."""
+        """Send packed kernel messages in one record."""
         self.send(data(messages))
 
     async def parts(self, count: int) -> list[Part]:
-        """At least so many parts of what the node sent, or all there are until it closes."""
-        async with asyncio.timeout(PATIENCE):
+        """Read until the node has sent ``count`` parts or has closed, and return all parts received so far."""
+        async with asyncio.timeout(TIMEOUT):
             with contextlib.suppress(ConnectionError):
                 while len(self._parts) < count and (more := await self.stream.read(65536)):
                     self.heard += more
@@ -277,7 +279,7 @@ class Liar:
         return self._parts
 
     async def all_parts(self) -> list[Part]:
-        """All that the node sent, until it closed."""
+        """Read until the node closes, and return all parts that it sent."""
         try:
             return await self.parts(1 << 30)
         finally:
@@ -285,11 +287,11 @@ class Liar:
 
 
 def data(messages: Iterable[bytes]) -> bytes:
-    """A DATA part of packed messages."""
+    """Return a DATA part that contains the packed messages."""
     bodies = list(messages)
     return part(Kind.DATA, b"\xdc" + len(bodies).to_bytes(2, "big") + b"".join(bodies))
 
 
 def cast_to_inbox(handler: str, *values: Any) -> bytes:
-    """The message that casts to an `Inbox`."""
+    """Return a packed cast to the `Inbox` actor."""
     return pack_cast("inbox", handler, encode(list(values)), None)

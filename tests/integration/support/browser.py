@@ -15,7 +15,7 @@ from typing import Any
 from websockets.asyncio.client import ClientConnection, connect
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-PATIENCE = 120.0
+TIMEOUT = 120.0
 OPTIONS = (
     "--headless=new",
     "--no-sandbox",  # which does not work for root, nor in most containers
@@ -48,7 +48,7 @@ class Page:
 
     async def until(self, script: str) -> Any:
         """Evaluate JavaScript until the value is true, and return it."""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while not (value := await self.run(script)):
                 await asyncio.sleep(0.05)
             return value
@@ -69,7 +69,7 @@ class Browser:
         """Run a command of the protocol."""
         number = next(self._numbers)
         command = {"id": number, "method": method, "params": params} | ({"sessionId": session} if session else {})
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             await self._connection.send(json.dumps(command))
             while (answer := json.loads(await self._connection.recv())).get("id") != number:
                 pass  # an event
@@ -93,7 +93,7 @@ async def chromium(folder: Path) -> AsyncIterator[Browser]:
     )
     assert process.stderr is not None
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while (found := re.search(r"listening on (ws://\S+)", (await process.stderr.readline()).decode())) is None:
                 assert process.returncode is None
         async with connect(found[1], max_size=1 << 26, proxy=None) as connection:

@@ -13,7 +13,7 @@ QUICK = Config(redial_first=0.02, redial_most=0.2, ping_after=0.5, cut_after=1.5
 
 
 class Witness(GenServer):
-    """Says which calls ran before it answers them, so that the log outlives a kill -9."""
+    """Reports each call to the parent process before it replies, so that the record survives a kill -9."""
 
     @call
     async def run(self, number: int) -> int:
@@ -26,12 +26,12 @@ class Witness(GenServer):
 
 
 async def start(node: Node) -> None:
-    """The app of each process."""
+    """Start the `Witness`. This is the application that each process runs."""
     await node.start(Witness(), name="witness")
 
 
 class Echo(GenServer):
-    """Answers."""
+    """Returns the number that it receives."""
 
     @call
     async def echo(self, number: int) -> int:
@@ -39,7 +39,7 @@ class Echo(GenServer):
 
 
 class Caller(GenServer):
-    """Calls every peer, again and again, and reports what comes of each call."""
+    """Calls every peer in a loop, and reports the outcome of each call."""
 
     def __init__(self, peers: list[str]) -> None:
         self.peers = peers

@@ -6,10 +6,10 @@ from pathlib import Path
 from clusterkit.runtime import now
 
 
-def waited_for_a_core(*processes: int) -> float:
-    """Return the seconds in which the main threads of processes could have run, and others had the cores.
+def cpu_wait_time(*processes: int) -> float:
+    """Return the total seconds for which the main threads of these processes were runnable but waited for a core.
 
-    It is 0 once one of them has ended.
+    The result is 0 once any of the processes has exited.
     """
     try:
         return sum(int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) for pid in processes) / 1e9
@@ -19,4 +19,4 @@ def waited_for_a_core(*processes: int) -> float:
 
 def fair_time(*processes: int) -> float:
     """Return the time on a clock that pauses while these processes, or else this one, wait for a core."""
-    return now() - waited_for_a_core(*(processes or (os.getpid(),)))
+    return now() - cpu_wait_time(*(processes or (os.getpid(),)))

@@ -1,4 +1,4 @@
-"""A port of 127.0.0.1 that refuses connections: bound while this process lives, so that no other program gets it."""
+"""A loopback port that refuses connections. It stays bound until this process exits, so no other program can take it."""
 
 import atexit
 import socket
@@ -8,4 +8,4 @@ _bound.bind(("127.0.0.1", 0))
 atexit.register(_bound.close)
 
 DEAD_PORT: int = _bound.getsockname()[1]
-DEAD = f"127.0.0.1:{DEAD_PORT}"
+DEAD_ADDRESS = f"127.0.0.1:{DEAD_PORT}"

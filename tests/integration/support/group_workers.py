@@ -9,11 +9,11 @@ from itertools import count
 from clusterkit import Config, Node, NoQuorum
 from clusterkit.gossip import group
 from clusterkit.runtime import now
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support import forked
 from tests.support.nodes import eventually
 
-SOON = 60.0
+TIMEOUT = 60.0
 PROCESS = """
 import asyncio, sys
 from clusterkit import Config, MemberRemoved, Node
@@ -29,10 +29,10 @@ asyncio.run(main())
 
 
 class Workers:
-    """Starts workers, and ends those that are left."""
+    """Starts workers, and stops the remaining ones in `aclose`."""
 
     def __init__(self, folder, monkeypatch):
-        own_group(folder, monkeypatch)
+        isolate_group(folder, monkeypatch)
         self.folder = folder
         self.nodes = []
         self.processes = []
@@ -40,7 +40,7 @@ class Workers:
 
     async def node(self, state_dir="state", **config):
         """Open a node on this machine."""
-        settings = Config(**{"call_timeout": SOON, **config})
+        settings = Config(**{"call_timeout": TIMEOUT, **config})
         self.nodes.append(await Node("shop", state_dir=state_dir and self.folder / state_dir, config=settings).open())
         return self.nodes[-1]
 
@@ -53,7 +53,7 @@ class Workers:
         with self._monkeypatch.context() as patch:
             patch.setenv("CLUSTERKIT_LOCAL_DIR", str(self.folder / f"local-{machine}"))
             patch.setattr(group, "host_name", lambda: f"{machine}.example")
-            settings = Config(**{"call_timeout": SOON, "drain_timeout": SOON, **config})
+            settings = Config(**{"call_timeout": TIMEOUT, "drain_timeout": TIMEOUT, **config})
             directory = self.folder / (state_dir or machine)
             node = Node(
                 "shop", seeds=seeds, listen="127.0.0.1:0", cookie="x" * 16, state_dir=directory, config=settings
@@ -66,7 +66,7 @@ class Workers:
         """Start a process, and return it when it is a member."""
         directory = str(self.folder / state_dir) if state_dir else ""
         self.processes.append(process := await forked.start(sys.executable, "-c", PROCESS, directory, stdout=PIPE))
-        assert (await line(process)).startswith("shop-")
+        assert (await read_line(process)).startswith("shop-")
         return process
 
     async def aclose(self):
@@ -77,12 +77,13 @@ class Workers:
         await asyncio.gather(*(node.aclose(leave=False) for node in self.nodes))
 
 
-async def line(process):
-    async with asyncio.timeout(SOON):
+async def read_line(process):
+    async with asyncio.timeout(TIMEOUT):
         return (await process.stdout.readline()).decode().strip()
 
 
-def holds(node):
+def holds_directory(node):
+    """Return whether this worker is the one that holds its machine's state directory."""
     return node.ring.state_directory.keeps
 
 
@@ -90,9 +91,9 @@ async def contents(node):
     return {key: value async for key, value in node.store("carts").items()}
 
 
-async def settled(node):
+async def wait_until_replicated(node):
     """Wait until all partitions have their replicas, and return that status. Leaders may still change afterwards."""
-    deadline = now() + SOON
+    deadline = now() + TIMEOUT
     while (status := await node.store.status()).under_replicated or status.moving or status.unavailable:
         assert now() < deadline, status
         await asyncio.sleep(0.05)
@@ -100,7 +101,7 @@ async def settled(node):
 
 
 @asynccontextmanager
-async def writing(node):
+async def continuous_writes(node):
     """Write to eight keys before, during and after a block; then check that each has its last acknowledged value."""
     written, is_over = {}, False
 

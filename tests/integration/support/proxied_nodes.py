@@ -44,8 +44,8 @@ class Sink(GenServer):
         self.seen.append(info)
 
 
-class Behind(TcpNetwork):
-    """The network of a node that others reach through a proxy; ``send_buffer`` is what its sockets hold, in bytes."""
+class ProxiedNetwork(TcpNetwork):
+    """The network of a node that others reach through a proxy. ``send_buffer`` sets SO_SNDBUF, in bytes."""
 
     def __init__(self, proxy: ChaosProxy, send_buffer: int | None = None) -> None:
         super().__init__()
@@ -90,7 +90,7 @@ class Side:
 
 
 class Pair:
-    """Both sides, and the faults of the path between them."""
+    """Both nodes, with methods that inject faults into the connections between them."""
 
     def __init__(self, a: Side, b: Side) -> None:
         self.a, self.b = a, b
@@ -114,7 +114,7 @@ class Pair:
             side.proxy.go_on()
 
     def shrink(self, size: int) -> None:
-        """Let the open connections of the proxies hold so many bytes: the system would let them grow to megabytes."""
+        """Limit the receive buffers of the proxies' open connections, which would otherwise grow to megabytes."""
         for side in (self.a, self.b):
             for passage in side.proxy._open:
                 for writer in passage.writers:
@@ -146,7 +146,7 @@ async def pair(
                     listen="127.0.0.1:0",
                     cookie=cookie,
                     config=config,
-                    network=Behind(proxy, send_buffer),
+                    network=ProxiedNetwork(proxy, send_buffer),
                 )
             )
             sink = Sink()

@@ -18,17 +18,17 @@ from clusterkit.testing import LocalCluster, ProcessCluster
 from clusterkit.testing.local_cluster import COOKIE as LOCAL_COOKIE
 from tests.support import forked
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 Cluster = ProcessCluster | LocalCluster
-_HERE = str(Path(__file__).parents[3])
+_ROOT = str(Path(__file__).parents[3])
 _ESCAPES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07]*(?:\x07|\x1b\\)|[()][A-Z0-9]|[=>78])|\r")
-_BEGUN = re.compile(r"\x1b[^\x1b]{0,20}$")
-_WHERE = "\x1b[6n"  # the question for the cursor's place
+_PARTIAL_ESCAPE = re.compile(r"\x1b[^\x1b]{0,20}$")
+_CURSOR_QUERY = "\x1b[6n"  # asks the terminal for the cursor position
 CTRL_C, CTRL_D, TAB, ENTER, UP = "\x03", "\x04", "\t", "\r", "\x1b[A"
 
 
 def address(cluster: Cluster, name: str = "alpha") -> str:
-    """Where a node listens."""
+    """Return the address that a node listens on."""
     return cluster.address(name) if isinstance(cluster, ProcessCluster) else cluster[name].id.address
 
 
@@ -41,23 +41,23 @@ def cookie_of(cluster: Cluster) -> str:
 
 
 def environment(folder: Path, cookie: str | None, **more: str) -> dict[str, str]:
-    """The environment of a command: nothing of another cluster's, and its files in a folder of the test."""
+    """Return a command's environment, without inherited cluster settings and with its files under ``folder``."""
     left_out = ("CLUSTERKIT_", "NO_COLOR", "FORCE_COLOR", "COLUMNS", "LINES")
     kept = {key: value for key, value in os.environ.items() if not key.startswith(left_out)}
-    path = os.pathsep.join(filter(None, [_HERE, os.environ.get("PYTHONPATH")]))
+    path = os.pathsep.join(filter(None, [_ROOT, os.environ.get("PYTHONPATH")]))
     files = {"XDG_STATE_HOME": str(folder / "state"), "XDG_CONFIG_HOME": str(folder / "config")}
     given = {"CLUSTERKIT_COOKIE": cookie} if cookie is not None else {}
     return kept | {"PYTHONPATH": path, "TERM": "xterm-256color", "PYTHONWARNINGS": "error"} | files | given | more
 
 
 class Terminal:
-    """One terminal, and the clusterkit that runs on it."""
+    """A pseudo-terminal and the ``clusterkit`` command that runs on it."""
 
     def __init__(self, arguments: tuple[object, ...], env: Mapping[str, str], lines: int, columns: int) -> None:
         self._ours, theirs = pty.openpty()
         fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
         self._before = termios.tcgetattr(theirs)
-        self._theirs = theirs  # held open, so that how the command left it can be seen
+        self._theirs = theirs  # held open, so that its settings can be read after the command exits
         command = [sys.executable, "-m", "clusterkit", *map(str, arguments)]
         self.process = forked.Popen(command, env=dict(env), stdin=theirs, stdout=theirs, stderr=theirs)
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
@@ -69,25 +69,25 @@ class Terminal:
 
     @property
     def text(self) -> str:
-        """All that appeared, without what moves the cursor or changes colours."""
-        return _ESCAPES.sub("", _BEGUN.sub("", self.raw) if _BEGUN.search(self.raw) else self.raw)
+        """The output so far, without escape sequences."""
+        return _ESCAPES.sub("", _PARTIAL_ESCAPE.sub("", self.raw) if _PARTIAL_ESCAPE.search(self.raw) else self.raw)
 
     def _read(self) -> None:
         with contextlib.suppress(OSError):
             found = self._decoder.decode(os.read(self._ours, 65536))
             self.raw += found
-            for _ in range(found.count(_WHERE)):
+            for _ in range(found.count(_CURSOR_QUERY)):
                 os.write(self._ours, b"\x1b[1;1R")
             self._news.set()
 
     async def _is(self, *, raw: bool) -> None:
-        """Wait until the command reads keys as they come, or leaves them to the system."""
-        async with asyncio.timeout(PATIENCE):
+        """Wait until the terminal is in raw mode, or in canonical mode if ``raw`` is false."""
+        async with asyncio.timeout(TIMEOUT):
             while bool(termios.tcgetattr(self._theirs)[3] & termios.ICANON) is raw:
                 await asyncio.sleep(0.005)
 
     async def types(self, keys: str) -> None:
-        """Type at the prompt, once it is there."""
+        """Wait for the prompt, and type keys."""
         await self._is(raw=True)
         os.write(self._ours, keys.encode())
 
@@ -96,7 +96,7 @@ class Terminal:
         await self.types(line + ENTER)
 
     def answers(self, line: str) -> None:
-        """Type a line for a plain question, which leaves the editing to the system."""
+        """Type a line in canonical mode, such as the answer to a confirmation."""
         os.write(self._ours, (line + ENTER).encode())
 
     async def interrupts(self) -> None:
@@ -104,15 +104,15 @@ class Terminal:
         await self._is(raw=False)
         os.write(self._ours, CTRL_C.encode())
 
-    async def sees(self, *texts: str, timeout: float = PATIENCE) -> str:
-        """Wait until each text has appeared, after all that was seen before; returns what appeared until then."""
+    async def sees(self, *texts: str, timeout: float = TIMEOUT) -> str:
+        """Wait for each string in order, starting after the previous match. Return the output up to the last match."""
         return "".join([await self._finds(re.escape(text), timeout) for text in texts])
 
     async def completes(self, typed: str, rest: str) -> None:
-        """Wait until the rest of a word is on the line: a menu below may show the whole word before."""
+        """Wait until a word is completed on the input line. Ignore the completion menu, which may show it earlier."""
         # The prompt may write the whole line again. A notice such as "* alpha joined" is not that line.
         whole = rf"(?:> |\x08)[^\n*]*{re.escape(typed + rest)}"
-        await self._finds(f"(?<!{re.escape(typed)}){re.escape(rest)}|{whole}", PATIENCE)
+        await self._finds(f"(?<!{re.escape(typed)}){re.escape(rest)}|{whole}", TIMEOUT)
 
     async def _finds(self, pattern: str, timeout: float) -> str:
         try:
@@ -127,7 +127,7 @@ class Terminal:
         seen, self._at = self.text[self._at : found.end()], found.end()
         return seen
 
-    async def ends(self, timeout: float = PATIENCE) -> int:
+    async def ends(self, timeout: float = TIMEOUT) -> int:
         """Wait for the command to end; returns its exit code."""
         async with asyncio.timeout(timeout):
             while (code := self.process.poll()) is None:
@@ -144,7 +144,7 @@ class Terminal:
         self.process.send_signal(which)
 
     def close(self) -> None:
-        """Take the terminal away, as a window that is closed does."""
+        """Close the terminal, as if the user had closed its window."""
         if self._ours >= 0:
             asyncio.get_running_loop().remove_reader(self._ours)
             os.close(self._ours)
@@ -154,11 +154,11 @@ class Terminal:
     def end(self) -> None:
         self.close()
         self.process.kill()
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
 
 
 class Terminals:
-    """Opens terminals, and ends what runs on them."""
+    """Opens terminals, and kills their commands in `end`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -171,13 +171,13 @@ class Terminals:
         return self._open[-1]
 
     def end(self) -> None:
-        for each in self._open:
-            each.end()
+        for terminal in self._open:
+            terminal.end()
 
 
 @contextlib.asynccontextmanager
 async def terminals(folder: Path) -> AsyncIterator[Terminals]:
-    await asyncio.to_thread(forked.get_ready, environment(folder, None))
+    await asyncio.to_thread(forked.warm_up, environment(folder, None))
     opened = Terminals(folder)
     try:
         yield opened
@@ -185,10 +185,10 @@ async def terminals(folder: Path) -> AsyncIterator[Terminals]:
         opened.end()
 
 
-async def in_pipe(*arguments: object, env: Mapping[str, str], typed: str = "") -> tuple[int, str, str]:
+async def run_piped(*arguments: object, env: Mapping[str, str], typed: str = "") -> tuple[int, str, str]:
     """Run a command with pipes; returns its exit code, stdout and stderr."""
     command = [sys.executable, "-m", "clusterkit", *map(str, arguments)]
     done = await asyncio.to_thread(
-        forked.run, command, env=dict(env), input=typed, capture_output=True, text=True, timeout=PATIENCE
+        forked.run, command, env=dict(env), input=typed, capture_output=True, text=True, timeout=TIMEOUT
     )
     return done.returncode, done.stdout, done.stderr

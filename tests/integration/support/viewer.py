@@ -1,11 +1,11 @@
-"""An actor that says how its node sees the ring."""
+"""An actor that reports its node's view of the ring."""
 
 from clusterkit import GenServer, MemberDown, call
 from clusterkit.gossip.members import State
 
 
 class Viewer(GenServer):
-    """Runs on each member of a cluster that loses some."""
+    """Records the members that its node declares down."""
 
     def __init__(self) -> None:
         self.downs: list[str] = []
@@ -15,6 +15,6 @@ class Viewer(GenServer):
 
     @call
     async def view(self) -> tuple[list[str], list[str]]:
-        """Name the members that are alive, and all that ever were down."""
+        """Return the names of the live members, and the names of all members that were ever declared down."""
         alive = [member.name for member in self.node.ring.members if member.state is State.ALIVE]
         return sorted(alive), sorted(self.downs)

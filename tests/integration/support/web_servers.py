@@ -1,4 +1,4 @@
-"""What tests of web applications share: a server in a process of its own, and a browser's way to read its events."""
+"""Helpers for tests of web applications: a web server in a subprocess, and a client for server-sent events."""
 
 import asyncio
 import json
@@ -14,13 +14,13 @@ from pathlib import Path
 import httpx
 import pytest
 
-PATIENCE = 120.0  # seconds for a server to start or end, on a busy machine
-WORKERS = ("--workers", "4", "--timeout-worker-healthcheck", "60")  # a busy machine keeps a worker from its answer
+TIMEOUT = 120.0  # seconds for a server to start or end, on a busy machine
+WORKERS = ("--workers", "4", "--timeout-worker-healthcheck", "60")  # workers answer late on a busy machine
 ADDRESS = re.compile(r"(?:running on|Listening at:) http://127\.0\.0\.1:(\d+)")
 
 
 class WebServer:
-    """A web server that runs, and its log."""
+    """A running web server and its log."""
 
     def __init__(self, process: Process, log: str, port: int) -> None:
         self._process = process
@@ -35,7 +35,7 @@ class WebServer:
         """Send SIGTERM, and return the exit code and the whole log."""
         assert self._process.stdout is not None
         self._process.terminate()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             self._log += (await self._process.stdout.read()).decode()
             return await self._process.wait(), self._log
 
@@ -49,7 +49,7 @@ async def serve(*command: str) -> AsyncIterator[WebServer]:
     assert process.stdout is not None
     log = ""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while (found := ADDRESS.search(log)) is None:
                 line = await process.stdout.readline()
                 assert line, log
@@ -66,7 +66,7 @@ async def listen(url: str, last_event_id: str = "") -> AsyncIterator[AsyncIterat
     """Read an event stream: each event is a dict of its fields."""
     headers = {"Last-Event-ID": last_event_id} if last_event_id else {}
     async with (
-        httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client,
+        httpx.AsyncClient(trust_env=False, timeout=TIMEOUT) as client,
         client.stream("GET", url, headers=headers) as response,
     ):
         assert response.headers["content-type"].startswith("text/event-stream")
@@ -86,8 +86,8 @@ async def listen(url: str, last_event_id: str = "") -> AsyncIterator[AsyncIterat
         yield events()
 
 
-def own_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the nodes of this test apart from all others of this machine."""
+def isolate_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the test a private directory for local discovery, so that its nodes find no other nodes on this machine."""
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     for name in ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE", "CLUSTERKIT_SEEDS"):
         monkeypatch.delenv(name, raising=False)
@@ -95,7 +95,7 @@ def own_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def get(server: WebServer, path: str) -> str:
     transport = httpx.AsyncHTTPTransport(retries=8)  # nobody listens while uvicorn reloads
-    async with httpx.AsyncClient(transport=transport, trust_env=False, timeout=PATIENCE) as client:
+    async with httpx.AsyncClient(transport=transport, trust_env=False, timeout=TIMEOUT) as client:
         response = await client.get(server.url + path)
         return response.raise_for_status().text
 
@@ -103,7 +103,7 @@ async def get(server: WebServer, path: str) -> str:
 async def pids(server: WebServer, count: int) -> dict[str, int]:
     """Ask until ``count`` workers have answered; return their process ids by the names of their nodes."""
     found: dict[str, int] = {}
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while len(found) < count:
             found |= json.loads(await get(server, "/pid"))
     return found

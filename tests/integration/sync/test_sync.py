@@ -11,14 +11,14 @@ from clusterkit import ConfigError, JobCancelled, KeyPut, LockLost, LockTimeout,
 from clusterkit.jobs import job
 from clusterkit.sync import loop
 from clusterkit.sync.shared import SharedNode
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.carts import Cart
 from tests.support.nodes import QUICK
 
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
 
 
 @pytest.fixture
@@ -49,9 +49,11 @@ def test_locks_are_listed_and_freed(shop, node):
     with pytest.raises(LockLost, match="freed by hand"), node.lock("report"):
         assert [lock["name"] for lock in shop.locks.list()] == ["nightly", "report"]
         assert [shop.locks.state(name) for name in ("nightly", "report", "other")] == ["done", "held", "free"]
-        assert shop.locks.free("report") == 1
+        freed = shop.locks.free("report")
+    assert freed == 1
     with pytest.raises(LockLost, match="freed by hand"), shop.lock("own"):
-        assert shop.locks.free("own") == 1
+        freed = shop.locks.free("own")
+    assert freed == 1
     assert (shop.locks.free("nightly"), shop.once("nightly", lambda: None)) == (0, True)
     with pytest.raises(ConfigError, match="invalid lock name"):
         shop.locks.free("")
@@ -83,6 +85,22 @@ def test_blocking_stores_read_write_and_watch(shop):
         assert sorted(pool.map(prices.increment, ["sold"] * 20)) == list(range(1, 21))
     with pytest.raises(UsageError):
         prices.update("pear", lambda _: prices.get("sold"))
+
+
+def test_a_blocking_watch_of_one_key_skips_longer_keys(shop):
+    prices = shop.store("prices")
+    prices.put("pear", 30)
+    version = prices.put("pea", 5)
+    with prices.watch(key="pea") as changes:
+        assert [changes.get(timeout=60), changes.get(timeout=60)] == [KeyPut("pea", 5, version), Synced()]
+        prices.put("pear", 31)
+        with pytest.raises(TimeoutError):
+            changes.get(timeout=0.05)
+        version = prices.put("pea", 6)
+        assert changes.get(timeout=60) == KeyPut("pea", 6, version)
+    for wrong in ({"key": ""}, {"key": 5}, {"prefix": "p", "key": "pea"}):
+        with pytest.raises(ConfigError), prices.watch(**wrong):
+            pass
 
 
 def test_blocking_topics_publish_and_subscribe(shop):

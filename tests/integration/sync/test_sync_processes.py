@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from clusterkit import Node, connect
-from tests.integration.support.web_servers import PATIENCE, get, own_group, serve
+from tests.integration.support.web_servers import TIMEOUT, get, isolate_group, serve
 from tests.support.nodes import QUICK
 
 pytestmark = pytest.mark.slow
@@ -17,14 +17,14 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
 
 
 async def test_flask_under_gunicorn_with_preload_and_four_workers(tmp_path, monkeypatch):
     monkeypatch.setenv("SHOP_DATABASE", f"sqlite:///{tmp_path}/shop.db")
     module = "tests.integration.sync.flask_app"
     options = "--preload", "--workers", "4", "--timeout", "120", "--bind", "127.0.0.1:0", "-c", f"python:{module}"
-    async with serve("gunicorn", *options, f"{module}:app") as server, asyncio.timeout(PATIENCE):
+    async with serve("gunicorn", *options, f"{module}:app") as server, asyncio.timeout(TIMEOUT):
         while (first := json.loads(await get(server, "/visit")))["members"] < 4:
             await asyncio.sleep(0.1)
         await get(server, "/compute")
@@ -54,7 +54,7 @@ with shop.lock("report"):
 
 
 async def test_a_script_forks_exits_without_closing_and_is_interrupted():
-    async with Node("shop", config=QUICK) as node, node.topic("news").subscribe() as news, asyncio.timeout(PATIENCE):
+    async with Node("shop", config=QUICK) as node, node.topic("news").subscribe() as news, asyncio.timeout(TIMEOUT):
         prelude = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
         script = await asyncio.create_subprocess_exec(sys.executable, "-c", prelude + SCRIPT, stderr=subprocess.PIPE)
         try:

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from clusterkit import MessagesMissed, Node, connect, sync
-from tests.integration.support.web_servers import own_group
+from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK
 
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):
-    own_group(tmp_path, monkeypatch)
+    isolate_group(tmp_path, monkeypatch)
 
 
 async def test_a_gap_raises_and_reading_continues_until_the_end():

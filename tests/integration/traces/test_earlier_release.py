@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit import Config, connect, hooks
 from clusterkit.testing.processes import Processes
-from tests.integration.support.store_members import environment_of, unpack_release
+from tests.integration.support.store_members import release_environment, unpack_release
 from tests.integration.traces.apps import Notes
 from tests.support.nodes import COOKIE, eventually
 
@@ -18,7 +18,7 @@ async def test_an_earlier_member_handles_messages_with_headers(start_node, tmp_p
     hooks.around(lambda work: received.append(work.headers))
     new = await start_node("new", config=Config())
     await new.start(Notes(), name="notes")
-    environment = environment_of(unpack_release("4383212", tmp_path / "earlier"))
+    environment = release_environment(unpack_release("4383212", tmp_path / "earlier"))
     async with Processes(environment=environment, fork=False) as earlier, Processes(fork=False) as current:
         argument = {"address": "peer@127.0.0.1:0", "seeds": [new.id.address]}
         first = await current.start("peer", RELAY, argument)

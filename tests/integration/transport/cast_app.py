@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any
 
-from clusterkit import CallError, Config, DeadLetter, GenServer, LinkDown, Mailbox, Node, Ref, call, cast
+from clusterkit import CallError, Config, DeadLetter, GenServer, LinkDown, Mailbox, Node, Ref, Timers, call, cast
 from clusterkit.testing.child import report
 from clusterkit.transport.base import Listener, Stream
 from clusterkit.transport.tcp import TcpNetwork
@@ -14,12 +14,13 @@ from clusterkit.transport.tcp import TcpNetwork
 BURST = 50
 PACE = 0.005  # seconds between two bursts: some are sent while there is a connection, and some while there is none
 CALLERS = 20
-PATIENCE = 60.0  # seconds that a call waits: none of them ends for being late
+TIMEOUT = 60.0  # seconds that a call waits: none of them ends for being late
 CHAOS = Config(
-    call_timeout=PATIENCE,
+    call_timeout=TIMEOUT,
     redial_first=0.02,
     redial_most=0.2,
     down_after=10.0,
+    timers=Timers(suspicion_least=30.0, suspicion_most=30.0),  # a run of broken handshakes must not end in a verdict
     ping_after=0.5,
     cut_after=3.0,
     proof_timeout=1.0,

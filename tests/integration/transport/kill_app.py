@@ -57,6 +57,7 @@ async def serve(argument: dict[str, Any]) -> None:
             mailbox = node._kernel.find(name) if node._kernel is not None else None
             assert mailbox is not None
             mailbox.__class__ = WitnessedMailbox
-        await node.ring.join("kill", argument["seeds"])
+        # The acceptance may queue behind thousands of casts, which take some fifty connections to get through resets.
+        await node.ring.join("kill", argument["seeds"], timeout=argument["timeout"])
         report(node=str(node.id), incarnation=node.id.incarnation)
         await node.run_until_signal()

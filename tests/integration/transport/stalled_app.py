@@ -9,7 +9,7 @@ from typing import Any
 from clusterkit import CallError, Config, DeadLetter, GenServer, LinkDown, Mailbox, Node, call, cast
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
-from tests.integration.support.cpu_waits import waited_for_a_core
+from tests.integration.support.cpu_waits import cpu_wait_time
 
 RING = "stalled"
 SENDERS = 4
@@ -141,7 +141,7 @@ class Sender(GenServer):
     async def _look(self) -> None:
         while True:
             self.most = max(self.most, resident())
-            self.waited = waited_for_a_core(os.getpid())
+            self.waited = cpu_wait_time(os.getpid())
             await asyncio.sleep(LOOK)
 
     @call

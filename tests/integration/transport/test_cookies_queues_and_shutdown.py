@@ -31,7 +31,7 @@ from clusterkit.testing import ChaosProxy, Plan, ProcessCluster
 from clusterkit.transport.base import Listener
 from clusterkit.transport.tcp import TcpNetwork
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.support.attackers import PATIENCE, Inbox, with_inbox
+from tests.integration.support.attackers import TIMEOUT, Inbox, start_inbox
 from tests.integration.support.cpu_waits import fair_time
 
 pytestmark = pytest.mark.slow
@@ -173,7 +173,7 @@ async def pair(plan: Plan | None = None, config: Config = STEADY) -> AsyncIterat
             )
             nodes.append(await stack.enter_async_context(node))
             proxies.append(proxy)
-        inbox = await with_inbox(nodes[0])
+        inbox = await start_inbox(nodes[0])
         await nodes[0].ring.join("test")
         await nodes[1].ring.join("test", [nodes[0].id.address])
         await eventually(lambda: "b" in nodes[0].ring)
@@ -193,7 +193,7 @@ async def test_a_full_queue_blocks_the_sender_and_drops_nothing() -> None:
         assert now() - began >= 0.1
         held = asyncio.create_task(both.ref.cast(Inbox.take, 8))
         both.go_on()
-        await asyncio.wait_for(held, PATIENCE)
+        await asyncio.wait_for(held, TIMEOUT)
         await eventually(lambda: len(both.inbox.seen) >= 9)
         assert (both.inbox.seen, both.lost) == ([*range(9)], [])
 
@@ -237,7 +237,7 @@ async def test_mid_stream_resets_do_not_lose_duplicate_or_reorder_messages() -> 
     """Numbered casts both ways through connections that are reset in the middle of records: all arrive, once, in order."""
     count, ahead = 2_000, 60  # a record longer than what a connection carries would never arrive
     async with pair(Plan(reset_after=(300, 5_000), single_bytes=(0, 100))) as both:
-        here, there = both.inbox.seen, (await with_inbox(both.b)).seen
+        here, there = both.inbox.seen, (await start_inbox(both.b)).seen
         back = both.a.ref(Inbox, "inbox", on="b")
         for number in range(count):
             await both.ref.cast(Inbox.take, number)
@@ -253,11 +253,11 @@ async def test_every_call_has_a_finite_timeout(start_node: NodeFactory) -> None:
     """Every call has a timeout, which cannot be infinite."""
     assert Config().call_timeout == 5.0
     a, b = await start_node("a"), await start_node("b", config=replace(QUICK, call_timeout=0.1), ring=None)
-    inbox = await with_inbox(a)
+    inbox = await start_inbox(a)
     await b.ring.join("test", [a.id.address])
     ref = b.ref(Inbox, "inbox", on="a")
     with pytest.raises(CallTimeout):
-        await asyncio.wait_for(ref.call(Inbox.wait), PATIENCE)
+        await asyncio.wait_for(ref.call(Inbox.wait), TIMEOUT)
     inbox.gate.set()
     for never in (inf, float("nan"), None, 0, -1):
         with pytest.raises(ConfigError):
@@ -293,8 +293,8 @@ async def test_an_idle_node_closes_without_waiting_for_the_drain_timeout(start_n
 async def test_close_finishes_despite_pending_calls_in_both_directions(start_node: NodeFactory) -> None:
     """Calls that never finish, on either side, are cancelled at the drain timeout."""
     a, b = await start_node("a", config=BUDGET), await start_node("b", ring=None, config=BUDGET)
-    await with_inbox(a)
-    await with_inbox(b)
+    await start_inbox(a)
+    await start_inbox(b)
     await b.ring.join("test", [a.id.address])
     calls = [asyncio.create_task(node.ref(Inbox, "inbox", on=to).call(Inbox.wait)) for node, to in ((a, "b"), (b, "a"))]
     await a.ping("b")

@@ -32,7 +32,7 @@ from clusterkit.runtime import now
 from clusterkit.testing import ChaosProxy, Child, Plan, Processes
 from clusterkit.testing.history import History
 from tests.conftest import eventually
-from tests.integration.support.cpu_waits import waited_for_a_core
+from tests.integration.support.cpu_waits import cpu_wait_time
 from tests.integration.transport.cast_app import Behind
 from tests.integration.transport.kill_app import Ledger, serve
 
@@ -42,7 +42,7 @@ SENDERS = ("ledger-0", "ledger-1", "ledger-2", "ledger-3")  # each casts to the 
 BURST, PACE = 5, 0.02  # casts of each sender, and seconds between two bursts
 LOADS = (0, 50, 500, 2_000, 5_000)  # reports of a life before it is killed: of all that comes, and all that runs
 APART = (-0.5, 0.5)  # seconds without the process after its calls have ended; below zero it is back before
-PATIENCE = 90.0  # seconds that a call may wait,
+TIMEOUT = 90.0  # seconds that a call may wait,
 SHORT = 0.03  # and how long one in four of them may
 AT_ONCE = 45.0  # of them, how many it waits at most when its process is killed
 START = 60.0  # seconds in which a process starts, on a busy machine too
@@ -127,7 +127,7 @@ async def load(node: Node, told: Told) -> AsyncIterator[None]:
 
 async def call_on(node: Node, told: Told, caller: int, enough: asyncio.Event) -> None:
     ref = node.ref(Ledger, SENDERS[caller // 4 % len(SENDERS)], on="a").with_(
-        timeout=SHORT if caller % 4 == 0 else PATIENCE
+        timeout=SHORT if caller % 4 == 0 else TIMEOUT
     )
     while not enough.is_set():
         number = next(told.numbers)
@@ -176,6 +176,7 @@ class Victim:
             "listen": self.address if self.proxy is None else "127.0.0.1:0",
             "seeds": [self.peer] if dials else [],
             "ledgers": SENDERS,
+            "timeout": START,
         }
         child = await self.processes.start("a", f"{serve.__module__}:{serve.__name__}", argument)
         if self.proxy is not None:
@@ -234,9 +235,9 @@ async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) ->
 
 async def ended_at_once(told: Told, calls: frozenset[int]) -> None:
     """Wait until calls have ended; the time in which other processes had the cores does not count."""
-    began, waited = now(), waited_for_a_core(os.getpid())
+    began, waited = now(), cpu_wait_time(os.getpid())
     while not told.waiting.isdisjoint(calls):
-        assert now() - began - (waited_for_a_core(os.getpid()) - waited) < AT_ONCE
+        assert now() - began - (cpu_wait_time(os.getpid()) - waited) < AT_ONCE
         await asyncio.sleep(0.005)
 
 
@@ -255,7 +256,7 @@ async def killed(child: Child) -> Life:
 async def all_has_come(node: Node) -> None:
     """Call every ledger, so that all earlier casts have been handled."""
     for sender in SENDERS:
-        await node.ref(Ledger, sender, on="a").with_(timeout=PATIENCE).call(Ledger.run, -1)
+        await node.ref(Ledger, sender, on="a").with_(timeout=TIMEOUT).call(Ledger.run, -1)
 
 
 # -- what must hold

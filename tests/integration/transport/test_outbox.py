@@ -16,7 +16,7 @@ from tests.conftest import QUICK, eventually
 from tests.integration.support.cluster_app import Witness
 from tests.integration.support.proxied_nodes import Pair, Sink, pair
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 KIB = bytes(1024)
 FEW = replace(QUICK, outbox_messages=8, down_after=60.0)
 SMALL = replace(QUICK, outbox_size=64 << 10, message_limit=64 << 10, down_after=60.0)
@@ -45,7 +45,7 @@ async def taken_until_full(ref: Ref[Sink], fill: bytes) -> int:
 @pytest.mark.parametrize("bound", BOUNDS)
 async def test_a_full_outbox_blocks_each_sender_until_its_deadline(bound: str, how: str) -> None:
     config, count, fill = BOUNDS[bound]
-    async with asyncio.timeout(PATIENCE), pair(config) as both:
+    async with asyncio.timeout(TIMEOUT), pair(config) as both:
         both.stall()
         assert await taken_until_full(both.to_b, fill) == count
         began = now()
@@ -62,7 +62,7 @@ async def test_a_full_outbox_blocks_each_sender_until_its_deadline(bound: str, h
 
 
 async def test_senders_are_served_in_the_order_in_which_they_came() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both, asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both, asyncio.TaskGroup() as group:
         both.stall()
         await both.fill(8)
         for number in range(8, 100):
@@ -76,7 +76,7 @@ async def test_senders_are_served_in_the_order_in_which_they_came() -> None:
 
 
 async def test_a_small_message_does_not_overtake_a_large_message_waiting_for_space() -> None:
-    async with asyncio.timeout(PATIENCE), pair(SMALL) as both:
+    async with asyncio.timeout(TIMEOUT), pair(SMALL) as both:
         both.stall()
         await both.fill(60, KIB)
         large = asyncio.create_task(both.to_b.cast(Sink.take, 60, bytes(8 << 10)))
@@ -92,7 +92,7 @@ async def test_a_small_message_does_not_overtake_a_large_message_waiting_for_spa
 
 
 async def test_a_sender_that_times_out_or_cancels_does_not_block_later_senders() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         both.stall()
         await both.fill(8)
         late = [asyncio.create_task(both.to_b.with_(timeout=0.05).cast(Sink.take, -1)) for _ in range(3)]
@@ -118,7 +118,7 @@ async def unreachable(both: Pair) -> None:
 
 
 async def test_a_queued_call_that_times_out_frees_its_outbox_space() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         await unreachable(both)
         calls = [asyncio.create_task(both.to_b.with_(timeout=0.1).call(Sink.echo, 1)) for _ in range(8)]
         await asyncio.sleep(0)
@@ -132,7 +132,7 @@ async def test_a_queued_call_that_times_out_frees_its_outbox_space() -> None:
 
 
 async def test_a_queued_call_that_is_cancelled_frees_its_outbox_space() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         await unreachable(both)
         calls = [asyncio.create_task(both.to_b.with_(timeout=60).call(Sink.echo, 1)) for _ in range(8)]
         await asyncio.sleep(0)
@@ -148,7 +148,7 @@ async def test_a_queued_call_that_is_cancelled_frees_its_outbox_space() -> None:
 
 
 async def test_a_call_cancelled_as_its_session_ends_frees_its_space_only_once() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         await unreachable(both)
         calls = [asyncio.create_task(both.to_b.with_(timeout=60).call(Sink.echo, 1)) for _ in range(8)]
         await asyncio.sleep(0)
@@ -164,7 +164,7 @@ async def test_a_call_cancelled_as_its_session_ends_frees_its_space_only_once() 
 
 
 async def test_calls_failed_by_node_down_free_their_outbox_space_for_casts() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         await unreachable(both)
         calls = [asyncio.create_task(both.to_b.with_(timeout=60).call(Sink.echo, 1)) for _ in range(16)]
         await asyncio.sleep(0)  # eight are queued, and eight stand in line
@@ -182,7 +182,7 @@ async def test_calls_failed_by_node_down_free_their_outbox_space_for_casts() -> 
 
 
 async def test_replies_may_use_twice_the_outbox_limit_and_the_excess_is_reported() -> None:
-    async with asyncio.timeout(PATIENCE), pair(FEW) as both:
+    async with asyncio.timeout(TIMEOUT), pair(FEW) as both:
         calls = [asyncio.create_task(both.to_b.with_(timeout=4.0).call(Sink.wait)) for _ in range(24)]
         sink = both.b.sink
         await eventually(lambda: sink._clusterkit_process is not None and len(sink._clusterkit_process.mailbox) == 23)
@@ -200,7 +200,7 @@ async def test_replies_may_use_twice_the_outbox_limit_and_the_excess_is_reported
 
 
 async def test_a_full_mailbox_reports_each_refused_cast_as_a_dead_letter() -> None:
-    async with asyncio.timeout(PATIENCE), pair() as both:
+    async with asyncio.timeout(TIMEOUT), pair() as both:
         sink = both.b.sink
         blocked = asyncio.create_task(both.to_b.call(Sink.wait))
         await eventually(lambda: sink._clusterkit_process is not None and sink._clusterkit_process.current is not None)
@@ -221,7 +221,7 @@ async def test_a_full_mailbox_reports_each_refused_cast_as_a_dead_letter() -> No
 
 
 async def test_casts_to_a_down_peer_queue_up_to_the_limit_and_arrive_on_reconnect() -> None:
-    async with asyncio.timeout(PATIENCE), pair(replace(FEW, down_after=0.1)) as both:
+    async with asyncio.timeout(TIMEOUT), pair(replace(FEW, down_after=0.1)) as both:
         both.refuse()
         await eventually(lambda: both.a.link("b").down)
         assert await taken_until_full(both.to_b, b"") == 8
@@ -238,7 +238,7 @@ QUEUED, WRITTEN = 30, 20
 
 async def test_a_full_outbox_to_an_unreachable_peer_fails_without_blocking() -> None:
     """Casts, infos and `abcast` fail at once, also those that wait when the peer is found to be out of reach."""
-    async with asyncio.timeout(PATIENCE), pair(replace(FEW, down_after=0.1)) as both:
+    async with asyncio.timeout(TIMEOUT), pair(replace(FEW, down_after=0.1)) as both:
         both.stall()
         await both.fill(8)
         waiting = asyncio.create_task(both.to_b.with_(timeout=600).cast(Sink.take, -1))

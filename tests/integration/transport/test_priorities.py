@@ -15,7 +15,7 @@ from clusterkit.testing.network import World
 from tests.conftest import COOKIE, QUICK, eventually
 from tests.integration.support.proxied_nodes import Pair, Sink, pair
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 KIB = bytes(1024)
 CASTS = 10_000
 RECORD = 64 + 1  # of those casts, in one record: 64 KiB plus one message
@@ -24,7 +24,7 @@ SHORT = 64 << 10  # bytes that a socket holds
 
 
 async def test_a_reply_overtakes_queued_casts() -> None:
-    async with asyncio.timeout(PATIENCE), pair(plan=SLOW, send_buffer=SHORT) as both:
+    async with asyncio.timeout(TIMEOUT), pair(plan=SLOW, send_buffer=SHORT) as both:
         await both.fill(CASTS, KIB)
         session, written = both.a.link("b").session, list[int]()
         both.a.sink.answering = lambda: written.append(session.written)
@@ -36,7 +36,7 @@ async def test_a_reply_overtakes_queued_casts() -> None:
 
 
 async def test_membership_messages_overtake_queued_casts() -> None:
-    async with asyncio.timeout(PATIENCE), pair(plan=SLOW, send_buffer=SHORT) as both:
+    async with asyncio.timeout(TIMEOUT), pair(plan=SLOW, send_buffer=SHORT) as both:
         await both.fill(CASTS, KIB)
         session = both.a.link("b").session
         async with Node("c@127.0.0.1:0", cookie=COOKIE, config=QUICK) as c:
@@ -50,12 +50,12 @@ async def test_membership_messages_overtake_queued_casts() -> None:
 
 
 async def test_a_probe_waits_behind_at_most_one_record() -> None:
-    async with asyncio.timeout(PATIENCE), pair(plan=SLOW, send_buffer=SHORT) as both:
+    async with asyncio.timeout(TIMEOUT), pair(plan=SLOW, send_buffer=SHORT) as both:
         await both.fill(CASTS, KIB)
         link = both.a.link("b")
         for _ in range(3):
             written = link.session.written
-            assert await link.alive(PATIENCE)
+            assert await link.alive(TIMEOUT)
             # Its answer came with an ACK of all that was received before it.
             assert link.session.acked <= written + 3 * RECORD
         assert link.session.written < CASTS
@@ -64,13 +64,13 @@ async def test_a_probe_waits_behind_at_most_one_record() -> None:
 
 async def test_a_probe_reply_overtakes_queued_casts() -> None:
     """A call sent with the probe records how much had been written; the probe's reply follows no more than that."""
-    async with asyncio.timeout(PATIENCE), pair(plan=SLOW, send_buffer=SHORT) as both:
+    async with asyncio.timeout(TIMEOUT), pair(plan=SLOW, send_buffer=SHORT) as both:
         await both.fill(CASTS, KIB)
         session, written = both.a.link("b").session, list[int]()
         both.a.sink.answering = lambda: written.append(session.written)
         for number in range(3):
             asking = asyncio.create_task(both.to_a.call(Sink.echo, number))
-            assert await both.b.link("a").alive(PATIENCE)
+            assert await both.b.link("a").alive(TIMEOUT)
             arrived = len(both.b.sink.seen)
             await asking
             assert arrived <= written[number] + RECORD
@@ -106,7 +106,7 @@ async def all_arrive(both: Pair) -> None:
     for side in (both.a, both.b):
         side.proxy.plan = Plan()
     both.reset()
-    await eventually(lambda: len(both.b.sink.seen) == CASTS, timeout=PATIENCE)
+    await eventually(lambda: len(both.b.sink.seen) == CASTS, timeout=TIMEOUT)
     assert both.b.sink.seen == [*range(CASTS)]
     assert {down.lost for side in (both.a, both.b) for down in side.downs} == {0}
     assert both.a.letters == []

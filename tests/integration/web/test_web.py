@@ -14,13 +14,13 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
 from tests.conftest import eventually
-from tests.integration.support.web_servers import PATIENCE, WebServer, listen, own_group, pids, serve
+from tests.integration.support.web_servers import TIMEOUT, WebServer, isolate_group, listen, pids, serve
 
 LOOPS = {"fastapi": "uvloop", "starlette": "asyncio", "litestar": "uvloop", "django": "asyncio"}
 """Which event loop the application of each framework runs on."""
 
 
-own_group = pytest.fixture(autouse=True)(own_group)
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 
 
 def has_ended(pid: int) -> bool:
@@ -36,13 +36,13 @@ def start(framework: str) -> AbstractAsyncContextManager[WebServer]:
     return serve("uvicorn", "--port", "0", "--loop", LOOPS[framework], "--factory", application)
 
 
-@pytest.mark.timeout(3 * PATIENCE)
+@pytest.mark.timeout(3 * TIMEOUT)
 async def test_applications_of_all_frameworks_share_a_topic_and_stop_with_browsers_connected() -> None:
-    async with AsyncExitStack() as stack, asyncio.timeout(2 * PATIENCE):
+    async with AsyncExitStack() as stack, asyncio.timeout(2 * TIMEOUT):
         started = await asyncio.gather(*(stack.enter_async_context(start(each)) for each in LOOPS))
         servers = dict(zip(LOOPS, started, strict=True))
         streams = [await stack.enter_async_context(listen(f"{each.url}/news")) for each in servers.values()]
-        async with httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+        async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT) as client:
             for framework, server in servers.items():
                 text = f"<b>{framework}</b>\n%22"
                 answer = await client.post(f"{server.url}/news", params={"text": text})
@@ -65,7 +65,7 @@ async def test_applications_of_all_frameworks_share_a_topic_and_stop_with_browse
                 await connection.recv()
 
 
-@pytest.mark.timeout(3 * PATIENCE)
+@pytest.mark.timeout(3 * TIMEOUT)
 @pytest.mark.slow
 async def test_gunicorn_replaces_a_killed_worker_by_one_of_the_same_name() -> None:
     command = ("gunicorn", "-b", "127.0.0.1:0", "-w", "2", "-k", "uvicorn.workers.UvicornWorker")
@@ -73,7 +73,7 @@ async def test_gunicorn_replaces_a_killed_worker_by_one_of_the_same_name() -> No
         first = await pids(server, 2)
         assert first.keys() == {"shop-1", "shop-2"}
         os.kill(first["shop-1"], signal.SIGKILL)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while (now := await pids(server, 2))["shop-1"] == first["shop-1"]:
                 await asyncio.sleep(0.05)
         assert now["shop-2"] == first["shop-2"]
@@ -83,7 +83,7 @@ async def test_gunicorn_replaces_a_killed_worker_by_one_of_the_same_name() -> No
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(3 * PATIENCE)
+@pytest.mark.timeout(3 * TIMEOUT)
 async def test_a_reload_does_not_wait_for_browsers(tmp_path: Path) -> None:
     source = tmp_path / "source.py"
     source.touch()
@@ -96,7 +96,7 @@ async def test_a_reload_does_not_wait_for_browsers(tmp_path: Path) -> None:
                 source.touch()
                 await asyncio.wait([reading], timeout=20.0)
             assert reading.result() is None
-        await eventually(lambda: has_ended(before["shop-1"]), PATIENCE)  # it accepts until uvicorn's next tick
+        await eventually(lambda: has_ended(before["shop-1"]), TIMEOUT)  # it accepts until uvicorn's next tick
         after = await pids(server, 1)
         assert after.keys() == before.keys() == {"shop-1"}
         assert after != before

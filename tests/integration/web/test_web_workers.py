@@ -16,7 +16,7 @@ from tests.conftest import COOKIE, eventually
 from tests.integration.support.viewer import Viewer
 
 WORKERS = 4
-PATIENCE = 120.0  # seconds for a worker to start, on a busy machine
+TIMEOUT = 120.0  # seconds for a worker to start, on a busy machine
 SERVERS = {
     "uvicorn": ("uvicorn", "--port", "0", "--workers", str(WORKERS), "--timeout-worker-healthcheck", "60"),
     "gunicorn": (
@@ -43,7 +43,7 @@ async def serving(
     try:
         yield process
         process.terminate()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             assert await process.wait() in (0, -signal.SIGTERM)
     finally:
         if process.returncode is None:
@@ -69,13 +69,13 @@ def workers(node: Node) -> set[str]:
 
 
 async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while not await condition():
             await asyncio.sleep(0.05)
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.timeout(5 * TIMEOUT)
 @pytest.mark.parametrize(
     "server",
     [
@@ -90,13 +90,13 @@ async def test_killing_a_web_worker_leaves_the_other_workers_in_the_ring(server:
         await node.start(Viewer(), name="viewer")
         await node.ring.join("web")
         async with serving(server, node.id.address):
-            await eventually(lambda: len(workers(node)) == WORKERS, PATIENCE)
+            await eventually(lambda: len(workers(node)) == WORKERS, TIMEOUT)
             first, killed = workers(node), set[str]()
             for name in sorted(first):
                 killed.add(name)
                 os.kill(int(name.removeprefix("worker-")), signal.SIGKILL)
                 await until(partial(agree, node, {"seed", *first} - killed, killed))
-            await eventually(lambda: len(workers(node)) == WORKERS, PATIENCE)  # others took their places
+            await eventually(lambda: len(workers(node)) == WORKERS, TIMEOUT)  # others took their places
             await until(partial(agree, node, {"seed", *workers(node)}, killed))
-        await eventually(lambda: not workers(node), PATIENCE)
+        await eventually(lambda: not workers(node), TIMEOUT)
         assert {member.name for member in node.ring.members} == {"seed", *killed}  # the others have left

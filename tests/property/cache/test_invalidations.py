@@ -3,6 +3,7 @@
 from itertools import count
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -194,8 +195,8 @@ class RoomyMachine(LogMachine):
                 assert all(is_covered(what, told) for what in theirs)
 
 
-TestLog = LogMachine.TestCase
-TestRoomyLog = RoomyMachine.TestCase
+TestLog = pytest.mark.slow(LogMachine.TestCase)
+TestRoomyLog = pytest.mark.slow(RoomyMachine.TestCase)
 TestLog.settings = TestRoomyLog.settings = settings(max_examples=30, stateful_step_count=30)  # each looks back at all
 
 

@@ -153,7 +153,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert self.store.take_served(key) == 0
 
 
-TestStore = StoreMachine.TestCase
+TestStore = pytest.mark.slow(StoreMachine.TestCase)
 
 
 surrogates = st.text(st.characters(categories=["Cs", "Lu", "So"]), max_size=5)

@@ -1,5 +1,6 @@
 """Arbitrary messages from an authenticated member crash no receiver and leave later messages readable."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,6 +37,7 @@ acts: st.SearchStrategy[Event] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.tuples(boots, messages), acts, st.sampled_from([0.05, 0.6, 6.0])), max_size=12))
 def test_no_message_from_a_member_crashes_the_receiver(script: list[tuple[int, RingMessage] | Event | float]) -> None:
     mesh = Mesh("a", "b", "x")

@@ -259,6 +259,7 @@ def test_no_load_exceeds_its_bound(
         assert sum(loads.loads.values()) == len(loads)
 
 
+@pytest.mark.slow
 @given(memberships, memberships, schemes)
 def test_diff_reports_exactly_the_keys_that_move(
     before: dict[str, int], after: dict[str, int], scheme: TokenScheme
@@ -287,6 +288,7 @@ hosts = st.dictionaries(names, st.sampled_from([None, "east", "west", "north"]),
 )
 
 
+@pytest.mark.slow
 @given(hosts, names, st.sampled_from(["east", "west"]), schemes)
 def test_replicas_are_spread_over_zones(members: list[Host], name: str, zone: str, scheme: TokenScheme) -> None:
     members = [host for host in members if host.name != name]

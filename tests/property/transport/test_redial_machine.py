@@ -2,6 +2,7 @@
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ def events(machine: Reach, dialling: bool) -> list[Event]:
     return possible if machine.open else [*possible, Opened()]
 
 
+@pytest.mark.slow
 @given(st.data(), st.randoms(use_true_random=False))
 def test_redial_guarantees_hold_for_any_sequence_of_events(data: st.DataObject, rng: Random) -> None:
     machine, now, dialling, down = Reach(Backoff(0.1, MOST, rng), PATIENCE), 0.0, False, False

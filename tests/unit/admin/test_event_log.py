@@ -15,7 +15,7 @@ from clusterkit.admin.event_log import (
 )
 
 FIRST = 1_795_000_000_000_000
-PATIENCE = 30.0
+TIMEOUT = 30.0
 READER: ClientId = ("cli-1", 7)
 
 
@@ -91,7 +91,7 @@ def test_cursor_of_another_run_gets_all_events_and_an_unknown_missed_count(curso
 
 
 async def test_a_cursor_of_another_run_is_answered_at_once_when_this_run_has_nothing() -> None:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         page = await EventLog(FIRST).poll(READER, 5, 1_000.0)
     assert page == {"cursor": FIRST, "missed": UNKNOWN, "events": []}
 
@@ -111,7 +111,7 @@ async def test_a_poll_is_answered_at_the_next_event() -> None:
     assert log.waiting == 5
     log.add(1.0, "Counted", n=0)
     log.add(1.0, "Counted", n=1)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         pages = await asyncio.gather(*polls)
     assert [[event["n"] for event in page["events"]] for page in pages] == [[0, 1]] * 5
     assert log.waiting == 0
@@ -119,7 +119,7 @@ async def test_a_poll_is_answered_at_the_next_event() -> None:
 
 async def test_poll_returns_an_empty_page_at_its_timeout() -> None:
     log = EventLog(FIRST)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         assert await log.poll(READER, FIRST, 0.01) == {"cursor": FIRST, "missed": 0, "events": []}
         assert await log.poll(READER, FIRST, 0.0) == {"cursor": FIRST, "missed": 0, "events": []}
         assert await log.poll(READER, None, 1_000.0) == {"cursor": FIRST, "missed": 0, "events": []}
@@ -132,7 +132,7 @@ async def test_cancelled_poll_is_removed_from_the_waiters() -> None:
     await asyncio.sleep(0)
     assert log.waiting == 1
     poll.cancel()
-    await asyncio.wait({poll}, timeout=PATIENCE)
+    await asyncio.wait({poll}, timeout=TIMEOUT)
     assert log.waiting == 0
     log.add(1.0, "Counted", n=0)
 
@@ -142,13 +142,13 @@ async def test_oldest_polls_over_the_per_client_limit_are_answered_early() -> No
     other = asyncio.create_task(log.poll(("cli-2", 1), FIRST, 1_000.0))
     await asyncio.sleep(0)
     polls = [asyncio.create_task(log.poll(READER, FIRST, 1_000.0)) for _ in range(2_000)]
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         early = await asyncio.gather(*polls[:-MAX_POLLS_PER_CLIENT])
     assert all(page == {"cursor": FIRST, "missed": 0, "events": []} for page in early)
     assert log.waiting == MAX_POLLS_PER_CLIENT + 1
     assert not other.done()
     log.add(1.0, "Counted", n=0)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         late = await asyncio.gather(other, *polls[-MAX_POLLS_PER_CLIENT:])
     assert all(len(page["events"]) == 1 for page in late)
 
@@ -164,7 +164,7 @@ async def test_poll_of_the_busiest_client_is_answered_early_at_the_total_limit()
     assert [poll.done() for poll in polls].count(True) == 1
     assert not single.done()
     log.add(1.0, "Counted", n=0)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         await asyncio.gather(single, *polls)
 
 
@@ -185,6 +185,6 @@ async def test_a_reader_that_polls_again_and_again_misses_nothing() -> None:
         log.add(0.0, "Counted", n=n)
         if n % 7 == 0:
             await asyncio.sleep(0)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         await following
     assert read == list(range(3_000))

@@ -15,7 +15,7 @@ from clusterkit.core.identity import draw_incarnation
 from clusterkit.disk import sqlite
 from clusterkit.disk.state_file import FORMAT, Saved, StateFile
 from clusterkit.errors import ConfigError, StateError, UsageError
-from tests.support.races import opened_when_missed
+from tests.support.races import created_after_exists_check
 
 NOW = 1_767_225_600_000  # ms
 LONG_AGO = 1_600_000_000_000
@@ -389,7 +389,7 @@ def test_a_journal_without_its_file_is_refused(directory: Path) -> None:
 
 def test_concurrently_created_file_is_reported_as_in_use(tmp_path: Path) -> None:
     with (
-        opened_when_missed(tmp_path / FILE, lambda: StateFile.open(tmp_path, "a")),
+        created_after_exists_check(tmp_path / FILE, lambda: StateFile.open(tmp_path, "a")),
         pytest.raises(StateError, match="is in use by"),
     ):
         StateFile.open(tmp_path, "a")

@@ -13,6 +13,7 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
 from clusterkit import Node, UsageError
+from clusterkit.errors import AddressError
 from clusterkit.web import NodeMiddleware, lifespan, until_one_ends
 
 with warnings.catch_warnings():
@@ -70,7 +71,7 @@ async def test_a_node_that_cannot_open_fails_the_startup() -> None:
     async def send(message: Any) -> None:
         sent.append(message)
 
-    with pytest.raises(Exception, match="address"):
+    with pytest.raises(AddressError, match="address"):
         await NodeMiddleware(Starlette(), "a@0.0.0.0:1")({"type": "lifespan"}, receive, send)
     assert [message["type"] for message in sent] == ["lifespan.startup.failed"]
     assert "AddressError" in sent[0]["message"]

@@ -127,6 +127,7 @@ def test_digests_are_equal_exactly_when_the_states_are_equal(history: list[tuple
         assert digests(copy(one)) == digests(one)
 
 
+@pytest.mark.slow
 @given(steps, st.randoms(use_true_random=False))
 def test_changes_in_any_order_end_in_one_state(history: list[tuple[int, int, int, set[int]]], chance: Any) -> None:
     """Every change delivered in any order, some twice, then a delta: all equal."""
@@ -184,6 +185,7 @@ def changed(body: Any, path: tuple[int, ...], value: Any) -> Any:
     return [changed(each, path[1:], value) if at == path[0] else each for at, each in enumerate(body)]
 
 
+@pytest.mark.slow
 @given(plain)
 def test_any_object_is_read_or_refused(body: Any) -> None:
     for read in READERS:

@@ -339,7 +339,7 @@ def test_context_instance_is_dropped_when_the_address_is_overridden(
     assert find(settings(**elsewhere, instance="mine"), environ).instance == "mine"
 
 
-def test_cookie_sources_follow_the_same_precedence(environ: dict[str, str], tmp_path: Path) -> None:
+def test_cookie_sources_follow_the_same_precedence(environ: dict[str, str]) -> None:
     kept(environ, "staging", staging=STAGING)
     in_files = environ | {"CLUSTERKIT_COOKIE_FILE": f"/one{os.pathsep}/two"}
     in_both = in_files | {"CLUSTERKIT_COOKIE": "0123456789abcdef"}

@@ -17,14 +17,14 @@ from clusterkit.portal.scheduler.guard import boot, is_running, read_state, sign
 from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 FAR = 600.0  # seconds until the lease ends
 FAMILY = Task(("sh", "-c", "sleep 600 & echo $! of $CLUSTERKIT_WORKER on $HOST; wait"))
 linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and subreapers")
 
 
 def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < end
         time.sleep(0.01)
@@ -97,7 +97,7 @@ def test_reused_pid_is_not_signalled() -> None:
         assert not is_running(stranger.pid, "1")
         signal_group(stranger.pid, "1", signal.SIGKILL)
         signal_group(stranger.pid, started, signal.SIGTERM)
-        assert stranger.wait(PATIENCE) == -signal.SIGTERM
+        assert stranger.wait(TIMEOUT) == -signal.SIGTERM
     assert started_at(stranger.pid) is None
 
 
@@ -125,7 +125,7 @@ processes.extend("agent", time.monotonic() + 2)
 processes.start({{"a": ("a", Task(("sleep", "600")))}}, {{}}, 1.0)
 os.kill(os.getpid(), 9)
 """
-    subprocess.run([sys.executable, "-c", program], timeout=PATIENCE, check=False)
+    subprocess.run([sys.executable, "-c", program], timeout=TIMEOUT, check=False)
     state = read_state(str(tmp_path / "workers.json"))
     [worker] = state["workers"].values()
     until(lambda: not is_running(worker["pid"], worker["started"]))
@@ -356,7 +356,7 @@ def test_the_state_files_of_all_versions_open(tmp_path: Path, version: str) -> N
         found, ended = dict(processes.running), processes.ended_before
         processes.start({}, {}, 1.0)  # writes the file
         processes.signal("nap-1", signal.SIGTERM)
-        assert worker.wait(PATIENCE) == -signal.SIGTERM
+        assert worker.wait(TIMEOUT) == -signal.SIGTERM
     assert read_state(str(tmp_path / "workers.json"))["workers"] == json.loads(text)["workers"]
     assert (processes.agent, found["nap-1"].pid, found["nap-1"].since) == ("5f0c1a2b3c4d5e6f", worker.pid, 1798229000.5)
     assert ended == ({"nap-2": 3} if version == "with keepers" else {})
