@@ -149,6 +149,8 @@ class Lifecycle:
             self._takeover = Takeover(ring, kernel.id.name, self._tasks)
         if self.database is not None and self._settings.state_dir is not None:
             await note_database(Path(self._settings.state_dir), self.database)
+        if roster is not None:
+            await roster.flush()  # others do not report a node as missed while its record says that it is joining
 
     async def _listen(self, kernel: Kernel) -> None:
         host, port = self._plan.listen

@@ -73,6 +73,7 @@ class Roster:
         self._owner = entropy(12)
         self._claimed = b""  # the key that `claim` has chosen, until another node turns out to have it
         self._keys: list[bytes] = []  # under which this node may have a row; the last one is current
+        self._written: Record | None = None
         self._rows: list[_Row] = []
         self._live: dict[Record, _Row] = {}
         self._callbacks: dict[Callable[[], object], None] = {}
@@ -118,11 +119,19 @@ class Roster:
     async def announce(self, ring: str, node: NodeId) -> None:
         """Write the record of a node that listens, read the others, and keep doing both until the database closes."""
         self._describe(ring, node, is_joining=True)
-        if not self.failure:  # otherwise `claim` has waited for the database already
-            self._is_due.clear()
-            await self._renew()
+        await self.flush()
         await self._poll()
         self._start()
+
+    async def flush(self) -> None:
+        """Wait until the database has this node's current record, unless it is already known to fail."""
+        if self.failure:
+            return
+        async with self._writing:  # a renewal may be writing it now
+            is_written = self._written == self.me
+        if not is_written and not self.failure:
+            self._is_due.clear()
+            await self._renew()
 
     def follow(self, kernel: Kernel, ring: GossipRing) -> None:
         """After `announce`, keep the record current when the node joins, leaves or gets another incarnation."""
@@ -177,6 +186,7 @@ class Roster:
             key += b"\0" + self._owner.hex().encode()
         self._keys = [*(former for former in self._keys if former != key), key]
         await self._execute(WRITE, key, self._owner, me.pack())
+        self._written = me
         while len(self._keys) > 1:
             await self._execute(REMOVE, self._keys[0], self._owner)
             del self._keys[0]

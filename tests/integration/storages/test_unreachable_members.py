@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import Node, connect
+from clusterkit.store.sql.database import Database
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 from tests.integration.cli.test_status import look, row, states
@@ -76,6 +77,23 @@ async def test_workers_with_different_folders_get_different_names(database, tmp_
     async with first.topic("news").subscribe():
         sent = await second.topic("news").publish(1)
     assert (sent.reached, sent.missed) == ((("shop-1",), ()) if database.kind == "sqlite" else ((), ("shop-1",)))
+
+
+@pytest.mark.parametrize("address", ["shop", "a@127.0.0.1:0"])
+async def test_an_open_node_is_recorded_as_a_member_although_the_database_is_slow(database, address, monkeypatch):
+    execute = Database.execute
+
+    async def execute_slowly(*arguments, **options):
+        await asyncio.sleep(0.2)
+        await execute(*arguments, **options)
+
+    async with member("observer", database.url) as observer:
+        monkeypatch.setattr(Database, "execute", execute_slowly)
+        if "@" in address:
+            monkeypatch.setenv("CLUSTERKIT_RING", "shop")
+        async with Node(address, cookie=COOKIE, database=database.url, config=QUICK) as node:
+            [record] = await observer.database.roster.refresh()
+            assert (record.node, record.ring, record.is_joining) == (node.id, "shop", False)
 
 
 async def test_a_node_that_has_not_found_its_cluster_says_so():
