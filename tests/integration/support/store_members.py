@@ -28,10 +28,10 @@ TIMEOUT = 90.0  # seconds for any step, long enough for a busy machine
 HOLD_AFTER = 10.0  # seconds; see `Members.replicated`
 
 
-def unpack_release(commit, folder):
-    """Extract the package at a commit into a folder. Skips the test without git or that commit."""
+def unpack_release(commit, folder, part="clusterkit"):
+    """Extract a top-level folder of a commit, by default the package. Skips the test without git or that commit."""
     try:
-        archive = subprocess.run(["git", "archive", commit, "clusterkit"], cwd=ROOT, capture_output=True, check=True)
+        archive = subprocess.run(["git", "archive", commit, part], cwd=ROOT, capture_output=True, check=True)
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(
             f"needs git and the commit {commit} of this repository: in a shallow clone, run git fetch --unshallow"
