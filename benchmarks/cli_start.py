@@ -2,8 +2,8 @@
 
     python -m benchmarks.cli_start
 
-Each figure covers a whole process. CPU time varies less than wall time on a busy machine, and `python -c pass` shows
-Python's own share.
+Each figure covers a whole process. CPU time varies less than wall time on a busy machine. The first two rows show
+the shares of Python and click.
 """
 
 import argparse
@@ -61,17 +61,18 @@ def main() -> None:
         port = node.stdout.readline().strip().rpartition(":")[2]
         lines = {
             "python -c pass": ("-c", "pass"),
+            "python -c 'import click'": ("-c", "import click"),
             "clusterkit --help": (*COMMAND, "--help"),
             "clusterkit completion bash": (*COMMAND, "completion", "bash"),
             "clusterkit version": (*COMMAND, "version"),
             "clusterkit ping": (*COMMAND, "-p", port, "ping"),
             "clusterkit members": (*COMMAND, "-p", port, "members"),
         }
-        print("| | best, s | median, s | processor, s |\n|---|--:|--:|--:|")
+        print("| command | best (s) | median (s) | CPU (s) |\n|---|--:|--:|--:|")
         for line, arguments in lines.items():
             took = measure(environ, arguments, rounds)
             print(
-                f"| `{line}` | {min(took.wall):.2f} | {median(took.wall):.2f} | {min(took.processor):.2f} |", flush=True
+                f"| `{line}` | {min(took.wall):.3f} | {median(took.wall):.3f} | {min(took.processor):.3f} |", flush=True
             )
     finally:
         node.terminate()
