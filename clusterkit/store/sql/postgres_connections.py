@@ -127,8 +127,7 @@ class Connections:
         raise next(refusals, None) or Unavailable("; ".join(map(str, failures)))
 
     async def _connect(self, dsn: str) -> Connection:
-        settings = {} if re.search("[?&]application_name=", dsn) else {"application_name": "clusterkit"}
-        raw = await asyncpg.connect(dsn, timeout=None, statement_cache_size=0, server_settings=settings)
+        raw = await _open(dsn)
         try:
             # asyncpg changes a setting and restores it while it looks the array types up. The transaction keeps a pooler
             # from sending those statements to different server connections. `raw.transaction` would wait for a silent
@@ -181,6 +180,19 @@ class Connections:
                 await asyncio.wait(list(self._closing), timeout=_CLOSE)
         finally:
             await self._closing.aclose()
+
+
+async def _open(dsn: str) -> Any:
+    settings = {} if re.search("[?&]application_name=", dsn) else {"application_name": "clusterkit"}
+    try:
+        return await asyncpg.connect(dsn, timeout=None, statement_cache_size=0, server_settings=settings)
+    except asyncio.CancelledError as error:
+        # If the socket has only just connected, asyncpg forgets the future for the server's answer about TLS, and
+        # asyncio would log "Future exception was never retrieved". Only the traceback still leads to that future.
+        for frame, _ in walk_tb(error.__traceback__):
+            with suppress(KeyError, AttributeError):
+                frame.f_locals["protocol"].on_data.cancel()
+        raise
 
 
 async def _close(raw: Any, timeout: float) -> None:

@@ -1,6 +1,8 @@
 """How a node finds its PostgreSQL server, and how many connections it has there."""
 
 import asyncio
+import gc
+import socket
 from contextlib import asynccontextmanager
 
 import asyncpg
@@ -9,6 +11,7 @@ import pytest
 from clusterkit import Node, NoQuorum, StoreError
 from clusterkit.store.sql.dialect import NEWEST
 from clusterkit.store.sql.opening import open_database
+from clusterkit.store.sql.postgres_connections import Connections
 from clusterkit.store.sql.url import parse_url
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name, run_postgres
@@ -45,6 +48,22 @@ async def test_a_silent_host_does_not_hide_the_next_one(postgres):
         async with Node("shop", database=url, config=QUICK) as node:
             await node.store("s").put("key", 1)
             assert await node.store("s").get("key") == 1
+
+
+async def test_cancelling_at_any_step_of_connecting_logs_nothing(caplog):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = parse_url(f"postgresql://ada@127.0.0.1:{server.getsockname()[1]}/shop")
+        connections = Connections(url, 60, pytest.fail)
+        for steps in range(20):
+            attempt = asyncio.create_task(connections.use(pytest.fail))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            attempt.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await attempt
+        await connections.aclose()
+    gc.collect()  # a future reports an exception that nobody retrieved when it is collected
+    assert caplog.messages == []
 
 
 async def test_an_abandoned_statement_is_cancelled_on_the_server(postgres):
