@@ -147,8 +147,8 @@ async def _events(
     subscription: Subscription, seen: Seen, encode: Callable[[TopicMessage], str], heartbeat: float | None
 ) -> AsyncGenerator[str]:
     is_returning = bool(seen)
-    yield f"retry: {_RETRY}\n\n"
     async with subscription as messages:
+        yield f"retry: {_RETRY}\n\n"  # only now, so that a client that has this line gets all later messages
         while True:
             if not messages.has_history:
                 seen.forget_old_runs()

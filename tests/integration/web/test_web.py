@@ -5,7 +5,7 @@ import json
 import os
 import re
 import signal
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from pathlib import Path
 
 import httpx
@@ -13,6 +13,7 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
+from clusterkit import web
 from tests.conftest import eventually
 from tests.integration.support.web_servers import TIMEOUT, WebServer, isolate_group, listen, pids, serve
 
@@ -34,6 +35,14 @@ def has_ended(pid: int) -> bool:
 def start(framework: str) -> AbstractAsyncContextManager[WebServer]:
     application = f"tests.integration.web.web_apps:use_{framework}"
     return serve("uvicorn", "--port", "0", "--loop", LOOPS[framework], "--factory", application)
+
+
+async def test_a_stream_has_subscribed_when_it_sends_its_first_line(start_node) -> None:
+    news = (await start_node("a")).topic("news")
+    async with aclosing(web.event_stream(news.subscribe())) as stream:
+        assert (await anext(stream)).startswith("retry:")
+        assert list((await news.publish("hello")).reached) == ["a"]
+        assert "hello" in await anext(stream)
 
 
 @pytest.mark.timeout(3 * TIMEOUT)
