@@ -13,7 +13,7 @@ import os
 import signal
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -377,7 +377,34 @@ def _reader(prompt: Prompt, board: Board) -> Callable[[], str]:
         enable_history_search=True,
     )
     board.app = session.app
-    return lambda: session.prompt(lambda: prompt.shown, pre_run=board.make_room)
+    return partial(_edit_line, lambda: session.prompt_async(lambda: prompt.shown, pre_run=board.make_room))
+
+
+def _edit_line(editor: Callable[[], Awaitable[str]]) -> str:
+    """Run the line editor. SIGTERM and SIGHUP cancel it, and end the prompt when it has restored the terminal.
+
+    An exception from the signal handler could interrupt the editor while it changes the terminal's mode.
+    """
+    received: list[int] = []
+    task: asyncio.Task[Any] | None = None
+
+    def cancel(number: int, _: object) -> None:
+        received.append(number)
+        if task is not None and not task.done():
+            task.get_loop().call_soon_threadsafe(task.cancel)
+
+    async def edit() -> str:
+        nonlocal task
+        task = asyncio.current_task()
+        return "" if received else await editor()
+
+    try:
+        _take_signals(cancel)
+        return asyncio.run(edit())
+    finally:
+        _take_signals()
+        if received:
+            _end(received[0], None)
 
 
 def _next_line() -> str:
@@ -416,9 +443,9 @@ def _end(number: int, _: object) -> NoReturn:
 _ENDS = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
 
 
-def _take_signals() -> None:
+def _take_signals(handler: Callable[[int, object], None] = _end) -> None:
     for number in _ENDS:
-        signal.signal(number, _end)
+        signal.signal(number, handler)
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
