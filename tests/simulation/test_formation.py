@@ -104,6 +104,7 @@ def test_a_node_that_is_no_seed_waits_although_its_seeds_refuse():
     run(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("answer", "cause"), [([], "no seeds"), (OSError("registry is down"), "registry is down")])
 def test_empty_or_failing_discovery_is_asked_again(answer, cause):
     answers = [answer]
@@ -249,6 +250,7 @@ def test_a_ring_from_the_variables_may_be_joined_again_or_overridden():
     run(story)
 
 
+@pytest.mark.slow
 def test_a_cookie_that_is_corrected_later_lets_the_node_join():
     async def story(machines):
         await machines.shop()

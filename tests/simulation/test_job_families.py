@@ -85,6 +85,7 @@ async def test_no_wake_up_is_lost():
     assert await unwoken_parents() == []
 
 
+@pytest.mark.slow
 def test_the_checker_finds_a_parent_that_does_not_recheck_its_child(monkeypatch):
     is_unfinished, seen = Families._is_unfinished, {}
 
@@ -111,6 +112,7 @@ async def test_a_cancellation_that_is_interrupted_still_reaches_all_descendants(
         assert {(await table.read(job_id)).record.state for job_id in jobs} == {CANCELLED}
 
 
+@pytest.mark.slow
 @pytest.mark.simulation(seed=1)
 @pytest.mark.parametrize("order", [1, -1])
 async def test_children_that_end_one_by_one_are_not_listed_each_time(order, monkeypatch):

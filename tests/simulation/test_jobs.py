@@ -100,6 +100,7 @@ async def test_failed_timed_out_and_cancelled_jobs_can_be_managed_by_admin_reque
         assert (await answer_jobs(node, "cancel", {}))["changed"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.half_long
 @pytest.mark.simulation(seeds=2)
 @pytest.mark.parametrize(("fault", "attempt"), [("kill", 2), ("pause", 2), ("stop", 1)])

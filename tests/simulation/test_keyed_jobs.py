@@ -88,6 +88,7 @@ async def test_mistakes_are_raised_in_the_handler():
             await sim["a"].actors(Order)["x"].pay()
 
 
+@pytest.mark.slow
 @simulation
 @pytest.mark.parametrize("then", ["", "delete"])
 async def test_a_request_outlives_an_outage_and_its_member(then, monkeypatch):

@@ -44,6 +44,7 @@ def broken(scenario: Scenario, seed: int) -> list[str]:
 # -- connections break, incarnations live ------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.simulation
 async def test_nothing_is_lost_duplicated_or_reordered_when_connections_break() -> None:
     assert verdict(await sessions_under_faults()) == []
@@ -63,6 +64,7 @@ def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> Non
 # -- incarnations come and go ------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.simulation
 async def test_nodes_restart_and_every_message_is_accounted_for() -> None:
     assert verdict_on_restarts(await restarts_under_faults()) == []

@@ -174,6 +174,7 @@ async def test_a_call_cancelled_while_blocked_on_a_full_mailbox_never_runs(where
     assert worker.ran == [0, 1, "last"]
 
 
+@pytest.mark.slow
 @pytest.mark.simulation
 async def test_many_simultaneous_timeouts_do_not_block_the_event_loop(start_node: NodeFactory) -> None:
     class Wide(Worker):

@@ -61,6 +61,7 @@ async def opened(terminal: Terminals, cluster: Cluster, *arguments: str) -> Term
 # -- lines
 
 
+@pytest.mark.slow
 async def test_the_prompt_accepts_the_same_commands_as_the_command_line(
     terminal: Terminals, local: LocalCluster
 ) -> None:
@@ -219,6 +220,7 @@ async def test_membership_changes_are_printed_above_the_input_line(terminal: Ter
     assert await prompt.ends() == 0
 
 
+@pytest.mark.slow
 async def test_the_prompt_survives_losing_its_node_and_reconnects(terminal: Terminals, three: ProcessCluster) -> None:
     prompt = await opened(terminal, three)
     three["alpha"].kill()

@@ -22,6 +22,7 @@ def make_cache(request, group, database):
     return lambda params=(), **options: Cache(group, {"OPTIONS": settings | options, **dict(params)})
 
 
+@pytest.mark.slow
 async def test_the_oldest_entries_are_evicted_and_locks_are_not(make_cache):
     make_cache().set("from before the limit", 1, None)
     cache = make_cache(max_size=100_000)
@@ -167,6 +168,7 @@ for changes in (
 """
 
 
+@pytest.mark.slow
 def test_django_warns_when_sessions_are_only_in_memory():
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}
     done = subprocess.run([sys.executable, "-c", CHECK], env=environment, capture_output=True, text=True, check=True)

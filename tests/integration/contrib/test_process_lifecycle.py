@@ -67,6 +67,7 @@ def test_children_and_grandchildren_of_a_fork_without_hooks_open_their_own_nodes
     """) == ["1", "shop-1", "2", "shop-2", "3", "shop-3", "4", "shop-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["pass", "use(); import multiprocessing.util"], ids=["first use", "later use"])
 def test_the_node_closes_after_all_atexit_functions(run, before, tmp_path):
     printed = run(f"""
@@ -109,6 +110,7 @@ def test_keys_live_in_real_time_while_the_program_freezes_its_own(run, database)
     """) == ["2", "3"]
 
 
+@pytest.mark.slow
 def test_gevent_is_refused_every_time(run):
     assert (
         run("""

@@ -116,6 +116,7 @@ def turned(whole: str, bit: int) -> str:
     return f"{int(whole, 16) ^ 1 << bit:0{len(whole)}x}"
 
 
+@pytest.mark.slow
 async def test_the_client_sends_and_accepts_the_bytes_in_the_wire_specification() -> None:
     whole, guest = block("11. A whole session of a client"), {"role": 2, "ring": ""}
     ring, version, cli = ({key: OTHERS.get(each + key, FIRST[key]) for key in FIRST} for each in PREFIXES)
@@ -207,6 +208,7 @@ class Desk(GenServer):
         return data
 
 
+@pytest.mark.slow
 async def test_ping_members_and_ask_work_against_a_ring_of_two(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b, desk = await start_node("b", seeds=(a,)), Desk()
@@ -228,6 +230,7 @@ async def test_ping_members_and_ask_work_against_a_ring_of_two(start_node: NodeF
     assert a.stats()["dead_letters"] == 0  # and had acknowledged
 
 
+@pytest.mark.slow
 async def test_the_client_reports_the_cause_of_each_failure(start_node: NodeFactory) -> None:
     port = (await start_node("a")).id.port
     with socket.socket() as bound:  # and not listening: nobody else can take the port meanwhile

@@ -79,6 +79,7 @@ async def test_a_child_is_reused_and_is_not_a_member(node):
     assert not is_running(pid)
 
 
+@pytest.mark.slow
 async def test_children_are_recycled_by_count_and_by_memory(node):
     kept = []
 

@@ -22,6 +22,7 @@ async def until_true(check):
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_many_workers_create_the_tables_together(database):
     nodes = [Node("shop", config=QUICK, database=database.url) for _ in range(8)]
     database.nodes += nodes

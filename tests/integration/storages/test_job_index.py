@@ -125,6 +125,7 @@ async def test_the_index_is_rebuilt_after_writes_that_it_has_missed(database):
     assert await node.jobs.handle("missed").result() == "found"
 
 
+@pytest.mark.slow
 async def test_a_role_that_may_not_create_the_index_keeps_it_in_memory(make_storage, postgres, caplog):
     storage = make_storage("postgresql")
     name = database_name(storage.url)
