@@ -41,6 +41,7 @@ logger = logging.getLogger("clusterkit.ring")
 _NOT_THERE = (ConnectionRefusedError, NotInRing, WrongRing, WrongNode, VersionMismatch)
 _SAVE_AFTER = 1.0  # seconds after a change
 _ASK_AGAIN = 0.2  # seconds until members that differ are asked again
+_CATCH_UP = 2.0  # seconds; in a ring that keeps changing, two members may never have the same state
 
 
 class Driver:
@@ -72,6 +73,13 @@ class Driver:
         self.stepped.set()
         if self._state_directory.keeps and self._saving is None and self._saved != self.membership.digests[0]:
             self._saving = self._tasks.spawn(self._save_soon(), "save")
+
+    async def catch_up(self, name: str, deadline: float) -> None:
+        """Wait briefly until a peer is a member with the same state as this node. Raises nothing at the deadline."""
+        ring, deadline = self.membership, min(deadline, now() + _CATCH_UP)
+        while (name not in ring.members or name in ring.disagreeing) and ring.stopped is None and now() < deadline:
+            self.step(events.RequestDigests())
+            await asyncio.sleep(min(_ASK_AGAIN / 4, deadline - now()))
 
     async def converged(self, timeout: float) -> None:
         """Wait until every live member confirms that it has the same state as this node; raises `NotConverged`."""

@@ -345,13 +345,13 @@ class JoinedRing:
         deadline = now() + timeout
         link = await self._kernel.links.dial_seed(seed.host, seed.port, seed.name)
         name = link.peer.name
-        if link.open and driver.membership.members.get(name) is not None:  # it is already a member
-            return
-        self._accepted.pop(name, None)
-        while name not in self._accepted:
-            driver.stepped.clear()
-            if not await wait_for_event(driver.stepped, deadline - now()):
-                raise JoinTimeout(f"{name} did not accept this node within {timeout:g} s")
+        if not link.open or name not in driver.membership.members:
+            self._accepted.pop(name, None)
+            while name not in self._accepted:
+                driver.stepped.clear()
+                if not await wait_for_event(driver.stepped, deadline - now()):
+                    raise JoinTimeout(f"{name} did not accept this node within {timeout:g} s")
+        await driver.catch_up(name, deadline)  # its members arrive after its acceptance
 
     # -- leave
 

@@ -246,6 +246,7 @@ class GossipRing:
     async def meet(self, node: NodeLike, timeout: Duration = 10.0) -> None:
         """Merge this ring with the ring of the node at an address, ``host:port`` or ``name@host:port``.
 
+        Once that node has accepted this one, it waits up to two more seconds until both know the same members.
         Both rings must have the same id. Raises the reason of a refusal (`WrongRing`, `NotInRing`, ...),
         `JoinTimeout`, or the `OSError` of the dial.
         """

@@ -1,0 +1,48 @@
+"""What a node knows when `ring.meet` returns."""
+
+import asyncio
+
+import pytest
+
+from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.messages import Pull
+from clusterkit.testing import SimCluster
+
+
+def answer_pulls_late(monkeypatch):
+    """Separate a node's acceptance from its members. Otherwise the simulated network delivers both in one record."""
+    step = Driver.step
+
+    def delayed(driver, event):
+        if isinstance(getattr(event, "message", None), Pull):
+            asyncio.get_running_loop().call_later(0.01, step, driver, event)
+        else:
+            step(driver, event)
+
+    monkeypatch.setattr(Driver, "step", delayed)
+
+
+@pytest.mark.simulation(seeds=3)
+@pytest.mark.parametrize("unreachable", ["", "c"])
+async def test_meet_returns_with_the_members_of_the_other_ring(unreachable, monkeypatch):
+    async with SimCluster(["a", "b", "c"]) as sim:
+        island = await sim.start("island", seeds=[])
+        if unreachable:
+            sim.partition("island", unreachable)
+        with monkeypatch.context() as patch:
+            answer_pulls_late(patch)
+            await island.ring.meet(sim.address("a"))
+        assert len(island.ring) == 4
+        await asyncio.sleep(0.01)  # for the pulls that are still delayed
+
+
+@pytest.mark.simulation
+async def test_meet_succeeds_if_the_other_node_stalls_after_accepting():
+    async with SimCluster(["a", "b"]) as sim:
+        island = await sim.start("island", seeds=[])
+        meeting = asyncio.create_task(island.ring.meet(sim.address("a"), timeout=600))
+        while len(island.ring) < 3:
+            await asyncio.sleep(0.0001)
+        sim.pause("a")
+        await asyncio.wait_for(meeting, 5)
+        sim.resume("a")
