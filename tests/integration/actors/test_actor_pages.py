@@ -52,7 +52,6 @@ def waits_for_signals(process: int) -> bool:
     return bool(int(caught, 16) & 1 << signal.SIGTERM - 1)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
 async def test_the_program_without_arguments_reads_the_environment(tmp_path: Path) -> None:
     [program] = [block for page in PAGES for block in blocks_of(page) if "with Node() as node" in block.text]

@@ -141,7 +141,6 @@ Nodes = list[Started]
 # -- queries
 
 
-@pytest.mark.slow
 def test_ping_prints_the_identity_of_the_node(nodes: Nodes) -> None:
     told = asked(nodes[0], "ping").data
     assert (told["name"], told["address"], told["ring"]) == ("alpha", nodes[0].address, "test")

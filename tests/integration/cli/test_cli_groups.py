@@ -76,7 +76,6 @@ async def test_a_group_query_uses_another_worker_if_the_first_hangs_or_is_killed
         await end(workers)
 
 
-@pytest.mark.slow
 async def test_a_group_with_an_explicit_cookie_requires_that_cookie(folder: Path) -> None:
     cookie = "the cookie of this test"
     async with Node("chat", cookie=cookie), Node("chat", cookie=cookie):
@@ -87,7 +86,6 @@ async def test_a_group_with_an_explicit_cookie_requires_that_cookie(folder: Path
         assert none[0].code == 5
 
 
-@pytest.mark.slow
 async def test_monitor_fails_over_to_another_node_of_the_group(folder: Path) -> None:
     seen: list[Event] = []
     first = await Node("chat").open()

@@ -61,7 +61,6 @@ async def opened(terminal: Terminals, cluster: Cluster, *arguments: str) -> Term
 # -- lines
 
 
-@pytest.mark.slow
 async def test_the_prompt_accepts_the_same_commands_as_the_command_line(
     terminal: Terminals, local: LocalCluster
 ) -> None:
