@@ -81,6 +81,7 @@ class SharedActivation(Activation):
         self._class_name = name
         self._ticket: Ticket | None = None
         self._turn_ends = 0.0
+        self._unlock_timer: asyncio.TimerHandle | None = None
         self._is_handling = False  # whether `init` or a handler that is not concurrent is running
         self._admitting = asyncio.Lock()
 
@@ -157,18 +158,24 @@ class SharedActivation(Activation):
             self._unlock_later()
 
     def _unlock_later(self) -> None:
-        if self._ticket is not None:
-            self.kernel.loop.call_at(self._turn_ends, self._unlock_if_unused)
+        if self._ticket is not None and self._unlock_timer is None:
+            self._unlock_timer = self.kernel.loop.call_at(self._turn_ends, self._unlock_if_unused)
 
     def _unlock_if_unused(self) -> None:
-        if self._is_handling or self._admitting.locked() or now() < self._turn_ends - 0.001:  # timers are rounded
+        self._unlock_timer = None
+        if self._is_handling or self._admitting.locked():
             return
-        if self.state.is_saving and self.state.failure is None:
+        if now() < self._turn_ends - 0.001:  # the turn was extended; timers are rounded
+            self._unlock_later()
+        elif self.state.is_saving and self.state.failure is None:
             self.state.when_saved(lambda _: self._unlock_later())
         else:
             self._unlock()
 
     def _unlock(self) -> None:
+        if self._unlock_timer is not None:
+            self._unlock_timer.cancel()
+            self._unlock_timer = None
         if (ticket := self._ticket) is not None:
             self._ticket = None
             self._locks.leave_later(ticket)

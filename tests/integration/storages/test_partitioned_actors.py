@@ -333,3 +333,10 @@ async def test_the_write_of_a_process_without_an_entry_is_noticed(site):
     await states.put("ada", await states.get("bob"))  # as a member of an earlier release would
     await asyncio.sleep(2 * cache_lease.LEASE)
     assert await accounts["ada"].read() == 2
+
+
+async def test_a_node_that_closes_during_its_turn_leaves_no_timer(start_separated, monkeypatch):
+    one, _ = await start_separated(hold)
+    monkeypatch.setattr("clusterkit.keyed.shared._TURN", 600)
+    assert await one.actors(Account)["ada"].add() == 1
+    await one.aclose()  # the leak check after each test would find the timer that ends the turn
