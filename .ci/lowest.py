@@ -7,7 +7,11 @@ import tomllib
 from pathlib import Path
 
 FOR_DEVELOPERS = {"dev", "docs", "bench"}
-NEEDS_A_FRAMEWORK = ("clusterkit.testing.plugin", "clusterkit.contrib.")  # which the user brings
+NEEDS_A_FRAMEWORK = (  # which the user brings
+    "clusterkit.contrib.",
+    "clusterkit.testing.plugin",
+    "clusterkit.testing.suite_fixtures",
+)
 
 
 def print_requirements() -> None:

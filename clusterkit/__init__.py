@@ -9,8 +9,8 @@ To read the code, start with `clusterkit.node` and docs/contributing/architectur
 import sys
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
-from clusterkit.moved import FormerPaths
+from clusterkit.importing.exports import lazy_exports
+from clusterkit.importing.moved import FormerPaths
 
 if TYPE_CHECKING:
     from clusterkit import dashboard as dashboard
@@ -72,6 +72,8 @@ if TYPE_CHECKING:
     from clusterkit.errors import HostInUse as HostInUse
     from clusterkit.errors import InvalidChecksum as InvalidChecksum
     from clusterkit.errors import JobCancelled as JobCancelled
+    from clusterkit.errors import JobEnded as JobEnded
+    from clusterkit.errors import JobExpired as JobExpired
     from clusterkit.errors import JobFailed as JobFailed
     from clusterkit.errors import JoinError as JoinError
     from clusterkit.errors import JoinTimeout as JoinTimeout
@@ -113,6 +115,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import UnknownJob as UnknownJob
     from clusterkit.errors import UnknownKey as UnknownKey
     from clusterkit.errors import UnknownNode as UnknownNode
+    from clusterkit.errors import UnknownSchedule as UnknownSchedule
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload
     from clusterkit.errors import UsageError as UsageError
     from clusterkit.errors import ValueUnreadable as ValueUnreadable
@@ -138,13 +141,13 @@ if TYPE_CHECKING:
     from clusterkit.hashring.ketama import ketama_ring as ketama_ring
     from clusterkit.hashring.ring import HashRing as HashRing
     from clusterkit.hashring.tokens import TokenScheme as TokenScheme
-    from clusterkit.jobs.context import current_job as current_job
-    from clusterkit.jobs.control import FailJob as FailJob
-    from clusterkit.jobs.control import RetryJob as RetryJob
-    from clusterkit.jobs.declarations import cron as cron
-    from clusterkit.jobs.definition import job as job
-    from clusterkit.jobs.handle import JobHandle as JobHandle
-    from clusterkit.jobs.info import JobInfo as JobInfo
+    from clusterkit.jobs.declaring.control import FailJob as FailJob
+    from clusterkit.jobs.declaring.control import RetryJob as RetryJob
+    from clusterkit.jobs.declaring.control import SoftTimeout as SoftTimeout
+    from clusterkit.jobs.declaring.declarations import cron as cron
+    from clusterkit.jobs.declaring.definition import job as job
+    from clusterkit.jobs.model.info import JobInfo as JobInfo
+    from clusterkit.jobs.producing.handle import JobHandle as JobHandle
     from clusterkit.kernel.events import ActorStopped as ActorStopped
     from clusterkit.kernel.events import DeadLetter as DeadLetter
     from clusterkit.kernel.events import LinkDown as LinkDown
@@ -181,6 +184,7 @@ if TYPE_CHECKING:
     from clusterkit.store.replication.recovery import RecoveryPlan as RecoveryPlan
     from clusterkit.store.store import Store as Store
     from clusterkit.store.table import Item as Item
+    from clusterkit.sync.in_job import current_job as current_job
     from clusterkit.topics.delivery import Sent as Sent
     from clusterkit.topics.interest import Subscriber as Subscriber
     from clusterkit.topics.subscription import Subscription as Subscription
@@ -194,7 +198,11 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         optional=["cache_app"],
-        at_run_time={"GenServer": "clusterkit.actors", "Supervisor": "clusterkit.actors"},
+        at_run_time={
+            "GenServer": "clusterkit.actors",
+            "Supervisor": "clusterkit.actors",
+            "current_job": "clusterkit.jobs",
+        },
     )
 
 sys.meta_path.append(FormerPaths())

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import signal
 import sys
 import threading
@@ -46,6 +47,17 @@ def repeat_lost_interrupts() -> None:
     sys.unraisablehook = hook
 
 
+def _take_arguments() -> list[str]:
+    """Return the arguments, and remove the passwords from `sys.argv`, which error trackers send with every event."""
+    from clusterkit.core.redaction import SecretText  # noqa: PLC0415
+
+    arguments = sys.argv[1:]
+    for place, argument in enumerate(arguments):
+        if (shown := re.sub(r"(://[^:/@]*:).+@", r"\1***@", re.sub(r"(password=).+", r"\1***", argument))) != argument:
+            sys.argv[place + 1], arguments[place] = shown, SecretText(argument)
+    return arguments
+
+
 def _main() -> NoReturn:
     try:
         import click  # noqa: F401, PLC0415 - the extra may be missing
@@ -53,7 +65,7 @@ def _main() -> NoReturn:
         print("clusterkit: the command line needs packages that are not installed", file=sys.stderr)  # noqa: T201
         print("hint: pip install click rich prompt-toolkit", file=sys.stderr)  # noqa: T201
         sys.exit(1)
-    from clusterkit.signals import end_at_next_signal, is_first_process  # noqa: PLC0415
+    from clusterkit.system.signals import end_at_next_signal, is_first_process  # noqa: PLC0415
 
     if is_first_process():
         end_at_next_signal()
@@ -62,7 +74,7 @@ def _main() -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="replace")  # a terminal without UTF-8 shows "?" where a character is missing
-    code, timed_out = run(sys.argv[1:])
+    code, timed_out = run(_take_arguments())
     if timed_out:  # a thread that is still resolving a host name must not delay the exit
         sys.stdout.flush()
         sys.stderr.flush()

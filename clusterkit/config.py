@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from clusterkit.core.checks import OptionalSeconds, Seconds, convert_timedeltas, optional_seconds
 from clusterkit.core.etcd_urls import parse_etcd_urls
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError
 
 STUCK_AFTER = 1.0
@@ -25,7 +26,8 @@ _ORDERED = (
 )
 _ETCD_FILES = ("etcd_ca", "etcd_cert", "etcd_key")
 _OPTIONAL = ("auto_remove_after", "watchdog", "value_limit", "expected_machines")
-_NOT_NUMBERS = ("tracebacks", "timers", "voters", "zone", "discovery")
+_BOOLEANS = ("tracebacks", "leave_on_close")
+_NOT_NUMBERS = (*_BOOLEANS, "timers", "voters", "zone", "discovery")
 _MAX_ZONE = 64  # bytes
 _VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
 
@@ -207,7 +209,12 @@ class Config:
 
     expected_machines: int | None = None
     """The number of machines that must have met before the ring's store is created. It has no effect once the store
-    exists, or with a database. None decides by the seeds instead, and 1 forces a first start."""
+    exists, or with a database. Silent seeds block it unless a majority of the seeds have met. None decides by the seeds
+    alone. 1 forces a first start whenever a node knows no store, so do not leave that set."""
+
+    leave_on_close: bool = True
+    """Whether a node leaves its ring when it is closed or gets SIGTERM. With False that is a restart: the node stays a
+    member that is down, and keeps its replicas, as after a crash."""
 
     discovery: str = ""
     """With "database", the nodes of a group find each other through their PostgreSQL database, and listen on an address
@@ -273,8 +280,8 @@ class Config:
         convert_timedeltas(self, *_durations(self))
         for setting in fields(self):
             value = getattr(self, setting.name)
-            if setting.name == "tracebacks" and not isinstance(value, bool):
-                raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
+            if setting.name in _BOOLEANS and not isinstance(value, bool):
+                raise ConfigError(f"{setting.name} is {value!r}: it must be True or False")
             if setting.name == "timers" and not isinstance(value, Timers):
                 raise ConfigError(f"timers is {value!r}: it must be Timers")
             if setting.name in _NOT_NUMBERS or setting.name.startswith("etcd"):
@@ -383,3 +390,6 @@ class Config:
     def default(cls) -> Self:
         """Return the default settings."""
         return cls()
+
+
+Config.__init__ = hides_variables(Config.__init__)  # type: ignore[method-assign]  # it takes etcd's password

@@ -1,76 +1,4 @@
-"""Every error that clusterkit raises.
-
-Errors have a second base class where programs expect one: `CallTimeout` is a `TimeoutError`, and `NodeDown` is a
-`ConnectionError`. This is the class hierarchy, with the second base class in parentheses::
-
-    ClusterError
-    ├─ UsageError (RuntimeError)             called at the wrong time, on the wrong event loop, or on a closed node
-    │  ├─ NameInUse                          an actor with this name is already running
-    │  └─ ValueUnreadable                    this program lacks the classes of a stored value; has .key
-    ├─ ConfigError (ValueError)              an invalid option, name or cookie
-    │  ├─ ArgumentError (UsageError)         an argument is the wrong kind of object
-    │  ├─ ArgumentTypeError (TypeError)      an argument of a hash ring or a clock has the wrong type
-    │  └─ AddressError                       an invalid address
-    ├─ ListenError (OSError)                 the port is not available
-    ├─ StateError                            the state directory cannot be used
-    ├─ Conflict                              a value in a store has changed since it was read; has .current
-    ├─ LockLost                              this node can no longer prove that it holds a lock
-    ├─ LockTimeout (TimeoutError)            a lock could not be acquired in time
-    │  └─ LockQueueFull                      too many requests are waiting for a lock
-    ├─ StaleToken                            a later holder of the lock has already written
-    ├─ ProtocolError (ConnectionError)       the peer sent bytes that violate docs/reference/wire.md
-    │  └─ InvalidChecksum                    a MAC does not match: a wrong cookie, or bytes changed in transit
-    ├─ JoinError                             another node refused this one; has .retryable
-    │  ├─ JoinTimeout (TimeoutError)         no seed answered in time; the node keeps dialling
-    │  ├─ AlreadyInRing (RuntimeError)       the node is already in a ring; call leave() first
-    │  ├─ AuthFailed (PermissionError)       the cookies differ
-    │  │  └─ WrongCertificate                the peer's TLS certificate is for another name
-    │  ├─ WrongRing                          the seed is in another ring
-    │  │  └─ WrongDatabase (ConfigError)     the ring uses a different database from this node
-    │  ├─ NotInRing                          the seed is not in a ring yet
-    │  ├─ NameConflict                       another live node has this name
-    │  │  └─ HostInUse                       another scheduler agent runs under this host name
-    │  ├─ VersionMismatch                    the seed uses another version of the wire protocol
-    │  ├─ OldIncarnation                     the seed knows a later incarnation of this node
-    │  ├─ DialledSelf                        the address is this node's own
-    │  ├─ WrongNode                          a node with another name answered
-    │  ├─ CrossedDials                       both nodes dialled simultaneously; the other connection is used
-    │  ├─ PeerLeaving                        the seed is stopping
-    │  └─ PeerFull                           the seed accepts no more links
-    ├─ OperationError                        an operation failed, and may have had an effect; has .executed
-    │  ├─ StoreError                         the file of a store cannot be used; has .reason
-    │  │  └─ ArchiveError                    a backup archive is damaged, or cannot be read or written
-    │  ├─ NoQuorum (TimeoutError)            a majority of a key's replicas did not answer; has .silent
-    │  ├─ PortalDown (ConnectionError)       no Portal answered in time
-    │  └─ CallError                          a call or cast failed; has .node .target
-    │     ├─ CallTimeout (TimeoutError)      no reply arrived before the deadline
-    │     ├─ NodeDown (ConnectionError)      the node is down, restarted, leaving or unknown; has .reason
-    │     ├─ NoSuchServer (LookupError)      that node has no actor with this name, or the actor has stopped
-    │     ├─ NoSuchMethod (LookupError)      the actor has no such handler
-    │     ├─ ServerDown                      the actor stopped before it replied
-    │     ├─ MailboxFull                     the actor's mailbox is full
-    │     │  └─ TooManyWatches               a node serves no more store watches for clients
-    │     ├─ CallCycle                       the actor is itself waiting for this call; has .chain
-    │     ├─ NotSaved                        an actor by key could not save a change; has .reason
-    │     ├─ StateUnreadable                 the saved state of an actor by key does not match its class
-    │     ├─ GivenUp                         an actor by key keeps crashing
-    │     ├─ TooManyActors                   the owner of a key has no room for its actor
-    │     ├─ LinkFull                        the outbox to the node is full
-    │     ├─ MessageTooLarge (ValueError)    the message exceeds the receiver's limit
-    │     └─ UnsupportedPayload (TypeError)  a value has a type that cannot be sent; has .path
-    ├─ RemoteError                           a handler raised an exception whose type is unknown here
-    ├─ NotConverged (TimeoutError)           the members still disagreed at the deadline
-    ├─ NoOffer (LookupError)                 no live, healthy node offers the resource; has .missing
-    │  └─ OfferTimeout (TimeoutError)        `wait_for` did not find every resource in time
-    ├─ SubscriberTooSlow                     the queue of a topic subscriber overflowed, and it was disconnected
-    ├─ MessagesMissed                        there is a gap in a subscription's values; has .missed
-    ├─ JobFailed                             a background job failed and has no retries left; has .error .traceback
-    ├─ JobCancelled                          a background job was cancelled
-    ├─ UnknownJob (LookupError)              no job has this id: it never existed, has expired or was purged
-    ├─ UnknownKey (LookupError)              the data source of a cache has no such key
-    ├─ LoadFailed                            the loader of a cache failed; nothing was cached
-    ├─ EmptyRing (LookupError)               the hash ring has no nodes, or no live node
-    └─ UnknownNode (LookupError)             there is no node or member with that name
+"""Every error that clusterkit raises. docs/reference/errors.md shows the class hierarchy.
 
 ``executed`` is ``"no"`` when no handler can have run: the message never left this node, or was refused before a handler
 started. A retry is then harmless. Otherwise it is ``"maybe"``, so retry only idempotent operations.
@@ -183,14 +111,14 @@ class Conflict(ClusterError):
 class NoQuorum(OperationError, TimeoutError):
     """A majority of a key's replicas did not answer in time.
 
-    ``silent`` lists the members that did not answer. ``executed`` is "maybe" if the write may have been applied, and
-    "no" otherwise. ``store.with_(retry=3)`` repeats a write without applying it twice. To do that yourself, pass this
-    error as ``retry`` to `put`, `delete` or `increment`.
+    ``silent`` lists those members. ``executed`` is "maybe" if the write may have been applied, and "no" otherwise. To repeat
+    it without applying it twice, use ``store.with_(retry=3)``, or pass this error as ``retry`` to `put`, `delete` or `increment`.
     """
 
     silent: tuple[str, ...] = ()  # defaults for an error from another node, which is rebuilt without __init__
     request: bytes = b""
-    doubt: Any = None  # when the write was first sent; not part of the public interface
+    remedy: str = ""  # the end of the message, if waiting is not enough; not part of the public interface
+    doubt: Any = None  # when the write was first sent; not public either
 
     def __init__(
         self, message: str, *, silent: tuple[str, ...] = (), executed: Executed = "no", request: bytes = b""
@@ -523,8 +451,20 @@ class JobCancelled(ClusterError):
     """A background job was cancelled, so it has no result."""
 
 
+class JobExpired(JobCancelled):
+    """A background job was dropped, because it did not start before its ``expires``."""
+
+
+class JobEnded(ClusterError):
+    """A value was not sent, because its job is done, has failed or was cancelled."""
+
+
 class UnknownJob(ClusterError, LookupError):
     """No job has this id: it was never enqueued, its result has expired, or it was purged."""
+
+
+class UnknownSchedule(ClusterError, LookupError):
+    """No schedule has this name: it was never saved or declared, or it was removed."""
 
 
 class UnknownKey(ClusterError, LookupError):

@@ -7,6 +7,7 @@ Rules:
 
 - An exception from a hook counts as one from the code that it surrounds: the message is not sent, or the handler or
   attempt fails. A hook sees that code's exception, but cannot suppress it.
+- A job that waits leaves its hooks with a `BaseException`, except those that have asked for an ordinary exit.
 - clusterkit's own messages get no hooks.
 """
 
@@ -15,7 +16,8 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from types import TracebackType
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from clusterkit.errors import ConfigError, UsageError
 
@@ -43,15 +45,28 @@ class Work:
     """For a running job, the number of the attempt, starting at 1."""
     headers: dict[str, str] = field(default_factory=dict)
     """The map that travels with the message or job. `on_send` hooks fill it, and `around` hooks read it."""
+    task: str = ""
+    """The path of the Django task, if the job runs one."""
 
 
 Hook = Callable[[Work], AbstractContextManager[Any] | None]
 Headers = dict[str, str] | None
+OnWait = Literal["raise", "return"]
 H = TypeVar("H", bound=Hook)
 
+
+class Registered(NamedTuple):
+    """A hook with its options. Not part of the public interface."""
+
+    hook: Hook
+    on_wait: OnWait | None = None
+
+
 # The hooks by kind of work. A kind without hooks has no entry. Tuples are replaced, so other threads need no lock.
-SENDING: Final[dict[str, tuple[Hook, ...]]] = {}
-RUNNING: Final[dict[str, tuple[Hook, ...]]] = {}
+SENDING: Final[dict[str, tuple[Registered, ...]]] = {}
+RUNNING: Final[dict[str, tuple[Registered, ...]]] = {}
+FAILING: Final[set[Callable[[Work, BaseException], AbstractContextManager[Any]]]] = set()
+"""For clusterkit's own adapters; see `failing`."""
 
 
 def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
@@ -59,81 +74,167 @@ def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
 
     If it returns a context manager, that surrounds the sending, and for a call also the wait for the reply.
     """
-    return _register(SENDING, hook, kinds, _SENT)
+    _register(SENDING, Registered(hook), kinds, _SENT)
+    return hook
 
 
-def around(hook: H, *, kinds: Collection[str] = _HANDLED) -> H:
+def around(hook: H, *, kinds: Collection[str] = _HANDLED, on_wait: OnWait | None = None) -> H:
     """Enter the context manager ``hook(work)`` around each handler and each attempt of a job.
 
     It runs in the task, thread or process of the function, and context variables that it sets end with the function.
     ``kinds`` selects the work; steps are included only if it names them.
+
+    ``on_wait`` says how a job that begins to wait leaves the hook: with a `BaseException` ("raise"), or as if its function
+    had returned ("return"), so that a transaction commits. Without it a wait raises, and the worker logs one warning.
     """
-    return _register(RUNNING, hook, kinds, (*_HANDLED, "step"))
+    if on_wait not in (None, "raise", "return"):
+        raise ConfigError(f"on_wait is {on_wait!r:.80}: it must be 'raise' or 'return'")
+    _register(RUNNING, Registered(hook, on_wait), kinds, (*_HANDLED, "step"))
+    return hook
 
 
 def remove(hook: Hook) -> None:
     """Unregister a hook, if it is registered. Work that has begun is not affected."""
     for table in (SENDING, RUNNING):
         for kind, hooks in list(table.items()):
-            if others := tuple(other for other in hooks if other != hook):
+            if others := tuple(other for other in hooks if other.hook != hook):
                 table[kind] = others
             else:
                 del table[kind]
 
 
-def _register(table: dict[str, tuple[Hook, ...]], hook: H, kinds: Collection[str], known: Collection[str]) -> H:
+def _register(
+    table: dict[str, tuple[Registered, ...]], new: Registered, kinds: Collection[str], known: Collection[str]
+) -> None:
+    hook = new.hook
     checks = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     if not callable(hook) or any(check(hook) for check in checks) or inspect.isasyncgenfunction(inspect.unwrap(hook)):
         raise ConfigError(f"{hook!r:.80} cannot be a hook: use a plain `def`, with @contextmanager if it yields")
     if isinstance(kinds, str) or not kinds or not set(kinds) <= set(known):
         raise ConfigError(f"kinds is {kinds!r:.80}: it must be a list with some of {', '.join(known)}")
     for kind in kinds:
-        if hook not in (hooks := table.get(kind, ())):
-            table[kind] = (*hooks, hook)
-    return hook
+        if all(other.hook != hook for other in table.get(kind, ())):
+            table[kind] = (*table.get(kind, ()), new)
+        elif new.on_wait is not None:
+            table[kind] = tuple(new if other.hook == hook else other for other in table[kind])
 
 
 # -- for the code that sends and runs
 
 
+@dataclass(slots=True)
+class Wait:
+    """Tells the hooks of an attempt whether its job has begun to wait, and notes what happens when they are left then."""
+
+    has_begun: Callable[[], bool]
+    undecided: tuple[str, ...] = ()
+    """The names of the hooks that have seen the wait as an exception without having chosen that."""
+    has_failed: bool = False
+    """Whether a hook that takes it for an ordinary exit has raised, as when a commit fails."""
+
+
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:
     """Run the `on_send` hooks around a block, which gets the headers to send. Raises `UsageError` for invalid ones."""
-    return _Entered((*hooks, _check), work) if (hooks := SENDING.get(work.kind)) else nullcontext({})
+    return _Entered((*hooks, Registered(_check)), work) if (hooks := SENDING.get(work.kind)) else nullcontext({})
 
 
-def running(work: Work, normal: tuple[type[BaseException], ...] = ()) -> AbstractContextManager[Any]:
+def running(
+    work: Work, normal: tuple[type[BaseException], ...] = (), wait: Wait | None = None
+) -> AbstractContextManager[Any]:
     """Run the `around` hooks around a block, in a `contextvars.Context` that the caller ends with the work.
 
     To the hooks, the ``normal`` exceptions look like a return.
     """
-    return _Entered(hooks, work, normal) if (hooks := RUNNING.get(work.kind)) else nullcontext()
+    return _Entered(hooks, work, normal, wait) if (hooks := RUNNING.get(work.kind)) else nullcontext()
 
 
-class _Entered(ExitStack):
-    def __init__(self, hooks: tuple[Hook, ...], work: Work, normal: tuple[type[BaseException], ...] = ()) -> None:
-        super().__init__()
-        self._hooks, self._work, self._normal = hooks, work, normal
+def failing(work: Work, error: BaseException) -> AbstractContextManager[Any]:
+    """Return the block in which a worker reports a failed attempt, in a copy of the function's context.
+
+    The `around` hooks may never see that failure: a thread can outlive its timeout, and a child process can be killed.
+    """
+    stack = ExitStack()
+    for adapter in tuple(FAILING):
+        with suppress(Exception):  # the outcome must be recorded anyway
+            stack.enter_context(adapter(work, error))
+    return stack
+
+
+class _Entered:
+    """Nests the hooks. An `ExitStack` would assign to the attributes of a hook's exception, which its class may refuse."""
+
+    def __init__(
+        self,
+        hooks: tuple[Registered, ...],
+        work: Work,
+        normal: tuple[type[BaseException], ...] = (),
+        wait: Wait | None = None,
+    ) -> None:
+        self._hooks, self._work, self._normal, self._wait = hooks, work, normal, wait
+        self._managers: list[tuple[Registered, Any]] = []
 
     def __enter__(self) -> Any:
-        with ExitStack() as entered:  # if a hook fails, the earlier ones are left
-            for hook in self._hooks:
-                manager: Any = hook(self._work)
+        try:
+            for entry in self._hooks:
+                manager: Any = entry.hook(self._work)
                 if hasattr(manager, "__enter__"):
                     manager.__enter__()
-                    entered.push(partial(self._leave, manager))
+                    self._managers.append((entry, manager))
                 elif hasattr(manager, "__aenter__") or inspect.isawaitable(manager):
-                    raise UsageError(f"the hook {hook!r:.80} returned {manager!r:.80}: hooks cannot be asynchronous")
-            self.push(entered.pop_all())
+                    raise UsageError(
+                        f"the hook {entry.hook!r:.80} returned {manager!r:.80}: hooks cannot be asynchronous"
+                    )
+        except BaseException as error:
+            self._unwind(error, None)
+            raise
         return dict(self._work.headers)
 
-    def _leave(self, manager: Any, kind: Any, *details: Any) -> None:
-        """Leave a hook, and ignore its result, which could suppress the exception."""
-        if kind is None or issubclass(kind, self._normal):
-            manager.__exit__(None, None, None)
-            return
-        # `contextlib.contextmanager` ends by setting ``__traceback__``, which a frozen dataclass refuses.
-        with suppress(Exception) if inspect.isfunction(kind.__setattr__) else nullcontext():
-            manager.__exit__(kind, *details)
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self._unwind(error, self._wait if self._wait is not None and self._wait.has_begun() else None)
+
+    def _unwind(self, error: BaseException | None, wait: Wait | None) -> None:
+        """Leave the hooks that were entered. If one of them raises, the others see that exception."""
+        while self._managers:
+            entry, manager = self._managers.pop()
+            is_ordinary = wait is not None and entry.on_wait == "return"
+            if wait is not None and error is not None and entry.on_wait is None:
+                wait.undecided += (_name_of(entry.hook),)
+            try:
+                if error is None or is_ordinary or issubclass(type(error), self._normal):
+                    manager.__exit__(None, None, None)
+                else:
+                    _leave_with(manager, error, error.__traceback__)
+            except BaseException as raised:
+                if wait is not None and is_ordinary:
+                    wait.has_failed = True
+                self._unwind(raised, None if is_ordinary else wait)
+                raise
+
+
+def _leave_with(manager: Any, error: BaseException, trace: TracebackType | None) -> None:
+    """Show a hook an exception, and ignore its result, which could suppress that."""
+    try:
+        manager.__exit__(type(error), error, trace)
+    except BaseException as raised:
+        if raised is not error and not _is_refusal(raised, error):
+            raise
+        BaseException.with_traceback(error, trace)
+
+
+def _is_refusal(raised: BaseException, error: BaseException) -> bool:
+    """Return whether ``raised`` is how a frozen exception answers `contextlib`, which assigns to its ``__traceback__``."""
+    try:
+        error.__traceback__ = error.__traceback__
+    except Exception as refusal:  # noqa: BLE001 - its class may raise anything
+        return type(raised) is type(refusal) and raised.args == refusal.args
+    return False
+
+
+def _name_of(hook: Any) -> str:
+    """Name a hook without its ``repr``, which could show the password of a database."""
+    hook = hook.func if isinstance(hook, partial) else hook
+    named = hook if hasattr(hook, "__qualname__") else type(hook)
+    return f"{named.__module__}.{named.__qualname__}"
 
 
 def _check(work: Work) -> None:

@@ -29,8 +29,8 @@ from itertools import islice
 from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from clusterkit.core.foreign_errors import printable
-from clusterkit.forks import run_in_children
-from clusterkit.signals import wait_for_signal  # noqa: F401 - programs import it from here
+from clusterkit.system.forks import run_in_children
+from clusterkit.system.signals import wait_for_signal  # noqa: F401 - programs import it from here
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -39,6 +39,8 @@ _CANCELS = 3  # how often a task is cancelled, a second apart
 _MAX_THREADS = 32  # for name resolution, and as many for other work
 _SUSPENDED: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
 _MONOTONIC: int | None = getattr(time, "CLOCK_UPTIME_RAW", getattr(time, "CLOCK_MONOTONIC", None))  # as time.monotonic
+_BEATS = (0.5, 0.25)  # seconds between the moments at which periodic work is done
+_EARLY = 0.005  # seconds by which a timer may fire before its time
 _JOIN = 1.0  # seconds to wait for one of our threads to exit
 logger = logging.getLogger("clusterkit")
 
@@ -337,9 +339,11 @@ class Tasks:
         self.context: contextvars.Context = parent.context if parent is not None else contextvars.copy_context()
         self._running: dict[asyncio.Task[Any], None] = {}
 
-    def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Start a task. `aclose` cancels it."""
-        context = self.context.copy()
+    def spawn(
+        self, work: Coroutine[Any, Any, T], name: str, context: contextvars.Context | None = None
+    ) -> asyncio.Task[T]:
+        """Start a task, in ``context`` if the caller has prepared one for it. `aclose` cancels it."""
+        context = self.context.copy() if context is None else context
         task = _begin_later(work, f"{self._owner}/{name}", context)
         self._running[task] = None
         task.add_done_callback(self._ended, context=context)
@@ -474,6 +478,15 @@ class Shielded(Awaitable[T]):
 
     def __await__(self) -> Generator[Any, None, T]:
         return asyncio.shield(self._future).__await__()
+
+
+def on_beat(interval: float) -> float:
+    """Return the seconds to sleep between two rounds of periodic work: ``interval``, or less so that it ends on a beat.
+
+    Waking up costs an idle process more than most such work does. Timers that use this share their wake-ups.
+    """
+    time, beat = now(), next((beat for beat in _BEATS if beat <= interval), None)
+    return interval if beat is None else (time + interval + _EARLY) // beat * beat - time
 
 
 async def until(deadline: float, work: Awaitable[T]) -> T:

@@ -1,4 +1,4 @@
-// A clusterkit client for Node.js that uses only built-in modules. It follows docs/reference/wire.md; "§" names a section there.
+// A clusterkit client for Node.js that uses only built-in modules. It follows docs/contributing/wire.md; "§" names a section there.
 //
 //   CLUSTERKIT_COOKIE=... node examples/call_from_javascript.mjs HOST PORT ping | members | ask NODE SERVER EVENT [JSON]
 //

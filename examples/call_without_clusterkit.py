@@ -1,4 +1,4 @@
-"""A Python client for clusterkit, and a minimal ring member, written from docs/reference/wire.md alone.
+"""A Python client for clusterkit, and a minimal ring member, written from docs/contributing/wire.md alone.
 
 python examples/call_without_clusterkit.py 127.0.0.1:7022 [RING]
 

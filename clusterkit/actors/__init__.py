@@ -5,7 +5,7 @@ Read `clusterkit.actors.gen_server`, `clusterkit.actors.ref` and `clusterkit.act
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.actors.alarms import alarm as alarm

@@ -8,11 +8,13 @@ import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from clusterkit.actors.dispatch import Dispatcher, is_cancelled, own_cancellation
+from clusterkit.actors.dispatch import Dispatcher, own_cancellation
 from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NoReply, Stop
+from clusterkit.core.trackers import isolated
 from clusterkit.errors import ClusterError
 from clusterkit.kernel.calls import Call
+from clusterkit.kernel.cancellation import TaskBody, has_request
 from clusterkit.kernel.request import CALL, CAST, Request
 from clusterkit.kernel.turns import AMBIENT
 from clusterkit.runtime import Tasks
@@ -38,9 +40,12 @@ class BackgroundTasks:
         self._handlers = handlers
         self._cancellable: dict[Request, asyncio.Task[Any]] = {}
 
-    def spawn(self, work: Coroutine[Any, Any, R], name: str) -> asyncio.Task[R]:
-        """Run a task. If it fails, the actor crashes."""
-        task = self.tasks.spawn(work, name)
+    def spawn(self, work: Coroutine[Any, Any, R], name: str, *, is_task: bool = False) -> asyncio.Task[R]:
+        """Run a task. If it fails, the actor crashes. ``is_task`` is for `GenServer.create_task`."""
+        context = isolated(self.tasks.context) if is_task else None  # a handler gets its scope when it runs
+        if asyncio.iscoroutine(work):  # otherwise asyncio raises its usual error
+            work = TaskBody(self._process.watch(work, is_task=is_task), self._process.kernel.loop)
+        task = self.tasks.spawn(work, name, context)
         task.add_done_callback(self.note_failure)
         return task
 
@@ -54,7 +59,7 @@ class BackgroundTasks:
     def unattended(self) -> list[str]:
         """Return the names of the running tasks that serve no call and have not been cancelled."""
         answering = set(self.running.values())
-        tasks = (task for task in self.tasks if not (task in answering or task.done() or task.cancelling()))
+        tasks = (task for task in self.tasks if not (task in answering or task.done() or has_request(task)))
         return [task.get_name().rpartition("/")[2] for task in tasks]
 
     # -- tasks that answer a call
@@ -132,8 +137,8 @@ class BackgroundTasks:
         except Stop as stop:
             handlers.stopped(request, stop)
             raise
-        except asyncio.CancelledError:
-            if is_cancelled():
+        except asyncio.CancelledError as error:
+            if handlers.is_interrupted(error):
                 raise
             handlers.fail(request, own_cancellation())
         except ENDS_ALL:

@@ -3,8 +3,10 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable
-from contextvars import copy_context
+import sys
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context, copy_context
 from functools import cached_property
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Protocol
@@ -12,12 +14,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 from clusterkit.actors.alarms import AlarmDue
 from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NOREPLY, GenServer, NoReply, Stop, _NotHandled
-from clusterkit.actors.handlers import RESERVED, Handler
+from clusterkit.actors.handlers import RESERVED, Handler, why_not_exported
 from clusterkit.actors.parameters import fits
 from clusterkit.actors.threads import HOOKS
 from clusterkit.core.foreign_errors import text_of
+from clusterkit.core.trackers import SENTRY, OwnScope, active_sentry
 from clusterkit.errors import ClusterError, RemoteError
 from clusterkit.hooks import RUNNING, Work, running
+from clusterkit.kernel.cancellation import is_cancelled
 from clusterkit.kernel.exceptions import raised_here
 from clusterkit.kernel.in_context import InContext
 from clusterkit.kernel.request import CALL, INFO, SIGNAL, Request
@@ -67,6 +71,14 @@ class Dispatcher:
         self._concurrent, self._cancellable = type(self._actor).__concurrent__, type(self._actor).__cancellable__
         self.splits = bool(self._concurrent or self._cancellable)
         process.mailbox.concurrent = self._concurrent
+        self._modules = () if type(self._actor).__module__.startswith(RESERVED) else sys.modules  # to look for Sentry
+
+    _failure: tuple[BaseException, Context] | None = None  # of the last handler whose exception is for the log
+
+    def context_of(self, error: BaseException) -> Context:
+        """Return the context in which to log an exception: that of its handler inside the hooks, if it had its own."""
+        failure = self._failure
+        return failure[1].copy() if failure is not None and failure[0] is error else copy_context()
 
     @cached_property
     def given_up(self) -> set[asyncio.Task[Any]]:
@@ -86,17 +98,41 @@ class Dispatcher:
         """Whether the running task was cancelled because its caller gave up."""
         return asyncio.current_task() in self.given_up
 
+    def is_interrupted(self, error: asyncio.CancelledError) -> bool:
+        """Whether the actor or the running task was cancelled, and not only something that the handler awaited."""
+        return self._process.is_killed or self.is_given_up or is_cancelled(error)
+
     def run(
         self, kind: str, request: Request, method: Callable[..., Any], args: Any, kwargs: Any = _NO_KWARGS
     ) -> Awaitable[Any]:
-        """Run a handler. If there are hooks, it runs inside them, in a context that ends with it."""
+        """Run a handler. If there are hooks, it runs inside them, in a context that ends with it.
+
+        With Sentry it has its own scope, whether or not there are hooks.
+        """
         process, cls = self._process, type(self._actor)
         if kind not in RUNNING or cls.__module__.startswith(RESERVED):
+            if SENTRY in self._modules and active_sentry():
+                return self._apply_in_hooks(kind, nullcontext(), method, args, kwargs)
             return _apply(method, args, kwargs)
         name = "handle_info" if kind == "info" and args else request.handler  # an alarm has no arguments
         actor = getattr(process, "key", None) or process.mailbox.name or ""
         work = Work(kind, name, cls.__name__, actor, headers=dict(getattr(request, "headers", ())))
-        return InContext(copy_context(), _apply_in_hooks(work, method, args, kwargs))
+        hooks = running(work, normal=(NoReply, Stop))
+        return InContext(copy_context(), self._apply_in_hooks(kind, hooks, method, args, kwargs))
+
+    async def _apply_in_hooks(
+        self, kind: str, hooks: AbstractContextManager[Any], method: Callable[..., Any], args: Any, kwargs: Any
+    ) -> Any:
+        if getattr(method, "runs_in_thread", False) and not isinstance(hooks, nullcontext):
+            HOOKS.set(hooks)
+            hooks = nullcontext()
+        with OwnScope(), hooks:
+            try:
+                return await _apply(method, args, kwargs)
+            except Exception as error:
+                if kind != "call" or issubclass(type(error), type(self._actor).crash_on):
+                    self._failure = error, copy_context()
+                raise
 
     # -- calls
 
@@ -123,7 +159,7 @@ class Dispatcher:
             else:
                 if handler.kind == "on":
                     args = _event_arguments(handler, name, args, kwargs, request)
-                if RUNNING:
+                if RUNNING or (SENTRY in self._modules and active_sentry()):
                     value = await self.run("call", request, method, args, kwargs)
                 else:  # `_apply`, inlined
                     try:
@@ -136,8 +172,8 @@ class Dispatcher:
             self._replies.reply(request, value)
         except Exception as error:  # noqa: BLE001 - the caller gets the error
             return self._ended_in(error, request, method, args, kwargs)
-        except asyncio.CancelledError:
-            if is_cancelled():
+        except asyncio.CancelledError as error:
+            if self.is_interrupted(error):
                 raise
             return self._raised(request, own_cancellation())
         except ENDS_ALL:
@@ -253,7 +289,8 @@ class Dispatcher:
 
     def _no_handler(self) -> str:
         name, shown = self._process.handling, self._process.mailbox.shown
-        return f"{shown} exports no handler {name!r}: it has {', '.join(sorted(self._table)) or 'none'}"
+        why = why_not_exported(type(self._actor), str(name)) or f"it has {', '.join(sorted(self._table)) or 'none'}"
+        return f"{shown} exports no handler {name!r}: {why}"
 
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call. If the value cannot be packed, the caller gets that error too."""
@@ -268,6 +305,12 @@ class Dispatcher:
         """Answer a call with an error."""
         self.open.pop(request, None)
         self._replies.fail(request, Code.RAISED, error, maybe=True)
+
+    def fail_started(self, others: Iterable[Request], text: str) -> None:
+        """Fail the open calls, and ``others`` that have started and have no reply, because the actor has exited."""
+        for request in [*others, *self.open]:
+            self._kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
+        self.open.clear()
 
     # -- casts, infos and signals
 
@@ -293,7 +336,7 @@ class Dispatcher:
                 return
             if handler.kind == "on":
                 args = _event_arguments(handler, name, args, kwargs, request)
-            if RUNNING:
+            if RUNNING or (SENTRY in self._modules and active_sentry()):
                 await self.run("cast", request, method, args, kwargs)
                 return
             try:  # `_apply`, inlined
@@ -303,8 +346,8 @@ class Dispatcher:
             await (done if handler.is_async else _value_of(done))
         except (NoReply, _NotHandled, _BadArguments, PayloadError, TypeError) as error:
             self._not_taken(error, request, method, args, kwargs)
-        except asyncio.CancelledError:
-            if is_cancelled():
+        except asyncio.CancelledError as error:
+            if self.is_interrupted(error):
                 raise
             raise own_cancellation() from None
 
@@ -375,24 +418,9 @@ async def _apply(method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     return await value if inspect.isawaitable(value) else value
 
 
-async def _apply_in_hooks(work: Work, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-    hooks = running(work, normal=(NoReply, Stop))
-    if getattr(method, "runs_in_thread", False):
-        HOOKS.set(hooks)
-        return await _apply(method, args, kwargs)
-    with hooks:
-        return await _apply(method, args, kwargs)
-
-
 async def _value_of(given: Any) -> Any:
     """Return a callback's result, awaiting it if necessary, because callbacks may be plain ``def``."""
     return await given if inspect.isawaitable(given) else given
-
-
-def is_cancelled() -> bool:
-    """Whether the running task itself was cancelled, and not only something that it awaited."""
-    task = asyncio.current_task()
-    return task is None or task.cancelling() > 0
 
 
 def own_cancellation() -> RemoteError:

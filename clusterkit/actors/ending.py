@@ -39,8 +39,14 @@ def log_crash(process: "Process", error: BaseException) -> None:
         return  # the caller of `Node.start` gets the error
     text = "actor %s (%s) of %s crashed: %s%s"
     who = process.mailbox.shown, type(process.actor).__name__, process.kernel.id.name
-    logger.error(
-        text, *who, one_line(reason_text(error)), advice(process), exc_info=printable(error), extra=log_fields(process)
+    process.handlers.context_of(error).run(
+        logger.error,
+        text,
+        *who,
+        one_line(reason_text(error)),
+        advice(process),
+        exc_info=printable(error),
+        extra=log_fields(process),
     )
 
 

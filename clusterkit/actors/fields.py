@@ -17,15 +17,23 @@ NOT_STATE_HINT = "if it is not state, begin its name with _"
 _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fractions.", "clusterkit.clocks.")
 
 
-def fill_fields(actor: Any) -> None:
-    """Give an empty value to each annotated field that has none. Class attributes stay shared, as in any class."""
-    cls = type(actor)
+def fill_fields(actor: Any) -> dict[str, Any]:
+    """Give an empty value to each annotated field that has none. Class attributes stay shared, as in any class.
+
+    Return the fields that no actor of this class has needed before. An actor by key has its fields before it gets here.
+    """
+    cls, first = type(actor), {}
     if (empty := vars(cls).get("_clusterkit_empty_fields")) is None:
         defaults = {} if hasattr(cls, "__getattr__") else plain_defaults(cls, ["key"])
+        cls._clusterkit_filled_fields = set()
         empty = cls._clusterkit_empty_fields = [item for item in defaults.items() if not hasattr(cls, item[0])]
     for name, make in empty:
         if not hasattr(actor, name):
-            object.__setattr__(actor, name, make())
+            object.__setattr__(actor, name, value := make())
+            if name not in cls._clusterkit_filled_fields:
+                cls._clusterkit_filled_fields.add(name)
+                first[name] = value
+    return first
 
 
 def plain_defaults(cls: type, reserved: Collection[str]) -> dict[str, Callable[[], Any]]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import _get_running_loop
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, cast
 
@@ -25,12 +26,14 @@ from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.exceptions import ControlFlow
 from clusterkit.kernel.mailbox import From, Mailbox
+from clusterkit.wire.annotations import written_annotations
 
 if TYPE_CHECKING:
     from clusterkit.actors.process import Process
     from clusterkit.kernel.monitors import Monitor
 
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _NoReplyValue:
@@ -58,6 +61,28 @@ class Stop(ControlFlow):
         super().__init__(reason)
         self.reason = reason
         self.reply = reply
+
+
+class _UnlessTaken:
+    """A method that gives way to a field of the same name, to a base class that follows `GenServer`, and to ``__getattr__``."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __get__(self, actor: Any, cls: type) -> Any:
+        name = self._function.__name__
+        if any(name in vars(base) for base in cls.__mro__[cls.__mro__.index(GenServer) + 1 :]):
+            return getattr(super(GenServer, cls if actor is None else actor), name)
+        if any(name in written_annotations(base) for base in cls.__mro__):
+            raise AttributeError(f"the field {cls.__name__}.{name} has no value")
+        if actor is not None and hasattr(cls, "__getattr__"):
+            with suppress(AttributeError):
+                return cls.__getattr__(actor, name)
+        return self._function.__get__(actor, cls)
+
+
+def _unless_taken(function: F) -> F:
+    return cast("F", _UnlessTaken(function))
 
 
 class GenServer:
@@ -166,11 +191,11 @@ class GenServer:
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Run a coroutine concurrently with the handlers, and return its task.
 
-        The task is cancelled before ``terminate`` runs. If it fails, the actor stops. In an actor by key, the task is
-        also cancelled when the key moves to another node, which is reported as a `DeadLetter`. Use an alarm for work
-        that must finish.
+        The task is cancelled before ``terminate`` runs. If it fails, the actor stops. In an actor by key, its changes
+        are saved within a second. There the task is also cancelled when the key moves to another node, which is reported
+        as a `DeadLetter`. Use an alarm for work that must finish.
         """
-        return on_its_loop(self).side.spawn(work, getattr(work, "__name__", "task"))
+        return on_its_loop(self).create_task(work)
 
     def continue_with(self, arg: Any) -> None:
         """Run ``handle_continue(arg)`` after the current handler or callback, before any other message.
@@ -209,6 +234,7 @@ class GenServer:
         delay: Duration | None = None,
         at: datetime | float | None = None,
         every: Duration | None = None,
+        restart: bool = False,
     ) -> None:
         """Run an `alarm` method later, starting the actor if necessary: ``self.set_alarm(self.expire, delay=60)``.
 
@@ -218,6 +244,7 @@ class GenServer:
 
         With ``every`` the alarm repeats, by default from one period after now. Missed repetitions are skipped. Setting
         it again with the same period keeps its next time, unless ``at`` shifts it, so it is safe to do that in `init`.
+        A new ``delay`` is ignored then, unless you pass ``restart=True``.
 
         ``handler`` may also be a tag. One that no `alarm` method has is passed to ``handle_info`` as ``TimerFired(tag)``.
         Raises `ConfigError` for invalid arguments, and `UsageError` if the actor was not started by ``node.actors``.
@@ -225,9 +252,13 @@ class GenServer:
         process = _by_key(self)
         if (delay is not None and at is not None) or (delay, at, every) == (None, None, None):
             raise ConfigError("set_alarm needs either delay= or at=, or every= for an alarm that repeats")
+        if type(restart) is not bool:
+            raise ConfigError(f"restart is {restart!r:.80}: it must be True or False")
         period = None if every is None else check_timeout(every, "every", 0.001)
         seconds = period or 0.0 if delay is None else check_timeout(delay, "delay", 0.0)
-        process.remind(tag_of(handler, self.__alarms__), timedelta(seconds=seconds) if at is None else at, period)
+        tag, when = tag_of(handler, self.__alarms__), timedelta(seconds=seconds) if at is None else at
+        if not process.remind(tag, when, period, restart=restart) and delay is not None:
+            process.note_ignored_delay(tag)
 
     def cancel_alarm(self, handler: Callable[..., Any] | str) -> bool:
         """Remove the alarm of an `alarm` method or a tag. Returns False if it is not set."""
@@ -257,6 +288,16 @@ class GenServer:
         """
         job_id: str = _by_key(self).enqueue_after_save(job, args, kwargs)
         return job_id
+
+    @_unless_taken
+    async def save_state(self) -> None:
+        """Save the fields and alarms of this actor by key, and return when they are durable, even with ``save="after"``.
+
+        What has been saved stays, even if the handler then crashes, or if it is an alarm's that fails and runs again.
+        In a task it first waits for a running handler that has changed the state. Raises `NotSaved`, after which the
+        actor stops, and `UsageError` with ``save="never"``.
+        """
+        await _by_key(self).save_state()
 
     def delete_state(self) -> None:
         """Stop this actor by key after the current handler, and delete its saved state and alarms."""
@@ -377,7 +418,7 @@ class _NotHandled(ControlFlow):
 
 
 _CALLBACKS = ("init", "handle_continue", "handle_call", "handle_cast", "handle_info", "terminate")
-LATER_METHODS = {"set_alarm", "cancel_alarm"}
+LATER_METHODS = {"set_alarm", "cancel_alarm", "save_state"}
 """Methods that earlier releases did not have, so programs may use their names for handlers and for saved fields."""
 # Programs may export handlers with these names.
 _BY_KEY = {"remind_at", "remind_every", "cancel_reminder", "list_alarms", "delete_state", "enqueue_after_save"}

@@ -15,6 +15,7 @@ from clusterkit.actors.threads import threaded
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
+from clusterkit.wire.annotations import written_annotations
 from clusterkit.wire.signatures import UNTYPED, Signature, method_signature, signature_of
 
 if TYPE_CHECKING:
@@ -184,6 +185,26 @@ def mark_of(function: Any) -> Mark | None:
     """Return the options that a decorator stored on a function, or None."""
     mark = getattr(function, _MARK, None)
     return mark if isinstance(mark, Mark) else None
+
+
+def why_not_exported(cls: type, name: str) -> str:
+    """Explain why callers cannot use a method or field that a class of actors has; empty if it has no such thing."""
+    bases = [base for base in cls.__mro__[:-1] if not base.__module__.startswith(RESERVED)]
+    found = next((vars(base)[name] for base in bases if name in vars(base)), None)
+    if name.startswith("_") or any(name in vars(base) for base in cls.__mro__ if base not in bases):
+        return ""
+    if any(handler.attribute == name for handler in getattr(cls, "__handlers__", {}).values()):
+        return ""
+    if inspect.isroutine(found):
+        return (
+            f"{cls.__name__}.{name} exists, but is not exported: make it an `async def` method, and put @call or @cast"
+            " above its other decorators"
+        )
+    if any(name in vars(base) or name in written_annotations(base) for base in bases):
+        return (
+            f"{cls.__name__}.{name} is an attribute, which callers cannot read: add a method with @call that returns it"
+        )
+    return ""
 
 
 def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:

@@ -16,11 +16,11 @@ import inspect
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from clusterkit.actors.background import BackgroundTasks
 from clusterkit.actors.control import Control
-from clusterkit.actors.dispatch import Dispatcher, is_cancelled, own_cancellation
+from clusterkit.actors.dispatch import Dispatcher, own_cancellation
 from clusterkit.actors.ending import ENDS_ALL, log_crash, log_fields, report_end
 from clusterkit.actors.gen_server import GenServer, Stop
 from clusterkit.actors.ref import Ref
@@ -29,9 +29,11 @@ from clusterkit.actors.starting import claim, init_error
 from clusterkit.actors.timers import ActorTimers, Timer
 from clusterkit.actors.watching import ActorMonitors
 from clusterkit.core.foreign_errors import printable
+from clusterkit.core.trackers import isolate
 from clusterkit.errors import ServerDown, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
+from clusterkit.kernel.cancellation import TaskBody, settle
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Request
@@ -39,13 +41,13 @@ from clusterkit.kernel.telemetry import ACTOR_STOP
 from clusterkit.kernel.turns import AMBIENT, current_turn
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.link import Link
-from clusterkit.wire.messages import Code
 
 if TYPE_CHECKING:
     from clusterkit.actors.host import Host
 
 logger = logging.getLogger("clusterkit.actors")
 
+R = TypeVar("R")
 _default_mailbox = cache(Mailbox)
 _set_ambient = AMBIENT.set  # Python 3.11 would create a bound method for each message
 _NO_TASKS: Mapping[Request, object] = {}
@@ -59,8 +61,8 @@ class Process:
     # Beyond 30 attributes Python gives each object a dict of 1.5 KiB.
     __slots__ = (
         "__dict__", "__weakref__", "_callbacks", "_control", "_ended", "_error", "_failed", "_has_begun",
-        "_is_killed", "_is_released", "_on_end", "_reason", "_running", "_side", "_tasks", "_turn", "_turn_task",
-        "_turns", "actor", "born", "continues", "current", "fault", "handlers", "kernel", "mailbox", "node", "parent",
+        "_is_released", "_on_end", "_reason", "_running", "_side", "_tasks", "_turn", "_turn_task",
+        "_turns", "actor", "born", "continues", "current", "fault", "handlers", "is_killed", "kernel", "mailbox", "node", "parent",
         "since", "started", "task",
     )  # fmt: skip
 
@@ -105,7 +107,7 @@ class Process:
         self._turn_task: asyncio.Task[None] | None = None
         self._turn: tuple[Request | None, str] = (None, "")  # a request, and the name of its turn
         self._failed: object = None  # why ``init`` failed
-        self._has_begun = self._is_killed = False
+        self._has_begun = self.is_killed = False
         self._turns = self._callbacks = 0
         self.fault = ""  # why the actor stops, if it is a failure other than its own exception
         self._reason = ""
@@ -159,7 +161,8 @@ class Process:
         reason: object = SHUTDOWN
         self._has_begun = True
         try:
-            if self._is_killed:
+            isolate()
+            if self.is_killed:
                 raise asyncio.CancelledError
             await self._init()
             if self._failed is not None:
@@ -228,8 +231,8 @@ class Process:
         try:
             if inspect.isawaitable(done := callback(*args)):
                 await done
-        except asyncio.CancelledError:
-            if is_cancelled():
+        except asyncio.CancelledError as error:
+            if self.handlers.is_interrupted(error):
                 raise
             raise own_cancellation() from None
         self._end(request)
@@ -258,6 +261,7 @@ class Process:
     async def _in_turn(self) -> None:
         """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
         inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, self.kernel.now
+        task: Any = self.task
         while True:
             too_many = self._running and len(self._running) >= inbox.limit and not inbox.has_system
             if too_many or (request := inbox.take()) is None:
@@ -273,6 +277,8 @@ class Process:
             self.current, self.since, request.holder = request, time(), self
             self._turns += 1
             _set_ambient(request)
+            if task.cancelling():
+                settle(task)
             if request.kind != CALL:
                 await handlers.other(request)
             elif telemetry.calls:
@@ -336,7 +342,7 @@ class Process:
         return inbox.take_reentrant() if self.current is not None and self._turn[0] is self.current else None
 
     def _take_turn(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
-        task = self._turn_task = self.side.tasks.spawn(work, name)
+        task = self._turn_task = self.side.tasks.spawn(TaskBody(work, self.kernel.loop), name)
         task.add_done_callback(self._turn_over)
         return task
 
@@ -422,6 +428,14 @@ class Process:
             raise UsageError("self.caller is for handlers: no message is being handled")
         return request
 
+    def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+        """Run a task of the actor."""
+        return self.side.spawn(work, getattr(work, "__name__", "task"), is_task=True)
+
+    def watch(self, work: Coroutine[Any, Any, R], *, is_task: bool) -> Coroutine[Any, Any, R]:  # noqa: ARG002
+        """Return the coroutine that runs ``work`` outside the turns. An actor by key follows its changes."""
+        return work
+
     def signal(self, info: object, wanted: Callable[[], bool] | None = None) -> None:
         """Put a runtime message into the mailbox. If ``wanted()`` is false when it is dequeued, it is skipped."""
         request = Request(SIGNAL, type(info).__name__, (info,), None, self.kernel.id)
@@ -482,7 +496,7 @@ class Process:
 
     def kill(self) -> None:
         """Cancel the actor at its next await, without running ``terminate``."""
-        self._is_killed = True
+        self.is_killed = True
         if self.task is not None and self._has_begun:  # a task cancelled before it starts would never run `_close`
             self.task.cancel()
 
@@ -499,7 +513,8 @@ class Process:
         if not self.started.done():
             self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it started"))
             self.started.exception()  # mark it as retrieved, in case it is never awaited
-        self._fail_open(f"{self.mailbox.shown} stopped ({reason_text(reason)})")
+        started = [*self._running] if self.current is None else [*self._running, self.current]
+        self.handlers.fail_started(started, f"{self.mailbox.shown} stopped ({reason_text(reason)})")
         if self.current is not None:
             self._end(self.current)
         for child in list(self.children):
@@ -524,15 +539,6 @@ class Process:
     def _stop_timers(self) -> None:
         if "timers" in vars(self):
             self.timers.close()
-
-    def _fail_open(self, text: str) -> None:
-        """Fail the calls that have started but have no reply."""
-        waiting = [*self._running, *self.handlers.open]
-        if self.current is not None:
-            waiting.append(self.current)
-        for request in waiting:
-            self.kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
-        self.handlers.open.clear()
 
     def release(self, *, restarted: bool = False) -> None:
         """Notify the node's listeners and the monitors of the exit. ``restarted`` means that a successor is running."""

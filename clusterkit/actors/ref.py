@@ -20,13 +20,14 @@ from typing import (
     overload,
 )
 
-from clusterkit.actors.handlers import RESERVED, Handler, Kind, Target, check_timeout, mark_of
+from clusterkit.actors.handlers import RESERVED, Handler, Kind, Target, check_timeout, mark_of, why_not_exported
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import (
     ArgumentError,
     CallError,
+    GivenUp,
     LinkFull,
     MailboxFull,
     NodeDown,
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from clusterkit.kernel.kernel import Kernel
 
 _SHORTEST_DELAY, _LONGEST_DELAY = 0.05, 1.0  # seconds between retries
-_TEMPORARY = (LinkFull, MailboxFull, NoSuchServer, NodeDown, ServerDown)  # a retry may succeed
+_TEMPORARY = (GivenUp, LinkFull, MailboxFull, NoSuchServer, NodeDown, ServerDown)  # a retry may succeed
 
 UNKNOWN: Final[dict[str, Handler]] = {}
 """The handler table of `GenServer` itself. A `Ref[GenServer]` may refer to an actor of any class."""
@@ -129,7 +130,8 @@ class Ref(Generic[A_co]):
         def __getattr__(self, name: str) -> Any:
             if not name.startswith("_") and name in self._cls.__handlers__:
                 raise AttributeError(f"{self!r} is a reference: use ref.proxy.{name}(...), or ref.call")
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+            why = "" if name.startswith("_") else why_not_exported(self._cls, name)
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}" + (why and f": {why}"))
 
     def address_for(self, kernel: Kernel) -> Address:
         """Return the actor's address as seen from ``kernel``, which may belong to another node in this process."""
@@ -214,36 +216,11 @@ class Ref(Generic[A_co]):
     def _send(self, kind: Kind, send: _Send, name: str, *rest: Any) -> Coroutine[Any, Any, Any]:
         """Send a message with retries or hooks. The hooks surround all attempts."""
         to = self.name or ""
-        send = partial(self._repeat, send) if self._retry else partial(send, self._address)
+        send = partial(send_with_retries, self._retry, send) if self._retry else send
+        send = partial(send, self._address)
         if kind not in SENDING or to.startswith(RESERVED):
             return cast("Coroutine[Any, Any, Any]", send(name, *rest))
         return send_message(Work(kind, name, self._cls.__name__, to), send, name, *rest)
-
-    async def _repeat(
-        self,
-        send: _Send,
-        name: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: float,
-        signature: Signature,
-        headers: Headers = None,
-    ) -> Any:
-        """Send a message, retrying after temporary errors. ``timeout`` covers all attempts."""
-        deadline, _ = inherited(now() + timeout)
-        backoff = Backoff(_SHORTEST_DELAY, _LONGEST_DELAY, rng("retry"))
-        retries = self._retry
-        while True:
-            try:
-                return await send(self._address, name, args, kwargs, max(deadline - now(), 0.001), signature, headers)
-            except CallError as error:
-                if not retries or error.executed != "no" or not isinstance(error, _TEMPORARY):
-                    raise
-                delay = backoff.next()
-                if now() + delay >= deadline:
-                    raise
-                retries -= 1
-            await asyncio.sleep(delay)
 
     def _target(self, method: Any, kind: Kind) -> Target:
         """Return the target of a method or event that is not in the class's table, as with `Ref[GenServer]`."""
@@ -254,14 +231,40 @@ class Ref(Generic[A_co]):
             return mark.event or str(name), mark.timeout, mark.signature
         handler = self._cls.__handlers__.get(name) if isinstance(name, str) else None
         if handler is None or handler.attribute != name:
-            raise ArgumentError(
-                f"{method!r} is not a handler of {self._cls.__name__}: pass an exported method or the name of an event"
-            )
+            why = why_not_exported(self._cls, str(name)) or "pass an exported method or the name of an event"
+            raise ArgumentError(f"{method!r} is not a handler of {self._cls.__name__}: {why}")
         if handler.kind not in (kind, "on"):
             raise UsageError(
                 f"{self._cls.__name__}.{name} is a @{handler.kind}: send it with {handler.kind}, not {kind}"
             )
         return str(name), handler.timeout, handler.signature
+
+
+async def send_with_retries(  # noqa: PLR0913, PLR0917 - the arguments of `Kernel.call`
+    retries: int,
+    send: _Send,
+    to: Address | str,
+    name: str,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    timeout: float,
+    signature: Signature,
+    headers: Headers = None,
+) -> Any:
+    """Send a message to an address or a key, retrying after temporary errors. ``timeout`` covers all attempts."""
+    deadline, _ = inherited(now() + timeout)
+    backoff = Backoff(_SHORTEST_DELAY, _LONGEST_DELAY, rng("retry"))
+    while True:
+        try:
+            return await send(to, name, args, kwargs, max(deadline - now(), 0.001), signature, headers)
+        except CallError as error:
+            if not retries or error.executed != "no" or not isinstance(error, _TEMPORARY):
+                raise
+            delay = backoff.next()
+            if now() + delay >= deadline:
+                raise
+            retries -= 1
+        await asyncio.sleep(delay)
 
 
 def check_ref(ref: Any) -> Ref[Any]:
@@ -292,9 +295,8 @@ class _Proxy:
             exported = (
                 ", ".join(sorted(key for key, entry in self._handlers.items() if entry.kind != "on")) or "nothing"
             )
-            raise AttributeError(
-                f"{self._ref!r} has no exported method {name!r}: its @call and @cast methods are {exported}"
-            )
+            why = why_not_exported(self._ref._cls, name) or f"its @call and @cast methods are {exported}"  # noqa: SLF001 - of this module
+            raise AttributeError(f"{self._ref!r} has no exported method {name!r}: {why}")
         send = self._ref.call if handler.kind == "call" else self._ref.cast
 
         def method(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
 from clusterkit.runtime import now
-from clusterkit.signals import wait_for_signal
+from clusterkit.system.signals import wait_for_signal
 
 logger = logging.getLogger("clusterkit.node")
 
@@ -35,8 +35,9 @@ async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool
     if not tasks:
         return
     _, late = await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
-    for task in late:
-        task.cancel()
+    for process in top:
+        if process.task in late:
+            process.kill()
     if late:
         _, stuck = await asyncio.wait(late, timeout=_KILL_TIMEOUT)
         for task in stuck:

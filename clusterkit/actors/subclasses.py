@@ -3,6 +3,10 @@
 `Node` gains names with each release, and a subclass may already use them, as in ``self.jobs = []``. So an instance of a
 subclass has none of the library's state. It wraps a plain `Node`, its host, and gets from it every attribute that it
 does not define itself. The library uses only the host, and hands the program's own object to actors and jobs.
+
+The rule is that the library calls a subclass's version of the methods in `_OVERRIDABLE`, and of no others. Any other
+override applies only to the program's own calls. A generated class stands between `Node` and the subclass, so
+``issubclass`` and ``super`` work, but ``__bases__`` and ``Node.__subclasses__()`` show that class.
 """
 
 from contextlib import suppress

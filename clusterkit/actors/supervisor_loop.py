@@ -49,7 +49,7 @@ from clusterkit.actors.supervision_events import (
     StopRequested,
     TryAgain,
 )
-from clusterkit.core.foreign_errors import printable
+from clusterkit.core.foreign_errors import add_note, printable
 from clusterkit.errors import ConfigError, NameInUse, NoSuchServer, ServerDown, UsageError
 from clusterkit.kernel.stepper import Stepper
 from clusterkit.kernel.telemetry import ACTOR_RESTART
@@ -379,7 +379,7 @@ class SupervisorLoop:
         error = None
         if effect.failed is not None and self._failed is not None and self._failed.error is not None:
             error = self._failed.error
-            error.add_note(f"supervisor {self.shown} could not start its child {self._failed.child.shown}")
+            add_note(error, f"supervisor {self.shown} could not start its child {self._failed.child.shown}")
         if not self._begun.done():
             self._begun.set_result(error)
 

@@ -1,8 +1,8 @@
 """Starts, finds, suspends and stops the actors of one node."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
 from functools import cached_property
 from math import inf
 from typing import Any, TypeVar
@@ -17,11 +17,15 @@ from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
 from clusterkit.actors.stopping import end_in_time, stop_all
 from clusterkit.actors.subclasses import shown_to_program
+from clusterkit.core.contexts import asynccontextmanager, contextmanager
 from clusterkit.errors import ArgumentError, NoSuchServer, UsageError
 from clusterkit.kernel.address import missing
+from clusterkit.kernel.cancellation import TaskBody
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import Shielded, Tasks, now
+
+logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
 
@@ -94,11 +98,17 @@ class ActorTable:
         """Start an actor. See `Host.spawn`."""
         kernel = self._node.kernel
         node = self._node if type(actor).__module__.startswith(RESERVED) else self._shown_node
-        fill_fields(actor)
+        for field, value in fill_fields(actor).items():
+            if not type(actor).__module__.startswith(RESERVED):
+                logger.warning(
+                    "%s.%s is annotated but has no value, so it starts as %.80r, and hasattr() and getattr() find it. To"
+                    " silence this warning, assign it in __init__. To leave it unset, begin its name with _",
+                    *(type(actor).__qualname__, field, value),
+                )
         process = make(actor, kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end)
         self.processes[process.mailbox.serial] = process
         self._mailboxes.setdefault(type(actor).__name__, {})[process.mailbox.serial] = process.mailbox
-        process.task = self._tasks.spawn(process.run(), process.mailbox.shown)
+        process.task = self._tasks.spawn(TaskBody(process.run(), process.kernel.loop), process.mailbox.shown)
         return process
 
     async def started(self, process: Process) -> Ref[Any]:

@@ -20,6 +20,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from clusterkit.errors import UsageError
+from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.in_context import InContext
 from clusterkit.runtime import Tasks, Threads
 
@@ -65,7 +66,7 @@ async def _run(work: Callable[[], T], shown: str) -> T:
             either: list[asyncio.Future[Any]] = [thread, bridge.asked]
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if bridge.asked.done():
-                await InContext(bridge.context, bridge.serve())
+                await InContext(bridge.context, Observed(bridge.serve()))
         value = thread.result()
         return await value if isawaitable(value) else value
     finally:
@@ -134,8 +135,7 @@ class _Bridge:
             answer.set_result(await value if isawaitable(value) else value)
         except BaseException as error:
             answer.set_exception(error)
-            task = asyncio.current_task()
-            if not isinstance(error, Exception) and (task is None or task.cancelling()):
+            if not isinstance(error, Exception) and is_cancelled(error):
                 raise
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ Read `clusterkit.admin.server`, `clusterkit.admin.client` and `clusterkit.admin.
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.admin.client import Client as Client

@@ -5,12 +5,13 @@ programs outside the cluster.
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, Self
 
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration, check_type, to_seconds
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NodeId
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NoSuchMethod, RemoteError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import LinkUp
@@ -36,6 +37,7 @@ class AdminClient:
     too, which may be issued for any name or for none.
     """
 
+    @hides_variables
     def __init__(
         self,
         host: str,

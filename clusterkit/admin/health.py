@@ -27,6 +27,7 @@ _MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
 _ALL = 3.0  # seconds for a request that makes the node ask all members
 _PART = 0.6  # but at most this fraction of the remaining time
 _ELECTION = 0.1  # seconds in which a partition usually gets its leader
+_UNDRAINED = 30.0  # seconds after which a row of an outbox is reported
 _MAX_NAMED = 8  # members listed per version
 _CONCURRENCY = 100  # members asked concurrently; a node allows 128 pending calls per client
 
@@ -82,13 +83,40 @@ async def ask_status(
 
 async def _jobs(session: Session, threshold: float) -> Fields | None:
     """Return the row about background jobs, or None if there are none. If the store is silent, its own row says so."""
-    try:
-        counts = (await until(now() + min(_ALL, session.left * _PART), session.call_newer("jobs", "counts")))["jobs"]
-    except Exception:  # noqa: BLE001 - also a ring of an older release
-        return None
-    problems = [_problem("", "") | problem | {"harmless": True} for problem in job_problems(counts, threshold)]
+
+    async def ask(field: str, *request: Any) -> list[Fields]:
+        try:
+            return list((await until(deadline, session.call_newer(*request)))[field])
+        except Exception:  # noqa: BLE001 - also a ring of an older release
+            return []
+
+    deadline = now() + min(_ALL, session.left * _PART)
+    counts, outboxes = await asyncio.gather(ask("jobs", "jobs", "counts"), ask("outboxes", "job_waits", "outboxes", {}))
+    found = job_problems(counts, threshold) + outbox_problems(outboxes, min(threshold, _UNDRAINED))
+    problems = [_problem("", "") | problem | {"harmless": True} for problem in found]
     text = ", ".join(f"{sum(row[state] for row in counts)} {state}" for state in ("running", "waiting", "failed"))
-    return _row("jobs", "warn" if problems else "ok", text, problems) if counts else None
+    return _row("jobs", "warn" if problems else "ok", text, problems) if counts or problems else None
+
+
+def outbox_problems(outboxes: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
+    """List the outboxes that lack a worker or cannot be read, and those whose oldest row is ``threshold`` seconds old."""
+    problems = []
+    for row in outboxes:
+        if row["error"]:
+            why = row["error"]
+        elif not row["has_worker"]:
+            command = "clusterkit jobs work" if row["name"] == "database" else "manage.py clusterkit_worker"
+            why = f"no member drains it: start a worker of this release, as with `{command}`"
+        elif row["oldest_age"] >= threshold:
+            why = "the workers have not taken it: their log says why, unless they are all of release 0.3.0 or earlier"
+        else:
+            continue
+        what = "committed jobs may be waiting"
+        if row["waiting"] is not None:
+            oldest = f"the oldest (row {row['oldest_id']}) for {span(row['oldest_age'])}"
+            what = f"{counted(row['waiting'], 'job')} committed but not in the queue, {oldest}"
+        problems.append({"node": f"outbox {row['name']}", "what": what, "why": why})
+    return problems
 
 
 def job_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
@@ -102,6 +130,9 @@ def job_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, A
         elif row.get("unfit") and row["workers"]:
             what = f"{counted(row['unfit'], 'job')} waiting for a worker that the arguments fit"
             why = "start a worker with the version of the function that they were enqueued for"
+        elif unserved := row.get("unserved"):
+            what = f"jobs waiting for a worker of the queue {' and '.join(unserved)}"
+            why = f"start `clusterkit jobs work` with its module and --queue={unserved[0]}"
         elif row["waiting"] and not row["workers"]:
             what, why = f"{what} for a worker", "no member runs it: start `clusterkit jobs work` with its module"
         elif row["waiting"] and row["oldest_age"] >= threshold:

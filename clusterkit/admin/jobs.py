@@ -6,16 +6,26 @@ command        options                                     answer
 ``counts``                                                 ``jobs``: for each name, the fields of `JobCounts`
 ``list``       ``name``, ``state``, ``after``, ``limit``   ``jobs``: fields of `JobInfo` without large ones; ``more``
 ``show``       ``id``                                      ``job``: all fields of `JobInfo`; ``steps``; ``more``
-``retry``      ``id``, or ``name`` and ``state``           ``changed``: the number of jobs
-``cancel``     the same                                    the same
+``retry``      ``id``, or ``name`` and ``state``           ``changed``: the number of jobs; ``skipped``, if any were
+``cancel``     the same                                    ``changed``
 ``purge``      the same                                    the same
 ``pause``      ``name``                                    ``changed``: 1, or 0 if it was paused already
 ``resume``     ``name``                                    the same
-``schedules``                                              ``schedules``: the fields of each `ScheduleInfo`
+``send``       ``id``, ``name``, ``value``, ``value_id``   ``changed``: 1, or 0 for a repetition; ``awaited_values``
+``outboxes``                                               ``outboxes``: those that have rows or cannot be read
 =============  ==========================================  ==========================================================
 
+`clusterkit.admin.schedules` has the commands for schedules.
+
 With ``after`` (at first ""), a change of many jobs handles only one batch, and ``next`` is the ``after`` of the next one, or
-None at the end. The request ``job_queue`` is the same as ``jobs``, but only members that know all of this answer it.
+None at the end. ``skipped`` counts the children that were not retried, because a parent has handled their failure.
+
+An outbox has a ``name``, ``has_worker``, the number of rows as ``waiting`` (None if that is unknown), ``oldest_id``,
+``oldest_age``, and the ``error`` that reading it or its oldest row has met.
+
+The requests ``job_queue`` and ``job_waits`` are the same as ``jobs``, but earlier members do not answer them. Those that know
+the first can pause jobs and change them in batches. Those that know the second can also send values, skip children and
+save schedules.
 
 Times are Unix times, and each answer has the node's own as ``at``. A cluster without jobs answers without loading them.
 """
@@ -24,15 +34,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, cast
+from math import inf
+from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.host import Host
 from clusterkit.admin.arguments import checked_count, checked_text, show
 from clusterkit.admin.replies import JobsReply
+from clusterkit.admin.schedules import SCHEDULE_COMMANDS, answer_schedules
 from clusterkit.admin.views import AdminNode
 from clusterkit.errors import ConfigError, UnknownJob, UnsupportedPayload
 from clusterkit.jobs.capability import LazyJobs
-from clusterkit.jobs.constants import STORE
+from clusterkit.jobs.model.constants import STORE
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.stores import Stores
 from clusterkit.wire.payload import encode
@@ -44,12 +56,15 @@ _EMPTY: dict[str, JobsReply] = {
     "counts": {"jobs": []},
     "list": {"jobs": [], "more": False},
     "show": {},
+    "send": {},
     "retry": {"changed": 0},
     "cancel": {"changed": 0},
     "purge": {"changed": 0},
     "schedules": {"schedules": []},
+    "outboxes": {"outboxes": []},
 }
-_COMMANDS = (*_EMPTY, "pause", "resume")
+_COMMANDS = (*_EMPTY, "pause", "resume", "schedule", "unschedule")
+_OPTIONS = ("id", "name", "state", "after", "limit", "value", "value_id", "prefix", "changes")
 _BATCH_TIME = 0.3  # seconds after which a request changes no more jobs
 _MAX_STEPS, _MAX_CHILDREN = 100, 10  # that are shown of one job, and of one step
 _LARGE = ("args", "kwargs", "result", "traceback")
@@ -61,9 +76,9 @@ async def answer_jobs(node: AdminNode, command: str, options: dict[str, Any]) ->
     """Answer one request. Raises `ConfigError`, `UnknownJob` and `NoQuorum`."""
     if checked_text(command, "command") not in _COMMANDS:
         raise ConfigError(f"command is {show(command)}: it must be one of {', '.join(_COMMANDS)}")
-    if not isinstance(options, dict) or not set(options) <= {"id", "name", "state", "after", "limit"}:
-        raise ConfigError(f"options is {show(options)}: it must be a map of id, name, state, after and limit")
-    if command == "show" or "id" in options:
+    if not isinstance(options, dict) or not set(options) <= set(_OPTIONS):
+        raise ConfigError(f"options is {show(options)}: it must be a map of {', '.join(_OPTIONS)}")
+    if command in ("show", "send") or "id" in options:
         checked_text(options.get("id"), "id")
     lazy = LazyJobs.of(node)
     if lazy.used is None and command in _EMPTY and not await _has_records(node.store):
@@ -82,31 +97,45 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
     name, state = options.get("name"), options.get("state")
     if command == "counts":
         return {"jobs": list(map(_fields, await jobs.counts()))}
-    if command == "schedules":
-        return {"schedules": list(map(_fields, await jobs.schedules()))}
+    if command in SCHEDULE_COMMANDS:
+        return await answer_schedules(jobs, command, options, room)
+    if command == "outboxes":
+        return {"outboxes": await jobs._drainer.reports()}  # noqa: SLF001 - hidden from programs
     if command == "list":
         return await _list(jobs, options, room)
     if command == "show":
         return await _show(jobs, options["id"], room)
     if command in ("pause", "resume"):
         return {"changed": int(await (jobs.pause if command == "pause" else jobs.resume)(checked_text(name, "name")))}
+    if command == "send":
+        return await _send(jobs, checked_text(name, "name"), options)
     if "id" in options:
         handle = jobs.handle(options["id"])
         return {
             "changed": int(await {"retry": handle.retry, "cancel": handle.cancel, "purge": handle.purge}[command]())
         }
+    return await _change_many(jobs, command, name, state, options)
+
+
+async def _send(jobs: "Jobs", name: str, options: dict[str, Any]) -> JobsReply:
+    handle = jobs.handle(options["id"])
+    awaited = (await handle.info()).awaited_values
+    is_new = await handle.send(name, options.get("value"), id=options.get("value_id"))
+    return {"changed": int(is_new), "awaited_values": [*awaited]}
+
+
+async def _change_many(jobs: "Jobs", command: Any, name: Any, state: Any, options: dict[str, Any]) -> JobsReply:
     if command == "retry" and state not in (None, "failed"):
         raise ConfigError(f"state is {show(state)}: only failed jobs are retried together; give an id for others")
-    if "after" in options:
-        changed, until = 0, now() + _BATCH_TIME
-        after: str | None = checked_text(options["after"] or "", "after")
-        while after is not None and now() < until:
-            number, after = await jobs.change_some(cast("Any", command), name, state, after)
-            changed += number
-        return {"changed": changed, "next": after}
-    if command == "retry":
-        return {"changed": await jobs.retry_all(name)}
-    return {"changed": await (jobs.cancel_all if command == "cancel" else jobs.purge)(name, state=state)}
+    changed, skipped, until = 0, 0, now() + _BATCH_TIME if "after" in options else inf
+    after: str | None = checked_text(options.get("after") or "", "after")
+    while after is not None and now() < until:
+        batch = await jobs._change_batch(command, name, state, after)  # noqa: SLF001 - hidden from programs
+        changed, skipped, after = changed + batch.changed, skipped + batch.skipped, batch.after
+    reply: JobsReply = {"changed": changed, "next": after} if "after" in options else {"changed": changed}
+    if skipped:
+        reply["skipped"] = skipped
+    return reply
 
 
 async def _show(jobs: "Jobs", job_id: str, room: int) -> JobsReply:
@@ -119,6 +148,8 @@ async def _show(jobs: "Jobs", job_id: str, room: int) -> JobsReply:
             "at": step.at.timestamp(),
             "until": step.until and step.until.timestamp(),
             "result": _limited(step.result, room // _MAX_STEPS // 4),
+            "has_result": step.has_result,
+            "error": step.error,
             "job": step.job,
             "counts": dict(Counter(step.children.values())),
             "children": dict(sorted(step.children.items(), key=_by_urgency)[:_MAX_CHILDREN]),
@@ -168,8 +199,15 @@ def measure_jobs(node: Host) -> Iterator[Iterable[Any]]:
     queues, attempts = jobs.measure()
     for queue in queues:
         yield from (("clusterkit_jobs", queue.name, state, getattr(queue, state)) for state in _COUNTED)
+        if queue.expired:
+            yield "clusterkit_jobs", queue.name, "expired", queue.expired
         yield "clusterkit_jobs_oldest_waiting_seconds", queue.name, queue.oldest_age
         yield "clusterkit_jobs_workers", queue.name, len(queue.workers)
+    expired = {**dict.fromkeys(attempts, 0), **jobs.count_expired()}  # `rate` misses the first rise of a new series
+    yield from (("clusterkit_jobs_expired_total", *counted) for counted in expired.items())
     for name, stats in attempts.items():
         yield from (("clusterkit_job_attempts_total", name, *counted) for counted in stats.outcomes.items())
         yield "clusterkit_job_duration_seconds", name, [*stats.buckets, stats.seconds]
+        for task, own in stats.tasks.items():
+            yield from (("clusterkit_task_attempts_total", name, task, *counted) for counted in own.outcomes.items())
+            yield "clusterkit_task_duration_seconds", name, task, [*own.buckets, own.seconds]

@@ -85,7 +85,7 @@ class Metrics:
         self.begin()
         samples: dict[str, list[Sample]] = {metric.name: [] for metric in METRICS}
         for name, *sample in self._read():
-            samples[name].append(sample)
+            samples.setdefault(name, []).append(sample)  # also those of `TASK_METRICS`
         return samples
 
     def _read(self) -> Iterator[Iterable[Any]]:

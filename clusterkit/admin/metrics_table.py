@@ -6,7 +6,7 @@ Label values come from a fixed list or from the names of classes, handlers and m
 
 from typing import Final, Literal, NamedTuple
 
-from clusterkit.jobs.constants import DURATIONS
+from clusterkit.jobs.model.constants import DURATIONS
 
 BUCKETS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """The upper bounds of the histogram, in seconds."""
@@ -85,6 +85,7 @@ METRICS: Final = (
     Metric("clusterkit_jobs", "gauge", "Stored jobs in each state. One member reports them.", ("name", "state")),
     Metric("clusterkit_jobs_oldest_waiting_seconds", "gauge", "Time that the oldest due job has waited.", ("name",)),
     Metric("clusterkit_jobs_workers", "gauge", "Members that run jobs of this name.", ("name",)),
+    Metric("clusterkit_jobs_expired_total", "counter", "Jobs that this node dropped as too late.", ("name",)),
     Metric("clusterkit_job_attempts_total", "counter", "Attempts that ended on this node.", ("name", "outcome")),
     Metric("clusterkit_job_duration_seconds", "histogram", "Duration of attempts on this node.", ("name",), DURATIONS),
     # stores; these are absent on a node that takes no part in any store
@@ -117,3 +118,20 @@ METRICS: Final = (
         ("operation", "outcome"),
     ),
 )
+
+TASK_METRICS: Final = (
+    Metric(
+        "clusterkit_task_attempts_total",
+        "counter",
+        "Attempts of Django tasks that ended on this node.",
+        ("name", "task", "outcome"),
+    ),
+    Metric(
+        "clusterkit_task_duration_seconds",
+        "histogram",
+        "Duration of the attempts of Django tasks on this node.",
+        ("name", "task"),
+        DURATIONS,
+    ),
+)
+"""The metrics that are exported only once a Django task has run."""

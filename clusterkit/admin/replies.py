@@ -226,15 +226,19 @@ class WatchPage(TypedDict):
 
 
 class JobsReply(TypedDict, total=False):
-    """The reply to ``jobs`` and ``job_queue``. The table in `clusterkit.admin.jobs` has the keys of each command."""
+    """The reply to ``jobs``, ``job_queue`` and ``job_waits``. `clusterkit.admin.jobs` has the keys of each command."""
 
     at: float
     jobs: list[dict[str, Any]]
     schedules: list[dict[str, Any]]
+    outboxes: list[dict[str, Any]]
     job: dict[str, Any]
     steps: list[dict[str, Any]]
     more: bool
     changed: int
+    skipped: int
+    awaited_values: list[str]
+    warning: str | None
     next: str | None
 
 
@@ -306,7 +310,9 @@ class Call(Protocol):
     @overload
     async def __call__(self, command: Literal["invalidate"], /, *args: Any, **options: Any) -> InvalidationReport: ...
     @overload
-    async def __call__(self, command: Literal["jobs", "job_queue"], /, *args: Any, **options: Any) -> JobsReply: ...
+    async def __call__(
+        self, command: Literal["jobs", "job_queue", "job_waits"], /, *args: Any, **options: Any
+    ) -> JobsReply: ...
     @overload
     async def __call__(self, command: Literal["actors_by_key"], /, *args: Any, **options: Any) -> ClassReport: ...
     @overload

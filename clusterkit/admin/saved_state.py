@@ -8,10 +8,11 @@ from typing import Any
 
 from clusterkit.admin.replies import SavedState
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.saved_values import SavedMessage, parse
+from clusterkit.keyed.saved_values import parse
 from clusterkit.keyed.snapshot import ActorSnapshot
 from clusterkit.wire.codec import SECRET, Tagged, map_parts
 from clusterkit.wire.payload import encode
+from clusterkit.wire.stored import SavedMessage
 
 
 def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) -> SavedState:

@@ -158,7 +158,8 @@ class LingeringJobs(Row):
         """List them, starting with the one that has been over for longest."""
         jobs = LazyJobs.of(self._node).used
         for job, ended in jobs.lingering().items() if jobs else ():
-            what = f"{job.name} ({job.id}) still runs {span(now() - ended)} after its timeout or cancellation"
+            name = f"{job.name} {job.task}".rstrip()
+            what = f"{name} ({job.id}) still runs {span(now() - ended)} after its timeout or cancellation"
             why = "it holds a slot until it returns; @job(process=True) would stop it"
             yield Problem(what, why, harmless=True, command=("jobs", "show", *positional(job.id)))
 

@@ -18,6 +18,7 @@ from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.limits import check_key
 from clusterkit.store.replication.recovery import RecoveryPlan
+from clusterkit.store.ring import RingBackend
 from clusterkit.store.store import Store
 from clusterkit.store.stores import Stores
 from clusterkit.store.table import Item
@@ -31,6 +32,7 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "watch": ("prefix", "watch", "wait"),
     "status": (),
     "names": (),
+    "create": (),
     "plan": (),
     "recover": ("partitions", "members", "replicas"),
     "acknowledge": (),
@@ -61,7 +63,7 @@ class StoreCommands:
         if unknown := options.keys() - {*known, "copies"}:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
         given = {option: options.get(option) for option in known}
-        if command in ("status", "plan", "recover", "acknowledge"):
+        if command in ("status", "create", "plan", "recover", "acknowledge"):
             return await self._operate(command, given, timeout)
         if command in backups.OPTIONS:
             return cast("Answer", await getattr(self._backups, command)(**given))
@@ -77,6 +79,9 @@ class StoreCommands:
             status = await self._stores.status()
             losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
             return {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
+        if command == "create":
+            backend = self._stores.backend
+            return {"created": isinstance(backend, RingBackend) and await backend.create(timeout)}
         if command == "plan":
             return asdict(await self._stores.recovery_plan())
         if command == "acknowledge":

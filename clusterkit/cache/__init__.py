@@ -5,7 +5,7 @@ Read `clusterkit.cache.group`, `clusterkit.cache.server` and `clusterkit.cache.l
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.cache.group import CacheGroup as CacheGroup

@@ -32,10 +32,10 @@ from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key
 from clusterkit.core.checks import Duration, check_seconds, to_seconds
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import ConfigError, LoadFailed, NoSuchServer, UnknownKey, UsageError
+from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.exceptions import unpack_exception
 from clusterkit.kernel.turns import AMBIENT, inherited
-from clusterkit.moved import former_arguments
 from clusterkit.runtime import now, until, wait_for_event
 from clusterkit.wire.payload import PayloadError
 

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any, NamedTuple, TypeVar
 
-from clusterkit.actors.dispatch import is_cancelled
 from clusterkit.cache.invalidations import Invalidation
 from clusterkit.cache.results import Source
 from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
 from clusterkit.core.checks import Duration, check_count, check_seconds
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import LoadFailed, NoSuchServer, UnknownKey, UnsupportedPayload
+from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.exceptions import pack_exception
 from clusterkit.runtime import Tasks, Threads, now
 
@@ -239,12 +239,12 @@ class Loads:
         async with Slot(self._free, self._threads):
             began = self._store.log.seq
             try:
-                entry = self._checked(key, await self._ask_source(key))
+                entry = self._checked(key, await Observed(self._ask_source(key)))
             except (KeyError, UnknownKey) as error:
                 self.counts.unknown += 1
                 entry, cause = missing(_packed_cause(error)), error
             except BaseException as error:  # even a loader's `SystemExit` must not stop the node
-                if not isinstance(error, Exception) and (is_cancelled() or isinstance(error, KeyboardInterrupt)):
+                if not isinstance(error, Exception) and (is_cancelled(error) or isinstance(error, KeyboardInterrupt)):
                     raise
                 return self._failed(key, error)
         self._store.keep(key, entry, began, now(), max_age=max_age)

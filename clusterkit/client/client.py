@@ -17,10 +17,11 @@ from clusterkit.client.topics import ClientTopics
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.gossip.discovery import Seeds
-from clusterkit.jobs.constants import STORE
-from clusterkit.jobs.queue import JobQueue
+from clusterkit.jobs.model.constants import STORE
+from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.keyed.actors import Actors
 from clusterkit.locks.lock import Lock
 from clusterkit.locks.once import Job
@@ -84,7 +85,8 @@ class ClusterClient:
             self._has_begun = False
             raise
         stores = ClientStores(connector)
-        jobs = JobQueue(stores(STORE), max_value=stores.max_value, ask=partial(connector.request, "jobs.ask"))
+        ask = partial(connector.request, "jobs.ask")
+        jobs = JobQueue(stores(STORE), max_value=stores.max_value, ask=ask, group=lambda: connector.hello.ring)
         self._opened = _Parts(
             kernel, stores, ClientTopics(connector), ClientLocks(connector), ClientActors(kernel, stores), jobs
         )
@@ -191,11 +193,20 @@ class ClusterClient:
         """Run a block in one process at a time, as `Node.elected` does."""
         return self._parts.locks.elected(name)
 
-    async def once(self, name: str, job: Job, *, timeout: Duration | None = None, wait: Duration | None = None) -> bool:
+    async def once(
+        self,
+        name: str,
+        job: Job,
+        *,
+        timeout: Duration | None = None,
+        wait: Duration | None = None,
+        thread: bool | None = None,
+    ) -> bool:
         """Run a job once in the whole cluster, as `Node.once` does."""
-        return await self._parts.locks.once(name, job, timeout=timeout, wait=wait)
+        return await self._parts.locks.once(name, job, timeout=timeout, wait=wait, thread=thread)
 
 
+@hides_variables
 def connect(
     target: str | Iterable[str],
     *,
@@ -226,6 +237,7 @@ def connect(
     return client
 
 
+@hides_variables
 def new_client(
     target: str | Iterable[str], *, tls: TLS | None = None, network: Network | None = None, **settings: Any
 ) -> ClusterClient:

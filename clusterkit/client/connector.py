@@ -18,7 +18,7 @@ from typing import Any
 
 from clusterkit.client.connection import Connection
 from clusterkit.client.protocol import DEDUPLICATED, HARMLESS, Hello
-from clusterkit.client.target import Target, check_database, unreachable
+from clusterkit.client.target import Target, unreachable
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import (
     CallError,
@@ -35,7 +35,7 @@ from clusterkit.errors import (
 )
 from clusterkit.hooks import Headers
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.turns import inherited
+from clusterkit.kernel.turns import TIME_WAS_UP, inherited
 from clusterkit.runtime import Tasks, in_thread, now, until
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.transport.base import Network
@@ -184,8 +184,7 @@ class Connector:
             host, port, ring=ring, keys=keys, network=self._network, config=config, tasks=self.tasks
         )
         try:
-            if self._target.database is not None:
-                await check_database(self._target.database, connection, config)
+            await self._target.check_member(connection, config)
         except BaseException:
             connection.abort()
             raise
@@ -267,6 +266,7 @@ class Connector:
         headers: Headers = None,
     ) -> Any:
         may_repeat, is_in_doubt = operation in HARMLESS or operation in DEDUPLICATED, False
+        is_late = deadline <= now()
         try:
             while True:
                 connection = await self.current(deadline)
@@ -284,7 +284,7 @@ class Connector:
                     continue
                 if isinstance(reply.error, LinkFull) and operation in HARMLESS and now() < deadline:
                     continue  # the member had no room for the reply
-                self._avoid_if_cut_off(connection, reply.error)
+                self._avoid_if_cut_off(connection, None if is_late else reply.error)
                 return reply.result()
         except WrongDatabase as error:
             if is_in_doubt:
@@ -293,6 +293,8 @@ class Connector:
         except (CallError, NoQuorum, StoreError) as error:
             if is_in_doubt:
                 error.executed = "maybe"
+            if is_late and isinstance(error, TimeoutError | NodeDown):
+                error.args = (f"the deadline passed before {operation!r} was sent: {TIME_WAS_UP}",)
             raise
 
     def _avoid_if_cut_off(self, connection: Connection, error: Exception | None) -> None:

@@ -1,4 +1,4 @@
-"""The definitions that a client and a gateway share. docs/reference/wire.md, "The gateway", lists the operations."""
+"""The definitions that a client and a gateway share. docs/contributing/wire.md, "The gateway", lists the operations."""
 
 from typing import Final, NamedTuple
 

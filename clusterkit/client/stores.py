@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 from clusterkit.client.connector import Connector
 from clusterkit.client.feed import StreamPoller
 from clusterkit.client.protocol import STATUS
+from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import CallError, MessageTooLarge, NoQuorum
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.backup.archive import Block, unpack_block

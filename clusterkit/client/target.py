@@ -26,11 +26,10 @@ from clusterkit.store.limits import pack
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import USUAL_COPIES, partition_of, slot_of
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.dialect import lasting_part
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.records import REMOVE, WRITE, Record
 from clusterkit.store.sql.secret import read_secret
-from clusterkit.store.sql.url import DatabaseUrl, PostgresUrl, SqliteUrl, find_url, parse_url
+from clusterkit.store.sql.url import VARIABLE, DatabaseUrl, PostgresUrl, SqliteUrl, find_url, parse_url
 from clusterkit.transport.racing import Address
 from clusterkit.wire.proof import prepare_cookies
 
@@ -73,6 +72,8 @@ def report_member_variables() -> None:
 class Target:
     """The arguments of `connect`, completed from the environment. Raises `ConfigError` for invalid ones."""
 
+    has_database_of_variable = False
+
     def __init__(
         self,
         target: str | Iterable[str],
@@ -92,6 +93,7 @@ class Target:
         variables = self.variables = Variables(os.environ)
         self.config = read_config(variables.file, os.environ, {}, base=config or Config(), defaults={})
         self.database = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
+        self.has_database_of_variable = database is None and variables.origin("DATABASE") == VARIABLE
         if is_group:
             self.group, self._seeds = check_name(str(target), "group"), _group_seeds(seeds, variables)
             if variables.get("RING") != self.group:
@@ -152,6 +154,21 @@ class Target:
             return await recorded_members(self.database, self.group, self.config)
         return Recorded([], None)
 
+    async def check_member(self, connection: Connection, config: Config) -> None:
+        """Raise `WrongDatabase` if the client names a database that a member does not use.
+
+        A variable that names a missing SQLite file was meant for a server in another folder or container, and proves nothing.
+        """
+        if self.database is None:
+            return
+        if self.has_database_of_variable and await _is_missing(self.database):
+            warn_once(
+                f"{VARIABLE} names {self.database}, which does not exist, so this client does not check which database"
+                ' its members use. Give it the absolute path of their file, or database="" to silence this warning'
+            )
+        else:
+            await check_database(self.database, connection, config)
+
     async def has_local_members(self) -> bool:
         """Return whether a member runs on this machine, even one that is starting, stopping or too busy to answer."""
         return bool(self.group) and await in_thread(partial(held_slots, self.group)) > 0
@@ -199,10 +216,10 @@ async def recorded_members(url: DatabaseUrl, ring: str, config: Config) -> Recor
     if await _is_missing(url):
         return Recorded([], None)
     async with aclosing(await open_database(url, config)) as database:
+        await database.roster.settle_identity(ring)
         records = await database.roster.refresh()
     me = Record.of_this_process(ring, "client", "")
-    wanted = ring, lasting_part(database.identity)  # a copy of a database has the records of the original
-    members = (record for record in records if (record.ring, record.database) == wanted)
+    members = (record for record in records if record.ring == ring)
     addresses = [str(record.node) for record in members if me.can_dial(record) and not me.has_seen_exit(record)]
     if addresses and isinstance(url, SqliteUrl):
         return Recorded(addresses, await in_thread(partial(read_secret, url, None)))

@@ -5,7 +5,7 @@ Read `clusterkit.clocks.vector`, `clusterkit.clocks.dotted` and `clusterkit.cloc
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.clocks.dotted import DottedVersionVectorSet as DottedVersionVectorSet

@@ -6,6 +6,8 @@ management commands and task processes leave it alone. Each back end says what s
 A process that has evidence that no member is running becomes the first one, so that a command also works while the site is
 down. Silence is no such evidence: the members may be unreachable, and a ring of its own would swallow the command's writes.
 A web worker needs no evidence, because it is about to become a member anyway.
+
+While `clusterkit.web.lifespan` has a node in the group, that is the member, whatever the role: see `clusterkit.sync.hosted`.
 """
 
 import asyncio
@@ -14,11 +16,12 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, TypeAlias, TypeVar, Unpack, get_args
+from typing import Any, Literal, TypeAlias, TypeVar, Unpack, cast, get_args
 
+from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import report_member_variables
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError
-from clusterkit.forks import give_up_in_children, notice_fork
 from clusterkit.node import Node
 from clusterkit.runtime import in_thread, machine_time
 from clusterkit.store.names import check_store
@@ -26,8 +29,11 @@ from clusterkit.store.sql.direct import Mode
 from clusterkit.store.store import Store
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
-from clusterkit.sync.shared import Settings, SharedNode
+from clusterkit.sync.groups import groups
+from clusterkit.sync.hosted import Detached, Hosted
+from clusterkit.sync.shared import Moved, Settings, SharedNode
 from clusterkit.sync.source import Cluster
+from clusterkit.system.forks import give_up_in_children, notice_fork
 
 T = TypeVar("T")
 Role: TypeAlias = Literal["auto", "member", "client"]
@@ -62,15 +68,19 @@ class Access:
     """One back end's way to a group. It opens nothing before its first use, and may be used from any thread.
 
     CLUSTERKIT_ROLE overrides ``role``, because all processes of a project usually share their settings. ``may_serve``
-    says whether this process is a web worker, even if it has not served yet.
+    says whether this process is a web worker, even if it has not served yet. ``may_block_loop`` is for a back end that
+    calls `run`.
     """
 
+    @hides_variables
     def __init__(
         self,
         group: str,
         role: Role | None,
         may_serve: Callable[[], bool],
         serving: Serving | None = None,
+        *,
+        may_block_loop: bool = False,
         **settings: Unpack[Settings],
     ) -> None:
         variable = os.environ.get("CLUSTERKIT_ROLE", "").strip() or None
@@ -83,7 +93,7 @@ class Access:
             report_member_variables()
         self._may_serve = may_serve
         self._group = group
-        self._share = partial(SharedNode, group, **settings)
+        self._share = partial(SharedNode, group, may_block_loop=may_block_loop, **settings)
         self._shared: SharedNode | None = self._share()
         self._join_failure = ""
         self.give_up()
@@ -91,13 +101,29 @@ class Access:
 
     def give_up(self) -> None:
         """Start without a node, as a forked child does."""
-        self.node: Node | None = None
+        self.node: Node | Detached | None = None
         """The node that was used last, which may have closed since. Call `notice_fork` before using it."""
         self._next_join = 0.0
 
     async def cluster(self) -> Cluster:
         """Return the node or the client of this process. On the background loop only."""
+        while True:
+            with suppress(Moved):
+                return await self._cluster()
+
+    @property
+    def hosted(self) -> Hosted | None:
+        """The member of a web application in this process, if there is one."""
+        return groups.host(self._group)
+
+    def has_replaced(self, cluster: Cluster) -> bool:
+        """Return whether a web application's member has taken the place of a node or client."""
+        return (hosted := self.hosted) is not None and hosted.client.opened is not cluster
+
+    async def _cluster(self) -> Cluster:
         shared = self._shared = self._shared or self._share()
+        if (hosted := self.hosted) is not None:
+            return await hosted.client.get()
         if self._role == "client":
             return await shared.client()
         if self._role == "member" or self.serving.has_begun:
@@ -108,13 +134,21 @@ class Access:
         """Await ``work`` with the node or the client. On the background loop only."""
         cluster = await self.cluster()
         self.node = cluster if isinstance(cluster, Node) else None
-        if self.node is not None or self._role == "client":
+        if self.node is not None or self._role == "client" or self.hosted is not None:
             return await work(cluster)
         watching = loop.spawn(self._replace_stopped_members(), "watch")
         try:
             return await work(cluster)
         finally:
             watching.cancel()
+
+    async def apply_to_data(self, work: Callable[[Cluster], Awaitable[T]]) -> T:
+        """Do what `apply` does, for work that only reads and writes stores and jobs, and watches nothing."""
+        if (hosted := self.hosted) is None:
+            return await self.apply(work)
+        storage = await hosted.storage()
+        self.node = None if isinstance(storage, ClusterClient) else storage
+        return await work(cast("Cluster", storage))
 
     async def _replace_stopped_members(self) -> None:
         """Become a member if the last one stops during a request of the client, which then fails over to this process."""
@@ -146,8 +180,10 @@ class Access:
         self._join_failure = str(error)
 
     def run(self, work: Callable[[Cluster], Awaitable[T]]) -> T:
-        """Block until `apply` has ended. Like a Redis client, it may also block a running event loop."""
-        return loop.run(self.apply(work), may_block_loop=True)
+        """Block until `apply_to_data` has ended. Like a Redis client, it may also block a running event loop."""
+        if (hosted := self.hosted) is not None:
+            hosted.check_may_block()
+        return loop.run(self.apply_to_data(work), may_block_loop=True)
 
     async def arun(self, work: Callable[[Cluster], Awaitable[T]]) -> T:
         """Await `apply` from any event loop."""
@@ -186,4 +222,4 @@ class StoreAccess:
         notice_fork()
         if not self._mode.synced and direct_store(self.access.node, self.name, self._mode) is not None:
             return await in_thread(partial(self.run, work))
-        return await self.access.arun(lambda cluster: work(cluster.store(self.name)))
+        return await loop.arun(self.access.apply_to_data(lambda cluster: work(cluster.store(self.name))))

@@ -19,6 +19,7 @@ from clusterkit.runtime import entropy, now
 from clusterkit.sync import loop
 from clusterkit.sync.source import Cluster
 from clusterkit.topics.delivery import Sent
+from clusterkit.topics.names import BACK_END
 from clusterkit.topics.subscription import Subscription
 
 logger = logging.getLogger("clusterkit.contrib")
@@ -112,23 +113,27 @@ class Listener:
     async def _keep_listening(self) -> None:
         has_failed = False
         while True:
+            cluster = None
             try:
-                await self._listen(await self._access.cluster())
+                await self._listen(cluster := await self._access.cluster())
                 has_failed = False
             except UsageError as error:  # the node is closed, as at the exit of the process
-                self._current = None
-                self._settle(error)
-                return
+                if cluster is None or not self._access.has_replaced(cluster):
+                    self._current = None
+                    self._settle(error)
+                    return
             except ClusterError as error:
                 if not has_failed:
                     logger.warning("cannot listen to %s, and will keep trying: %s", self._topic, error)
                 has_failed = True
                 self._settle(error)
             self._current = None
-            await asyncio.sleep(_RETRY)
+            if cluster is None or not self._access.has_replaced(cluster):
+                await asyncio.sleep(_RETRY)
 
     async def _listen(self, cluster: Cluster) -> None:
-        async with cluster.topic(self._topic).subscribe(limit=_QUEUE_LIMIT) as messages:
+        name = None if self._access.hosted is None else BACK_END
+        async with cluster.topic(self._topic).subscribe(name=name, limit=_QUEUE_LIMIT) as messages:
             self._current = cluster, messages
             self._on_gap()
             self._settle(None)

@@ -2,26 +2,32 @@
 
 import logging
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
-from django.core.signals import request_finished, request_started
+from django.core.signals import request_finished, request_started, setting_changed
 from django.urls import get_urlconf
 
 from clusterkit.contrib.access import Access, Role, Serving
 from clusterkit.errors import ConfigError
+from clusterkit.runtime import machine_time
 from clusterkit.sync.django_settings import configured_backends
 from clusterkit.sync.servers import runs_web_server
 
 logger = logging.getLogger("clusterkit.contrib")
+
+_REREAD = 1.0  # seconds after which the settings are read again
 
 _serving = Serving()
 _joining: dict[tuple[str, Role | None], Access | None] = {}  # by group and role; None if the settings are invalid
 _accesses: list[tuple[str, dict[str, Any], Access]] = []
 
 
-def django_access(group: str, role: Role | None, settings: Mapping[str, Any]) -> Access:
+def django_access(
+    group: str, role: Role | None, settings: Mapping[str, Any], *, may_block_loop: bool = False
+) -> Access:
     """Return the access of a back end that becomes a member when its process handles a request."""
-    return Access(group, role, runs_web_server, _serving, **settings)
+    return Access(group, role, runs_web_server, _serving, may_block_loop=may_block_loop, **settings)
 
 
 def shared_access(group: str, options: dict[str, Any]) -> Access:
@@ -30,16 +36,24 @@ def shared_access(group: str, options: dict[str, Any]) -> Access:
         if (known_group, known_options) == (group, options):
             return access
     settings = dict(options)
-    access = django_access(group, settings.pop("role", None), settings)
+    access = django_access(group, settings.pop("role", None), settings, may_block_loop=True)
     _accesses.append((group, options, access))
     return access
 
 
 def _join_groups(**_: Any) -> None:
     """Begin to join the groups in the settings, so that this worker holds its share of the data even if it uses none."""
-    for path, group, options in configured_backends():
+    for access in _groups(machine_time() // _REREAD):
+        access.join_soon()
+
+
+@lru_cache(1)
+def _groups(_period: float) -> list[Access]:
+    """Return an access for each group in the settings. Reading those for each request would take a twentieth of a quick one."""
+    accesses = {}
+    for path, group, role in [(path, group, options.get("role")) for path, group, options in configured_backends()]:
         if path.startswith("clusterkit.contrib.") and isinstance(group, str):
-            key = group, options.get("role")
+            key = group, role
             if key not in _joining:
                 try:
                     _joining[key] = django_access(*key, {})
@@ -47,11 +61,13 @@ def _join_groups(**_: Any) -> None:
                     logger.warning("this worker cannot join the group %r: %s", group, error)
                     _joining[key] = None
             if (access := _joining[key]) is not None:
-                access.join_soon()
+                accesses[key] = access
+    return [*accesses.values()]
 
 
 for _signal in (request_started, request_finished):
     _signal.connect(_serving.begin)
     _signal.connect(_join_groups)
+setting_changed.connect(lambda **_: _groups.cache_clear(), weak=False)
 if get_urlconf() is not None:  # Django sets it for each request, so this module is being imported in the middle of one
     _serving.begin()

@@ -17,13 +17,14 @@ from limits.errors import StorageError
 from clusterkit.contrib.access import Access, StoreAccess, Work
 from clusterkit.contrib.pieces import delete_all, delete_keys, store_key
 from clusterkit.contrib.windows import Exceeded, MovingWindow, SlidingWindow, acquire_moving, acquire_sliding
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.runtime import wall_time
 from clusterkit.store.store import Store
 from clusterkit.sync.servers import runs_web_server
 
 
-def _store_of(uri: str, options: dict[str, Any]) -> StoreAccess:
+def _store_of(uri: str, options: dict[str, Any], *, is_blocking: bool) -> StoreAccess:
     """Return the store that a URI names. Options come from its query and from keywords, which take precedence."""
     parts = urlsplit(uri)
     if not parts.netloc or parts.path.strip("/") or ":" in parts.netloc or "@" in parts.netloc:
@@ -35,7 +36,7 @@ def _store_of(uri: str, options: dict[str, Any]) -> StoreAccess:
         query["fsync"] = {"true": True, "false": False}.get(query["fsync"].lower(), query["fsync"])
     options = query | options
     name, fsync, role = options.pop("store", "limits"), options.pop("fsync", True), options.pop("role", None)
-    return StoreAccess(Access(parts.netloc, role, runs_web_server, **options), name, fsync)
+    return StoreAccess(Access(parts.netloc, role, runs_web_server, may_block_loop=is_blocking, **options), name, fsync)
 
 
 class _StorageBase:
@@ -44,9 +45,10 @@ class _StorageBase:
     Each returns its result in `Storage`, and an awaitable in `AsyncStorage`, where ``limits`` wraps it in an async method.
     """
 
+    @hides_variables
     def __init__(self, uri: str, wrap_exceptions: bool = False, **options: Any) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)  # type: ignore[call-arg]
-        self._limits = limits = _store_of(uri, options)
+        self._limits = limits = _store_of(uri, options, is_blocking=not isinstance(self, AsyncStorage))
         self._run: Callable[[Work[Any]], Any] = limits.arun if isinstance(self, AsyncStorage) else limits.run
 
     @property

@@ -6,17 +6,21 @@ messaging.
 
 import asyncio
 import atexit
+import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from typing import Any
 
 from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind
 
 from clusterkit import hooks
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.foreign_errors import name_of, printable, text_of
-from clusterkit.forks import run_in_children
-from clusterkit.jobs.control import RetryJob
+from clusterkit.core.trackers import EXPORTERS
+from clusterkit.jobs.declaring.control import asks_for_retry
+from clusterkit.system.forks import run_in_children
 
 __all__ = ["instrument", "uninstrument"]
 
@@ -27,7 +31,40 @@ class _Tracing:
     """The process's tracer. Without a provider, it uses the global one, even if that is set later."""
 
     provider: trace.TracerProvider | None = None
-    tracer: trace.Tracer
+    tracer = trace.get_tracer("clusterkit")  # for a spawned child, which gets the hooks without a call of `instrument`
+
+
+class _Span:
+    """A span that ends once: with its work, or when the worker gives up on an attempt whose function keeps running."""
+
+    def __init__(self, span: trace.Span) -> None:
+        self.span = span
+        self.started = time.time_ns()
+        self.has_failed = False
+        self._open = [span]  # only one thread can take it out
+
+    def end(self, error: BaseException | None = None) -> None:
+        try:
+            span = self._open.pop()
+        except IndexError:
+            return
+        if error is not None:
+            self.has_failed = True
+            span.set_attribute("error.type", name_of(error))
+            span.set_status(trace.StatusCode.ERROR, text_of(error))
+            span.record_exception(printable(error))
+        span.end()
+
+    def __getstate__(self) -> tuple[trace.SpanContext, int, bool]:
+        """Return what a job's child process tells its worker."""
+        return self.span.get_span_context(), self.started, self.has_failed
+
+    def __setstate__(self, state: tuple[trace.SpanContext, int, bool]) -> None:
+        self.span, self._open = trace.NonRecordingSpan(state[0]), []
+        self.started, self.has_failed = state[1:]
+
+
+_ATTEMPT: ContextVar[_Span | None] = ContextVar("clusterkit_attempt_span", default=None)
 
 
 def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
@@ -35,13 +72,15 @@ def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
     _Tracing.provider = tracer_provider
     _Tracing.tracer = trace.get_tracer("clusterkit", tracer_provider=tracer_provider)
     hooks.on_send(_sending)
-    hooks.around(_running, kinds=["call", "cast", "job", "step"])
+    hooks.around(_running, kinds=["call", "cast", "job", "step"], on_wait="raise")
+    hooks.FAILING.add(_failing)
 
 
 def uninstrument() -> None:
     """Turn the spans off again."""
     hooks.remove(_sending)
     hooks.remove(_running)
+    hooks.FAILING.discard(_failing)
 
 
 @contextmanager
@@ -59,10 +98,15 @@ def _sending(work: hooks.Work) -> Iterator[None]:
 def _running(work: hooks.Work) -> AbstractContextManager[None]:
     if work.kind == "step":
         return _span(work, "step", SpanKind.INTERNAL)
-    parent, links = propagate.extract(work.headers, context.Context()), []
+    return _span(work, "process", SpanKind.SERVER if work.kind == "call" else SpanKind.CONSUMER, *_origin(work))
+
+
+def _origin(work: hooks.Work) -> tuple[context.Context, list[trace.Link]]:
+    """Return the parent and the links of the span of a handler or an attempt."""
+    parent = propagate.extract(work.headers, context.Context())
     if work.attempt > 1 and (sender := trace.get_current_span(parent).get_span_context()).is_valid:
-        parent, links = trace.set_span_in_context(trace.INVALID_SPAN, parent), [trace.Link(sender)]
-    return _span(work, "process", SpanKind.SERVER if work.kind == "call" else SpanKind.CONSUMER, parent, links)
+        return trace.set_span_in_context(trace.INVALID_SPAN, parent), [trace.Link(sender)]
+    return parent, []
 
 
 @contextmanager
@@ -70,20 +114,41 @@ def _span(
     work: hooks.Work, operation: str, kind: SpanKind, parent: context.Context | None = None, links: Any = None
 ) -> Iterator[None]:
     name, attributes = _describe(work, operation)
-    span = _Tracing.tracer.start_span(name, parent, kind, attributes, links)
-    token = context.attach(trace.set_span_in_context(span, parent))
+    own = _Span(_Tracing.tracer.start_span(name, parent, kind, attributes, links))
+    if work.kind == "job" and kind is SpanKind.CONSUMER:
+        _ATTEMPT.set(own)
+    token = context.attach(trace.set_span_in_context(own.span, parent))
     try:
         yield
-    except RetryJob:
-        raise
-    except (Exception, asyncio.CancelledError) as error:  # a job that suspends itself has not failed
-        span.set_attribute("error.type", name_of(error))
-        span.set_status(trace.StatusCode.ERROR, text_of(error))
-        span.record_exception(printable(error))
+    except (Exception, asyncio.CancelledError, SystemExit) as error:  # a job that suspends itself has not failed
+        if not asks_for_retry(error):
+            own.end(error)
         raise
     finally:
         context.detach(token)
-        span.end()
+        own.end()
+
+
+@contextmanager
+def _failing(work: hooks.Work, error: BaseException) -> Iterator[None]:
+    """Make sure that a failed attempt has a span with the status ERROR.
+
+    If its own span has ended without it, or was lost with its process, a new one covers the same time in the same trace.
+    """
+    own = _ATTEMPT.get()
+    if own is None or not (own.has_failed or own.span.is_recording()):
+        (parent, links), (name, attributes) = _origin(work), _describe(work, "process")
+        if own is not None and not trace.get_current_span(parent).get_span_context().is_valid:
+            parent = trace.set_span_in_context(own.span, parent)
+        started = None if own is None else own.started
+        span = _Tracing.tracer.start_span(name, parent, SpanKind.CONSUMER, attributes, links, start_time=started)
+        own = _Span(span)
+    token = context.attach(trace.set_span_in_context(own.span))
+    try:
+        yield
+    finally:
+        context.detach(token)
+        own.end(error)
 
 
 def _describe(work: hooks.Work, operation: str) -> tuple[str, dict[str, Any]]:
@@ -92,6 +157,7 @@ def _describe(work: hooks.Work, operation: str) -> tuple[str, dict[str, Any]]:
         return f"step {work.name}", {"clusterkit.job.name": work.owner, "clusterkit.job.id": work.id}
     if work.kind == "job":
         target, own = work.name, {"messaging.message.id": work.id, "clusterkit.job.attempt": work.attempt}
+        own["clusterkit.job.task"] = work.task
     else:
         target, own = f"{work.owner}/{work.name}", {"clusterkit.actor.id": work.id}
     attributes = {name: value for name, value in own.items() if value}
@@ -110,4 +176,5 @@ def _flush() -> None:
     getattr(_Tracing.provider or trace.get_tracer_provider(), "force_flush", bool)()
 
 
+EXPORTERS.add(_flush)
 run_in_children(lambda: atexit.register(_flush))

@@ -18,8 +18,10 @@ from socketio.async_pubsub_manager import AsyncPubSubManager
 
 from clusterkit.contrib.access import Access, Role
 from clusterkit.contrib.broadcast import MAX_MESSAGE, Listener, publish
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, UsageError
 from clusterkit.kernel.mailbox import Arrival
+from clusterkit.runtime import Tasks
 from clusterkit.sync import loop
 from clusterkit.sync.servers import runs_web_server
 from clusterkit.sync.shared import Settings
@@ -39,12 +41,17 @@ class _Channel:
         self._topic = f"socketio/{channel}"
         self._listener: Listener | None = None
         self._is_full = False
+        self._in_order = asyncio.Lock()
+        self._subscribing: asyncio.Future[None] | None = None
         self.waiting: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self.wake: Callable[[], object] = lambda: None
         self._access = Access(group, role, lambda: not write_only and runs_web_server(), **settings)
 
     def listen(self) -> None:
-        """Subscribe, and block until that is done: the client that is connecting must not miss the next event."""
+        """Subscribe, and block until that is done: the client that is connecting must not miss the next event.
+
+        The loop of the member itself cannot be blocked for that. There the client waits in `subscribed` instead.
+        """
 
         async def subscribe() -> None:
             listener = self._listener = Listener(self._access, self._topic, self._offer)
@@ -52,7 +59,19 @@ class _Channel:
                 await self._access.apply(listener.ready)
 
         self._access.serving.begin()
-        loop.run(subscribe(), may_block_loop=True)
+        if self._is_on_members_loop:
+            self._subscribing = Tasks("socketio").spawn(loop.arun(subscribe()), "subscribe")
+        else:
+            loop.run(subscribe(), may_block_loop=True)
+
+    @property
+    def _is_on_members_loop(self) -> bool:
+        return (hosted := self._access.hosted) is not None and hosted.is_current
+
+    async def subscribed(self) -> None:
+        """Wait for a subscription that `listen` has only begun."""
+        if self._subscribing is not None and not self._subscribing.done():
+            await asyncio.wait([self._subscribing])
 
     def _offer(self, data: bytes) -> None:
         """Queue a message for the server, or drop it if the server does not keep up."""
@@ -63,17 +82,36 @@ class _Channel:
         elif not was_full:
             logger.warning("dropping messages of %s: this server has %d unhandled ones", self._topic, _MAX_WAITING)
 
-    async def send(self, text: str | bytes) -> None:
+    def send_blocking(self, data: bytes) -> None:
+        """Block until `send` has ended. On the loop of the member itself, the message leaves when that loop continues."""
+
+        async def send_later() -> None:
+            try:
+                async with self._in_order:
+                    await self.send(data)
+            except ClusterError as error:
+                logger.error("an event could not be sent: %s", error)
+
+        if self._is_on_members_loop:
+            loop.start(send_later())
+        else:
+            loop.run(self.send(data), may_block_loop=True)
+
+    async def send(self, data: bytes) -> None:
         """Publish a message to all other managers. On the background loop only."""
-        data = text.encode(errors="surrogatepass") if isinstance(text, str) else text
-        if len(data) > MAX_MESSAGE:
-            raise MessageTooLarge(f"the event has {len(data):,} bytes as JSON; the maximum is {MAX_MESSAGE:,}")
         try:
             await self._access.apply(lambda cluster: publish(cluster, self._topic, data, self._listener))
         except ClusterError as error:
             if self._listener is None:
                 raise
             logger.error("an event has reached only the clients of this server: %s", error)
+
+
+def _encoded(text: str | bytes) -> bytes:
+    data = text.encode(errors="surrogatepass") if isinstance(text, str) else text
+    if len(data) > MAX_MESSAGE:
+        raise MessageTooLarge(f"the event has {len(data):,} bytes as JSON; the maximum is {MAX_MESSAGE:,}")
+    return data
 
 
 class _ManagerBase:
@@ -83,6 +121,7 @@ class _ManagerBase:
     server: Any
     write_only: bool
 
+    @hides_variables
     def __init__(
         self,
         group: str,
@@ -136,7 +175,7 @@ class Manager(_ManagerBase, PubSubManager):
         super().set_server(server)
 
     def _publish(self, data: dict[str, Any]) -> None:
-        loop.run(self._channel.send(self.json.dumps(data)), may_block_loop=True)
+        self._channel.send_blocking(_encoded(self.json.dumps(data)))
 
     def _listen(self) -> Iterator[bytes]:
         while True:
@@ -147,7 +186,17 @@ class AsyncManager(_ManagerBase, AsyncPubSubManager):
     """The client manager of a ``socketio.AsyncServer``, with the arguments of `Manager`."""
 
     async def _publish(self, data: dict[str, Any]) -> None:
-        await loop.arun(self._channel.send(self.json.dumps(data)))
+        await loop.arun(self._channel.send(_encoded(self.json.dumps(data))))
+
+    async def pre_connect(self, *args: Any, **kwargs: Any) -> Any:
+        """Admit a client once this server hears the others."""
+        await self._channel.subscribed()
+        return await super().pre_connect(*args, **kwargs)
+
+    async def connect(self, *args: Any, **kwargs: Any) -> Any:
+        """Do the same with the versions of the library that have no ``pre_connect``."""
+        await self._channel.subscribed()
+        return await super().connect(*args, **kwargs)
 
     async def _listen(self) -> AsyncIterator[bytes]:
         arrival = Arrival(server_loop := asyncio.get_running_loop())

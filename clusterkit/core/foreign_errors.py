@@ -78,6 +78,12 @@ def set_args(error: BaseException, args: tuple[Any, ...]) -> None:
     _BASE["args"].__set__(error, args)
 
 
+def cause_of(error: BaseException) -> BaseException | None:
+    """Return an exception's ``__cause__``."""
+    cause: BaseException | None = _BASE["__cause__"].__get__(error)
+    return cause
+
+
 def set_cause(error: BaseException, cause: BaseException | None) -> None:
     """Set an exception's ``__cause__``."""
     _BASE["__cause__"].__set__(error, cause)

@@ -1,7 +1,7 @@
 """The identity of a node: its name, address and incarnation.
 
 The name is unique in the ring, and other nodes dial the address. The incarnation (the *boot* field in
-docs/reference/wire.md) is different for each run of the process, so a restarted node counts as a new node with the same
+docs/contributing/wire.md) is different for each run of the process, so a restarted node counts as a new node with the same
 name.
 """
 

@@ -2,11 +2,14 @@
 
 A module that runs as a script has the name ``__main__`` in its own process, and ``bank`` in a process that imports it.
 Nodes use the second name for its classes: the stem of the file, or the argument of ``python -m``.
+A module of ours that has moved keeps the name that earlier releases know.
 """
 
 import sys
 from pathlib import PurePath
 from types import ModuleType
+
+from clusterkit.importing.moved import WIRE_MODULES
 
 _SCRIPTS = ("__main__", "__mp_main__")  # the second is what multiprocessing calls the first
 
@@ -18,7 +21,7 @@ def shared_name(module: str) -> str:
     'shop.prices'
     """
     if module not in _SCRIPTS:
-        return module
+        return WIRE_MODULES.get(module, module)
     script = sys.modules.get(module)
     spec, file = getattr(script, "__spec__", None), getattr(script, "__file__", None)
     if spec is not None:
@@ -30,5 +33,5 @@ def find_module(name: str) -> ModuleType | None:
     """Find a loaded module by its shared name; None when it is not loaded. Imports nothing."""
     found = sys.modules.get(name)
     if found is None:
-        found = next((sys.modules.get(script) for script in _SCRIPTS if shared_name(script) == name), None)
+        found = next((sys.modules.get(own) for own in (*_SCRIPTS, *WIRE_MODULES) if shared_name(own) == name), None)
     return found

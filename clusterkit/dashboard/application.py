@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.client.target import Cookie, Target
+from clusterkit.core.redaction import hides_variables
 from clusterkit.dashboard.connection import CommandConnection, Dialer, NodeConnection, RemoteConnection
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
@@ -18,6 +19,7 @@ Check = Callable[[Any], object | Awaitable[object]]
 """A function or coroutine function that takes Starlette's ``Request``."""
 
 
+@hides_variables
 def app(
     target: Node | str | Iterable[str] | None = None,
     *,

@@ -19,7 +19,7 @@ from clusterkit.dashboard.connection import CommandConnection, Fields
 from clusterkit.dashboard.history import SPAN, History
 from clusterkit.dashboard.readings import Reading, Readings
 from clusterkit.errors import ClusterError, NodeDown
-from clusterkit.jobs.info import STATES
+from clusterkit.jobs.model.info import STATES
 from clusterkit.runtime import Tasks, now, wall_time
 
 Query = Mapping[str, str]
@@ -243,7 +243,7 @@ class _StatusSession:
         if command == "store" and answer["partitions"] == 1:  # a database has to count its rows
             self.counting += answer["keys"] / _ROWS_PER_SECOND
         elif command == "jobs" and not any(row["workers"] or "paused" in row for row in answer["jobs"]):
-            self.counting += sum(row[state] for row in answer["jobs"] for state in STATES) / _JOBS_PER_SECOND
+            self.counting += sum(row.get(state, 0) for row in answer["jobs"] for state in STATES) / _JOBS_PER_SECOND
         return answer
 
     call_newer = call

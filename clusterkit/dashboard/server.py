@@ -212,6 +212,25 @@ async def resume_jobs(cluster: Cluster, name: str) -> str:
     return "The jobs were resumed."
 
 
+async def pause_schedule(cluster: Cluster, name: str) -> str:
+    """Let a saved schedule enqueue nothing."""
+    await cluster.call("job_waits", "schedule", {"name": name, "changes": {"paused": True}}, timeout=_TIMEOUT)
+    return "The schedule is paused."
+
+
+async def resume_schedule(cluster: Cluster, name: str) -> str:
+    """Let a paused schedule begin again."""
+    await cluster.call("job_waits", "schedule", {"name": name, "changes": {"paused": False}}, timeout=_TIMEOUT)
+    return "The schedule was resumed."
+
+
+async def remove_schedule(cluster: Cluster, name: str) -> str:
+    """Remove a schedule that no member declares."""
+    if not (await cluster.call("job_waits", "unschedule", {"name": name}, timeout=_TIMEOUT))["changed"]:
+        raise UsageError("a running member declares this schedule: remove it from the code")
+    return "The schedule was removed."
+
+
 async def free_lock(cluster: Cluster, name: str) -> str:
     """Take a lock from its holders."""
     if (await cluster.call("locks", name, timeout=_TIMEOUT)).get("was") == "free":
@@ -224,5 +243,8 @@ CHANGES: Mapping[str, Callable[[Cluster, str], Awaitable[str]]] = {
     "cancel": cancel_job,
     "pause": pause_jobs,
     "resume": resume_jobs,
+    "pause-schedule": pause_schedule,
+    "resume-schedule": resume_schedule,
+    "remove-schedule": remove_schedule,
     "free": free_lock,
 }

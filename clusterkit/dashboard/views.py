@@ -254,13 +254,16 @@ async def locks(cluster: Cluster, start: str) -> Fields:
     return _page(rows, start) | {"is_partial": found["more"]}
 
 
-async def jobs(cluster: Cluster, name: str, state: str, after: str) -> Fields:
-    """Return the counts by name, the schedules, and one page of jobs.
+async def jobs(cluster: Cluster, name: str, state: str, after: str, schedule: str = "") -> Fields:
+    """Return the counts by name, one page of the schedules that follow ``schedule``, and one page of jobs.
 
     Without a chosen state, the page has the failed jobs if there are any, and otherwise jobs in any state.
     """
     counts, schedules = await asyncio.gather(
-        cluster.call("jobs", "counts", timeout=_SLOW_TIMEOUT), cluster.call("jobs", "schedules")
+        cluster.call("jobs", "counts", timeout=_SLOW_TIMEOUT),
+        cluster.call(
+            "jobs", "schedules", {"name": name or None, "after": schedule, "limit": PAGE}, timeout=_SLOW_TIMEOUT
+        ),
     )
     counted = [row for row in counts["jobs"] if name in ("", row["name"])]
     state = state or ("failed" if any(row["failed"] for row in counted) else "all")
@@ -271,6 +274,7 @@ async def jobs(cluster: Cluster, name: str, state: str, after: str) -> Fields:
     return {
         "counts": [row | {"workers": len(row["workers"])} for row in counts["jobs"][:_MAX_NAMES]],
         "schedules": [row | {"members": len(row["members"])} for row in schedules["schedules"][:_MAX_NAMES]],
+        "more_schedules": schedules.get("more", False),
         "state": state,
         "jobs": [row | {"error": row["error"] and row["error"][:_PREVIEW]} for row in page["jobs"]],
         "more": page["more"],
@@ -308,7 +312,7 @@ VIEWS: Mapping[str, View] = {
     "value": View(store_value, ("store", "key")),
     "topics": View(topics, ("topic", "start"), 2.0, asks_all=True),
     "locks": View(locks, ("start",)),
-    "jobs": View(jobs, ("name", "state", "after")),
+    "jobs": View(jobs, ("name", "state", "after", "schedule")),
     "job": View(job, ("id",)),
 }
 """The views by the name in their URL."""

@@ -22,8 +22,8 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from clusterkit.forks import keep_from_children
 from clusterkit.runtime import machine_time
+from clusterkit.system.forks import keep_from_children
 
 _PAUSE = threading.Event()  # never set: threads sleep on it between two attempts
 

@@ -25,16 +25,18 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
 from typing import Self
 
 from clusterkit.core.backoff import Backoff
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import check_name
+from clusterkit.core.redaction import SecretBytes, hides_variables
 from clusterkit.errors import ConfigError, StateError
-from clusterkit.forks import keep_from_children, no_fork
 from clusterkit.runtime import machine_time
+from clusterkit.system.forks import keep_from_children, no_fork
 
 logger = logging.getLogger("clusterkit.ring")
 
@@ -52,10 +54,10 @@ _SLOTS = 64  # whose markers a new node looks at
 class LockedFile:
     """An open file or folder that this process has locked. Raises `BlockingIOError` if it is already locked."""
 
-    def __init__(self, path: Path, *, shared: bool = False) -> None:
+    def __init__(self, path: Path, *, shared: bool = False, create: bool = True) -> None:
         import fcntl  # noqa: PLC0415 - POSIX only
 
-        flags = os.O_RDONLY if path.is_dir() else os.O_RDWR | os.O_CREAT
+        flags = os.O_RDONLY if not create or path.is_dir() else os.O_RDWR | os.O_CREAT
         self._descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
         self.closed = False
         try:
@@ -117,7 +119,7 @@ class LocalGroup:
         check_name(name, "group")
         if os.name != "posix":
             raise StateError(f"Node({name!r}) needs POSIX file locks: on Windows, run the program in WSL")
-        base, deadline = _base(environ), machine_time() + _REPAIR_TIMEOUT
+        base, deadline = _base(environ, name), machine_time() + _REPAIR_TIMEOUT
         while True:
             with _reported(base), _locked(folder := own_folder(own_folder(base) / name)):
                 is_damaged = wait and _hides_nodes(folder)
@@ -214,7 +216,7 @@ def held_slots(name: str, environ: Mapping[str, str] = os.environ) -> int:
     check_name(name, "group")
     if os.name != "posix":
         return 0
-    base = _base(environ)
+    base = _base(environ, name)
     numbers = set(_marked(base / name))
     with _reported(base), suppress(FileNotFoundError), _locked(folder := _checked(_checked(base) / name)):
         numbers.update(_held_slots(folder))
@@ -230,12 +232,12 @@ def running_nodes(name: str, environ: Mapping[str, str] = os.environ) -> tuple[l
     check_name(name, "group")
     if os.name != "posix":
         return [], b""
-    base = _base(environ)
+    base = _base(environ, name)
     with _reported(base), suppress(FileNotFoundError):
         folder = _checked(_checked(base) / name)
         with _locked(folder):
             found = [address for address in _held_slots(folder).values() if address]
-            return found, (folder / "cookie").read_bytes() if found else b""
+            return found, _cookie(folder / "cookie", None) if found else b""
     return [], b""
 
 
@@ -250,8 +252,23 @@ def running_groups(environ: Mapping[str, str] = os.environ) -> list[str]:
     return found
 
 
-def _base(environ: Mapping[str, str]) -> Path:
-    return Path(environ.get("CLUSTERKIT_LOCAL_DIR") or default_folder())
+def _base(environ: Mapping[str, str], name: str = "") -> Path:
+    """Return the folder that holds the folders of groups.
+
+    A mounted CLUSTERKIT_LOCAL_DIR is often open to other users, and then gets a private folder inside. A change of its mode
+    must not split a group, so that folder is used whenever it exists, and never while the group ``name`` runs outside it.
+    """
+    if not (text := environ.get("CLUSTERKIT_LOCAL_DIR")):
+        return default_folder()
+    given = Path(text)
+    inner = given / f"@user-{os.getuid()}"  # "@" cannot occur in the name of a group
+    with suppress(OSError, StateError):
+        if name and _held_slots(_checked(given / name)):
+            return given
+    with suppress(OSError):
+        if given.is_dir() and (inner.exists() or not _is_private(given.lstat())):
+            return inner
+    return given
 
 
 def default_folder() -> Path:
@@ -269,13 +286,16 @@ def own_folder(folder: Path) -> Path:
 
 def _checked(folder: Path) -> Path:
     """Return the folder. Raises `FileNotFoundError`, or `StateError` unless only this user has access to it."""
-    status = folder.lstat()
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
+    if not _is_private(folder.lstat()):
         raise StateError(
-            f"{folder} must be a folder that belongs to this user and is closed to others (mode 0700): remove it, or set"
-            " CLUSTERKIT_LOCAL_DIR to another folder"
+            f"{folder} must be a folder that belongs to this user and is closed to others (mode 0700): give it that owner"
+            " and mode, or set CLUSTERKIT_LOCAL_DIR to another folder"
         )
     return folder
+
+
+def _is_private(folder: os.stat_result) -> bool:
+    return stat.S_ISDIR(folder.st_mode) and folder.st_uid == os.getuid() and not folder.st_mode & 0o077
 
 
 @contextmanager
@@ -293,17 +313,17 @@ def _reported(folder: Path) -> Iterator[None]:
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
     """Lock the folder against other processes. Raises `StateError` if one of them does not release the lock."""
-    with no_fork, closing(_lock(folder / "lock")):  # a child would inherit the lock, and keep it
+    with no_fork, closing(wait_for_lock(folder / "lock")):  # a child would inherit the lock, and keep it
         yield
 
 
-def _lock(path: Path) -> LockedFile:
+def wait_for_lock(path: Path, *, create: bool = True) -> LockedFile:
     """Lock a file. Other processes hold this lock only for milliseconds, unless they are suspended."""
     until = machine_time() + _LOCK_TIMEOUT
     pauses = Backoff(0.002, 0.02)  # many quick waiters would take the processor from the holder
     while True:
         try:
-            return LockedFile(path)
+            return LockedFile(path, create=create)
         except BlockingIOError as error:
             if machine_time() > until:
                 raise StateError(f"a suspended process has locked {path}: resume or kill it") from error
@@ -361,11 +381,21 @@ def _key_of(folder: Path, number: int) -> str:
     return f"{boot or os.uname().nodename}:{status.st_dev}:{status.st_ino}:{status.st_ctime_ns}:{number}"
 
 
-def _cookie(path: Path, first: str) -> bytes:
-    if not path.exists() or not path.stat().st_size:  # empty: the disk was full, or the first node was killed
-        path.touch(mode=0o600)
-        path.write_text(first)
-    return path.read_bytes()
+@hides_variables
+def _cookie(path: Path, first: str | None) -> bytes:
+    """Return the secret in a file. Unless ``first`` is None, it becomes the secret if there is none yet.
+
+    The open file is checked, because a user who may write a mounted folder can swap our folder after that was checked.
+    """
+    flags = os.O_NOFOLLOW | (os.O_RDONLY if first is None else os.O_RDWR | os.O_CREAT)
+    with os.fdopen(os.open(path, flags, 0o600), "rb", buffering=0) as file:
+        if os.fstat(file.fileno()).st_uid != os.geteuid():
+            raise StateError(
+                f"{path} belongs to another user: remove it, or set CLUSTERKIT_LOCAL_DIR to another folder"
+            )
+        if not (secret := file.read()) and first is not None:  # also if the disk was full, or the first node was killed
+            os.write(file.fileno(), secret := first.encode())
+    return SecretBytes(secret)
 
 
 def _mark(folder: Path, number: int) -> socket.socket | None:

@@ -24,8 +24,8 @@ from typing import NamedTuple
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.disk.state_file import StateFile, is_in_use, locate
 from clusterkit.errors import StateError
-from clusterkit.forks import keep_from_children, no_fork
 from clusterkit.runtime import machine_time
+from clusterkit.system.forks import keep_from_children, no_fork
 
 logger = logging.getLogger("clusterkit.ring")
 

@@ -2,7 +2,8 @@
 
 A `FileKind` describes one kind of file, and a `SqliteFile` is an open file of that kind. A file is either *shared* by the
 processes of a machine, which take turns through `clusterkit.disk.writers`, or *exclusive* to one connection, which holds
-the lock of `clusterkit.disk.exclusive`.
+the lock of `clusterkit.disk.exclusive`. A shared file is closed for the moment of each fork, so that the child can open
+it too; `clusterkit.disk.inherited` says why.
 
 All functions block. Any thread may use a file, but only one at a time.
 """
@@ -12,23 +13,27 @@ import os
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self, TypeAlias
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.exclusive import ExclusiveLock
+from clusterkit.disk.inherited import InheritedFileError, check_not_inherited, id_of, note_connection
 from clusterkit.errors import ClusterError, Executed, StateError, StoreError
-from clusterkit.forks import give_up_in_children, no_fork
+from clusterkit.system.forks import close_for_forks, give_up_in_children, no_fork
 
-Fault = Literal["in use", "full", "unusable", "damaged"]
+Fault = Literal["in use", "full", "unusable", "damaged", "refused"]
 Statement: TypeAlias = tuple[str, Sequence[Any]]
 """SQL and its parameters."""
 
 WRITE_TIMEOUT = 4.0
 """Seconds that a write to a shared file waits for other processes."""
 _LOCK_TIMEOUT = 0.5  # seconds to wait for an exclusive file: enough for a process that is just probing or closing it
-_FAULTS: dict[int, Fault] = {  # by primary error code; every other code means that the content is damaged
+_FAULTS: dict[int, Fault] = {  # by primary error code; with every other one, SQLite has refused a statement
+    sqlite3.SQLITE_CORRUPT: "damaged",
+    sqlite3.SQLITE_NOTADB: "damaged",
     sqlite3.SQLITE_BUSY: "in use",
     sqlite3.SQLITE_LOCKED: "in use",
     sqlite3.SQLITE_FULL: "full",
@@ -36,6 +41,7 @@ _FAULTS: dict[int, Fault] = {  # by primary error code; every other code means t
     sqlite3.SQLITE_IOERR: "unusable",
     sqlite3.SQLITE_NOMEM: "unusable",
     sqlite3.SQLITE_PERM: "unusable",
+    sqlite3.SQLITE_PROTOCOL: "in use",  # it has lost a race for the locks of the log many times
     sqlite3.SQLITE_READONLY: "unusable",
 }
 
@@ -72,9 +78,13 @@ class FileErrors:
         advice = self.when_damaged.format(path=path)
         return self.error(f"{path} is damaged, or is not {self.name} ({evidence}): {advice}", "damaged")
 
-    def translate(self, path: Path, error: sqlite3.Error | OSError, executed: Executed = "no") -> ClusterError:
+    def translate(
+        self, path: Path, error: sqlite3.Error | OSError | InheritedFileError, executed: Executed = "no"
+    ) -> ClusterError:
         """Translate an error from SQLite or the operating system. ``executed`` applies if the outcome is unknown."""
         subject = self.subject.format(path=path)
+        if isinstance(error, InheritedFileError):
+            return self.error(f"cannot use {subject}: {error}")
         if isinstance(error, OSError):
             where = f"{error.filename}: " if error.filename and str(error.filename) != subject else ""
             message = f"cannot use {subject}: {where}{error.strerror or error}; {self.when_inaccessible}"
@@ -86,6 +96,12 @@ class FileErrors:
                 return self.error(f"no space left for {subject} ({error}): {self.when_full}", "full")
             case "damaged":
                 return self.damaged(path, str(error))
+            case "refused":
+                message = (
+                    f"SQLite {sqlite3.sqlite_version} has refused a statement on {subject}: {error}. It has found no fault"
+                    " in the file, so keep that. Check whether another program has changed its tables, or upgrade SQLite"
+                )
+                return self.error(message, executed=executed)
         return self.error(
             f"cannot use {subject}: {error}; check the disk and the permissions, then open it again", executed=executed
         )
@@ -96,7 +112,7 @@ class FileErrors:
         try:
             with no_fork:
                 yield
-        except (sqlite3.Error, OSError) as error:
+        except (sqlite3.Error, OSError, InheritedFileError) as error:
             if isinstance(error, TimeoutError) and error.errno is None:  # from `WriterLock`, and names the holder
                 raise self.error(f"{path} was locked for over {WRITE_TIMEOUT:g} s: {error}", "in use") from error
             raise self.translate(path, error, executed) from error
@@ -112,11 +128,17 @@ class FileKind(FileErrors):
     """The latest format, which the header has as ``user_version``. Earlier formats are accepted too."""
     schema: str
 
+    @property
+    def oldest(self) -> tuple[int, int, int]:
+        """The oldest SQLite that can use such a file. Version 3.7.17 has introduced the ``application_id``."""
+        return (3, 8, 2) if "WITHOUT ROWID" in self.schema else (3, 7, 17)
+
     def create(self, path: Path, first: Statement = ("SELECT 1", ())) -> None:
         """Create a file in WAL mode, with mode 0600 and the row that ``first`` inserts. An existing file is kept.
 
         The file is complete when it appears, so several processes may create it concurrently.
         """
+        check_version(self.oldest, self, path)
         descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
         try:
             with os.fdopen(descriptor, "r+b") as file:
@@ -143,19 +165,30 @@ class SqliteFile:
     def __init__(self, path: Path, kind: FileKind, db: sqlite3.Connection, lock: ExclusiveLock | None = None) -> None:
         self.path = path
         self.kind = kind
-        self.db = db
         self.closed = False
+        self._db: sqlite3.Connection | None = db  # None if a fork has closed it
+        self._id = id_of(path)
         self._lock = lock
         give_up_in_children(self)
+
+    @property
+    def db(self) -> sqlite3.Connection:
+        """The connection. That of a shared file is replaced at each fork, so do not keep it."""
+        if self._db is None:
+            if self.closed or id_of(self.path) != self._id:
+                raise self.kind.error(f"{self.path} was closed, removed or replaced while it was in use: open it again")
+            self._db = _connect_shared(self.path)
+        return self._db
 
     @classmethod
     def open_shared(cls, path: Path, kind: FileKind, first: Statement = ("SELECT 1", ())) -> Self:
         """Open or create a file that other processes use too, and check its header. Every commit is synced."""
+        check_version(kind.oldest, kind, path)
         if not path.exists():
             kind.create(path, first)
-        file = cls(path, kind, connect(path, timeout=WRITE_TIMEOUT))
+        file = cls(path, kind, _connect_shared(path))
+        close_for_forks(file)
         try:
-            sync_commits(file.db)
             file.check_header()
         except BaseException:
             file.close()
@@ -169,6 +202,7 @@ class SqliteFile:
         Nothing is read yet, because the order of the first statements depends on the journal mode. The caller sets
         ``PRAGMA locking_mode = EXCLUSIVE``, and calls `sync_commits` and `check_header`.
         """
+        check_version(kind.oldest, kind, path)
         lock = ExclusiveLock(path, _LOCK_TIMEOUT if wait else 0.0)
         try:
             return cls(path, kind, connect(path, "vfs=unix-none" if lock.replaces_sqlite_locks else ""), lock)
@@ -198,20 +232,59 @@ class SqliteFile:
         if not self.closed:
             self.closed = True
             try:
-                self.db.close()
+                if self._db is not None:
+                    self._db.close()
             finally:
                 if self._lock is not None:
                     self._lock.release()
 
+    def close_for_fork(self) -> None:
+        """Close the connection, unless it is in a transaction or could not be opened again."""
+        if not self.closed and self._db is not None and not self._db.in_transaction and id_of(self.path) == self._id:
+            with suppress(sqlite3.Error):
+                self._db.close()
+                self._db = None
+
+    def reopen(self) -> None:
+        """Open the connection again. If that fails, the next use reports it."""
+        with suppress(sqlite3.Error, OSError, ClusterError, InheritedFileError):
+            self._db = self.db
+
     def give_up(self) -> None:
-        """Mark the file as closed in a forked child, without closing the connection."""
+        """Mark the file as closed in a forked child, without closing a connection that is left."""
         if not self.closed:
             self.closed = True
-            never_close(self.db)
+            if self._db is not None:
+                never_close(self._db)
+                has_locks = self._lock is None or not self._lock.replaces_sqlite_locks
+                note_connection(self._id, has_locks=has_locks)
+
+
+def _connect_shared(path: Path) -> sqlite3.Connection:
+    db = connect(path, "mode=rw", timeout=WRITE_TIMEOUT)
+    try:
+        sync_commits(db)
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+def check_version(oldest: tuple[int, int, int], errors: FileErrors, path: Path) -> None:
+    """Refuse a file before it is touched, if Python's SQLite is too old for its statements."""
+    if sqlite3.sqlite_version_info < oldest:
+        raise errors.error(
+            f"{errors.subject.format(path=path)} needs SQLite {'.'.join(map(str, oldest))} or later, and this Python has"
+            f" {sqlite3.sqlite_version}: upgrade the system's SQLite library, or use a Python that brings its own"
+        )
 
 
 def connect(path: Path, options: str = "", *, timeout: float | None = None, **more: Any) -> sqlite3.Connection:
-    """Connect with URI ``options``. Any thread may use the connection, and it never begins a transaction by itself."""
+    """Connect with URI ``options``. Any thread may use the connection, and it never begins a transaction by itself.
+
+    Raises `InheritedFileError` in a forked child that must not use the file.
+    """
+    check_not_inherited(path)
     return sqlite3.connect(  # type: ignore[no-any-return]
         f"{path.absolute().as_uri()}?{options}" if options else path,
         timeout=timeout or _LOCK_TIMEOUT,
@@ -243,7 +316,7 @@ def transaction(db: sqlite3.Connection) -> Iterator[None]:
 
 def find_fault(error: sqlite3.Error) -> Fault:
     """Classify a SQLite error by what it says about the file or the machine."""
-    return _FAULTS.get(getattr(error, "sqlite_errorcode", 0) & 0xFF, "damaged")
+    return _FAULTS.get(getattr(error, "sqlite_errorcode", 0) & 0xFF, "refused")
 
 
 def never_close(db: sqlite3.Connection) -> None:

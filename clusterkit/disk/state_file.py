@@ -25,21 +25,23 @@ import platform
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 import msgpack
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import check_name, draw_incarnation
 from clusterkit.disk.sqlite import FileKind, SqliteFile, find_fault, sync_commits, sync_directory
 from clusterkit.errors import ClusterError, StateError, UsageError
-from clusterkit.forks import no_fork
+from clusterkit.system.forks import no_fork
 
 FORMAT = 1
 _FILE, _HOLDER, _BEGUN = "clusterkit.sqlite", "clusterkit.pid", "clusterkit.begun"
-_READ = "SELECT name, boot, ring, ring_boot, state, digest FROM node"
+_COLUMNS = ("name", "boot", "ring", "ring_boot", "state", "digest")
+_READ = f"SELECT {', '.join(_COLUMNS)} FROM node"  # noqa: S608 - constants
 _WRITE = "INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?)"
 _OPENED = (  # added later; earlier releases ignore this table
     "CREATE TABLE IF NOT EXISTS opened (file TEXT PRIMARY KEY, times INTEGER NOT NULL, digest BLOB NOT NULL)"
@@ -236,6 +238,9 @@ class StateFile:
     def _read(self, accepts: Callable[[str], bool] | None) -> None:
         if (report := self._file.value("PRAGMA integrity_check(1)")) != "ok":
             raise _damaged(self.directory, str(report))
+        self._db.text_factory = lambda text: text.decode(errors="replace")  # the digest then shows what is wrong
+        if not {column for _, column, *_ in self._db.execute("PRAGMA table_info(node)")} >= set(_COLUMNS):
+            raise _damaged(self.directory, "its table was changed or removed")
         rows = self._db.execute(_READ).fetchall()
         if len(rows) != 1 or rows[0][-1] != _digest(rows[0][:-1]):
             raise _damaged(self.directory, "its content does not match its digest")

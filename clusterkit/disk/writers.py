@@ -15,11 +15,12 @@ import os
 import re
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
-from clusterkit.forks import keep_from_children
+from clusterkit.core.contexts import contextmanager
 from clusterkit.runtime import machine_time
+from clusterkit.system.forks import keep_from_children
 
 try:
     import fcntl
@@ -89,17 +90,21 @@ class WriterLock:
 
     def _poll(self, deadline: float) -> None:
         """Try repeatedly. A process that writes without a break would always win, so long waiters ask it to give way."""
-        pause = _FIRST_PAUSE
+        pause, has_asked = _FIRST_PAUSE, False
         if os.pread(self._descriptor, 1, _FLAG_AT) == _GIVE_WAY:
             self._note(b"\n", _FLAG_AT)
             _PAUSE.acquire(timeout=_LONG_PAUSE)
         while True:
             try:
-                return fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 if machine_time() > deadline:
                     raise Busy(self.describe_holder()) from error
-            if pause > _GIVE_WAY_AFTER:
+            else:
+                if has_asked:  # or the next writer would give way to nobody. Other waiters ask again
+                    self._note(b"\n", _FLAG_AT)
+                return
+            if has_asked := pause > _GIVE_WAY_AFTER:
                 self._note(_GIVE_WAY, _FLAG_AT)
             _PAUSE.acquire(timeout=pause)
             pause = min(_PAUSE_GROWTH * pause, _LAST_PAUSE)

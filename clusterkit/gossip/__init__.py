@@ -5,7 +5,7 @@ Read `clusterkit.gossip.ring`, `clusterkit.gossip.membership` and `clusterkit.go
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.gossip.members import Lagged as Lagged

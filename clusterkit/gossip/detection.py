@@ -17,6 +17,7 @@ from clusterkit.gossip.view import read_meta
 STALL_KEY = "clusterkit.stall"
 """In a member's metadata: the seconds for which a suspicion of it lasts at least, because its event loop may stall."""
 _MAX_STALL = 60  # seconds
+_SMALL_RING = 16  # members, up to which those of one machine probe at the same moments, and so wake up less often
 
 
 class Detection:
@@ -32,16 +33,23 @@ class Detection:
         send: Callable[[str, messages.RingMessage], None],
         refute: Callable[[int], None],
     ) -> None:
-        self.liveness = FailureDetector(ring.me.name, ring, rng, timers, stall_of=self._stall_of, ring_size=self._size)
+        self.liveness = FailureDetector(
+            ring.me.name, ring, rng, timers, stall_of=self._stall_of, ring_size=self._size, on_beat=self._probe_delay
+        )
         self.knows_ring = True
         """False while a joining node has no list of members. Its seed may be busy with a large ring, so it assumes one."""
         self.answer_timeout = timers.probe_timeout + timers.indirect_timeout
         """Seconds after which a live member would have answered, directly or through others."""
+        self.on_beat: Callable[[float], float] = float
+        """Shortens the time until the next probe, so that it shares a wake-up with other timers."""
         self._ring = ring
         self._sync = sync
         self._news = news
         self._send = send
         self._refute = refute
+
+    def _probe_delay(self, interval: float) -> float:
+        return self.on_beat(interval) if self._size() <= _SMALL_RING else interval
 
     def _size(self) -> int:
         return len(self._ring) if self.knows_ring else max(len(self._ring), LARGE_RING)

@@ -24,6 +24,7 @@ from clusterkit import runtime
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.replication.frames import HORIZON
+from clusterkit.kernel.cancellation import Observed, is_cancelled
 
 NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
@@ -168,9 +169,9 @@ async def find_addresses(seeds: Seeds, timeout: float = 5.0) -> FoundSeeds:
 async def _asked(seeds: Seeds, timeout: float, failed: dict[str, str]) -> tuple[list[str], Exception | None]:
     try:
         async with asyncio.timeout(timeout) as limit:
-            return _listed(await _returned(seeds) if callable(seeds) else seeds), None
-    except asyncio.CancelledError:
-        if (task := asyncio.current_task()) is not None and task.cancelling():
+            return _listed(await Observed(_returned(seeds)) if callable(seeds) else seeds), None
+    except asyncio.CancelledError as error:
+        if is_cancelled(error):
             raise
         failed[_CALLABLE] = "it awaited something that was cancelled"
     except Exception as error:  # noqa: BLE001 - the user's code may raise anything, and the next round tries again

@@ -3,11 +3,13 @@
 Silence is never evidence. docs/contributing/design/formation.md explains the rules:
 
 1. Every other worker of the group on this machine has been met.
-2. With `Config.expected_machines`, the ring has that many machines. Nothing else counts.
-3. Otherwise the node has no seeds, or a majority of the seeds' machines are in the ring, or one is and all others refuse
+2. No seed refuses the cookie.
+3. With `Config.expected_machines`, the ring has that many machines, and also a majority of the seeds' machines unless no seed
+   is silent. The value 1 overrides silent seeds.
+4. Otherwise the node has no seeds, or a majority of the seeds' machines are in the ring, or one is and all others refuse
    the connection.
 
-The store itself checks that no member of the ring has a store already.
+`clusterkit store create` overrides the last two rules once. The store itself checks that no member of the ring has a store already.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -17,7 +19,10 @@ from typing import NamedTuple
 from clusterkit.core.identity import NodeId, format_host_port, is_loopback
 
 _SHOWN = 5  # seeds or workers that a message lists
-_FORCE = "If this is the first start of the cluster, set Config(expected_machines=1) or CLUSTERKIT_EXPECTED_MACHINES=1"
+_FORCE = (
+    "If this is the first start of the cluster, run `clusterkit store create` once against this node. (The setting"
+    " expected_machines=1 does the same at every start, so remove it afterwards if you use that.)"
+)
 
 
 class SeedState(Enum):
@@ -27,6 +32,8 @@ class SeedState(Enum):
     """It is a member of the ring, or was one. It may be this node."""
     REFUSES = "refuses"
     """Its machine answers that nothing listens there."""
+    REJECTS = "rejects"
+    """A node is running there, and does not accept this node's cookie."""
     UNKNOWN = "unknown"
 
 
@@ -37,6 +44,8 @@ class SeedReport(NamedTuple):
     machine: str
     state: SeedState
     problem: str = ""
+    is_late: bool = False
+    """Whether it began to refuse the cookie only when this node had been running for a while."""
 
 
 def machine_of(host: str, port: int) -> str:
@@ -63,31 +72,72 @@ def missing_workers(workers: Collection[str]) -> str:
     )
 
 
-def missing_machines(machines: int, expected: int, seeds: Sequence[SeedReport] | None) -> str:
+def rejecting_seeds(seeds: Sequence[SeedReport] | None) -> str:
     """Apply the second rule. Return the cause and the remedy, or "" if it holds."""
-    if machines >= expected:
+    if not (rejecting := [seed.seed for seed in seeds or () if seed.state is SeedState.REJECTS]):
         return ""
+    return (
+        f"has seeds that refuse its cookie ({_listed(rejecting)}), so a store may exist without its knowledge."
+        " Give all nodes the same cookie, or remove those seeds if they belong to another cluster"
+    )
+
+
+def missing_machines(machines: int, expected: int, seeds: Sequence[SeedReport] | None) -> str:
+    """Apply the third rule. Return the cause and the remedy, or "" if it holds."""
+    if machines >= expected:
+        is_silent = any(seed.state is SeedState.UNKNOWN for seed in seeds or ())
+        return missing_seeds(seeds) if is_silent and expected > 1 else ""
     problems = _problems(seeds or ())
     return (
         f"has met {machines} of the {expected} machines that expected_machines asks for"
-        f"{f' ({problems})' if problems else ''}. Start the others and check the seeds, or lower that setting"
+        f"{f' ({problems})' if problems else ''}. Start the others, and check the seeds. {_FORCE}"
     )
+
+
+def shared_address(members: Iterable[NodeId]) -> str:
+    """Return the cause and the remedy if live members announce the same address, and otherwise an empty string.
+
+    Containers on different machines do that, and then count as one machine.
+    """
+    first: dict[str, NodeId] = {}
+    for node in members:
+        if (other := first.setdefault(node.address, node)).name != node.name:
+            return (
+                f"has members that announce the same address ({other.name} and {node.name} at {node.address}), as"
+                " containers on different machines do. On each machine, set advertise= or CLUSTERKIT_ADVERTISE to the"
+                " address at which the others reach it"
+            )
+    return ""
 
 
 def missing_seeds(seeds: Sequence[SeedReport] | None) -> str:
-    """Apply the third rule; None stands for a node without seeds. Return the cause and the remedy, or "" if it holds."""
+    """Apply the fourth rule; None stands for a node without seeds. Return the cause and the remedy, or "" if it holds."""
     if seeds is None:
         return ""
     machines = {seed.machine for seed in seeds}
-    unknown = {seed.machine for seed in seeds if seed.state is SeedState.UNKNOWN}
+    unknown = {seed.machine for seed in seeds if seed.state in (SeedState.UNKNOWN, SeedState.REJECTS)}
     joined = {seed.machine for seed in seeds if seed.state is SeedState.MEMBER} - unknown
     if 2 * len(joined) > len(machines) or (joined and not unknown):
         return ""
+    return f"{_unreached(seeds)}. Start the seeds, or check their addresses, the firewall and the cookie. {_FORCE}"
+
+
+def overridden_seeds(seeds: Sequence[SeedReport] | None) -> str:
+    """Return the doubt that a forced first start ignores, or "" if the seeds would have allowed it."""
+    return _unreached(seeds or ()) if missing_seeds(seeds) else ""
+
+
+def stopped_seeds(seeds: Sequence[SeedReport] | None) -> str:
+    """Return the doubt that remains if no majority of the seeds has met, although the others only refuse connections."""
+    as_silent = [
+        seed._replace(state=SeedState.UNKNOWN) if seed.state is SeedState.REFUSES else seed for seed in seeds or ()
+    ]
+    return overridden_seeds(as_silent or None)
+
+
+def _unreached(seeds: Sequence[SeedReport]) -> str:
     problems = _problems(seeds) or "its discovery has returned no seeds"
-    return (
-        f"has not reached a majority of its seeds ({problems}), so a store may exist without its knowledge."
-        f" Start the seeds, or check their addresses, the firewall and the cookie. {_FORCE}"
-    )
+    return f"has not reached a majority of its seeds ({problems}), so a store may exist without its knowledge"
 
 
 def _problems(seeds: Sequence[SeedReport]) -> str:

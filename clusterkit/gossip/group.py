@@ -14,14 +14,18 @@ from itertools import chain, count
 from typing import Protocol, Self
 
 from clusterkit.core.identity import NodeId, check_name
+from clusterkit.core.redaction import SecretText
 from clusterkit.core.worker_names import node_name, short_digest, whole_prefix
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.shared_directory import SharedDirectory
+from clusterkit.disk.sites import SiteFile
 from clusterkit.errors import ConfigError, ListenError
 from clusterkit.gossip.addresses import FIRST_PORT, LOOPBACK, Addresses
 from clusterkit.gossip.discovery import Seeds, check_seeds
 from clusterkit.gossip.join import GroupContacts
 from clusterkit.gossip.ring import GossipRing
+from clusterkit.gossip.site_check import check_site
+from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.gossip.workers import Workers
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import entropy, in_thread, uninterrupted
@@ -61,6 +65,7 @@ class Group:
     """The group of one node. `enter` it before the node listens, `stop` it when it begins to close, and then `leave` it.
 
     ``is_networked`` opts in to other machines without seeds. ``is_tagged`` is for a machine whose name another one has too.
+    ``is_apart`` is for a node whose names are also taken on its own machine, by services that have another local folder.
     """
 
     def __init__(
@@ -72,6 +77,7 @@ class Group:
         advertise: str | None = None,
         is_networked: bool = False,
         is_tagged: bool = False,
+        is_apart: bool = False,
     ) -> None:
         self.name = check_name(name, "group")
         if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
@@ -79,7 +85,9 @@ class Group:
         self.seeds = check_seeds(seeds)
         self.addresses = Addresses(self.seeds, listen, advertise, is_networked=is_networked)
         self._is_tagged = is_tagged
+        self._is_apart = is_apart
         self._place: LocalGroup | None = None
+        self._site: SiteFile | None = None
         self._workers: Workers | None = None
 
     @classmethod
@@ -107,9 +115,9 @@ class Group:
         Raises `StateError` if the folder of the group cannot be used, and `JoinTimeout` if the machine has no address.
         """
         host = await self.addresses.find_host(records.own_host if records else None)
-        place = await self._take_place(entropy(32).hex(), wait=records is None)
+        place = await self._take_place(SecretText(entropy(32).hex()), wait=records is None)
         machine = host_name() if self.addresses.is_networked else ""
-        tag = short_digest(f"{machine} {host}") if self._is_tagged else ""
+        tag = short_digest(f"{machine} {host}{place.key if self._is_apart else ''}") if self._is_tagged else ""
         # Nodes of earlier releases have no records, and are named by their slots.
         numbers = chain([place.number], (n for n in count(1) if n != place.number and n not in place.earlier))
         names = (node_name(self.name, number, machine, tag) for number in numbers)
@@ -154,10 +162,17 @@ class Group:
         prefixes = node_name(self.name, 1, machine).removesuffix("-1"), whole_prefix(self.name, machine)[:62]
         return (machine, machine.partition(".")[0], *prefixes, host) if self.addresses.is_networked else ()
 
+    async def check_site(self, directory: StateDirectory) -> None:
+        """Raise `ConfigError` if the group runs here with a directory of another site. Seeds say what belongs together."""
+        assert self._place is not None
+        if directory.shared is not None and not (self.seeds or self.addresses.is_networked):
+            self._site = SiteFile(self._place.folder, entropy(8).hex())
+            await check_site(self._site, directory)
+
     async def join(self, kernel: Kernel, ring: GossipRing) -> None:
         """Announce the node on this machine and join the running nodes. The first node starts the ring."""
         assert self._place is not None
-        workers = self._workers = Workers(self._place, self.addresses, kernel, ring)
+        workers = self._workers = Workers(self._place, self.addresses, kernel, ring, self._site)
         has_others = any(self._place.earlier.values())
         ring.belong_to_group(GroupContacts(self.name, workers.find, workers.unmet, has_others))
         await ring.join(self.name, self.seeds, alone=True)
@@ -170,5 +185,7 @@ class Group:
 
     async def leave(self) -> None:
         """Release this node's place in the group."""
+        if self._site is not None:
+            self._site.close()
         if self._place is not None:
             await in_thread(self._place.close)

@@ -8,19 +8,30 @@ its removal. One lock serializes all these changes.
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
 from clusterkit.core.checks import check_seconds
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError, WrongRing
 from clusterkit.gossip import events
 from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.events import Effect
-from clusterkit.gossip.formation import count_machines, missing_machines, missing_seeds, missing_workers
+from clusterkit.gossip.formation import (
+    SeedReport,
+    count_machines,
+    missing_machines,
+    missing_seeds,
+    missing_workers,
+    overridden_seeds,
+    rejecting_seeds,
+    shared_address,
+    stopped_seeds,
+)
 from clusterkit.gossip.members import MemberEvent, MemberLeft, MemberRemoved
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.metadata import Presence
@@ -28,7 +39,7 @@ from clusterkit.gossip.replication.frames import Full, Verdict
 from clusterkit.gossip.seeds import REVIEW_AFTER, Origin, SeedDialer
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import Tasks, now, rng, wait_for_event, wall_time
+from clusterkit.runtime import Tasks, is_simulated, now, on_beat, rng, wait_for_event, wall_time
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import MAX_RING_WITH_DATABASE
 
@@ -92,6 +103,7 @@ class JoinedRing:
         """None outside a group. The node of a group rejoins after an automatic removal."""
         self.recorded: Seeds = ()
         """The members that a database lists."""
+        self._declarations = 0  # operators who are declaring this the first start of the cluster
         self._preset: tuple[str, Seeds] | None = None  # the ring and the seeds that the node's settings name
         self._seeds: list[Seeds] = []  # those that the program has given for this ring
         self._is_preset = False  # the environment chose this ring, not a call of the program
@@ -123,16 +135,66 @@ class JoinedRing:
 
     @property
     def unformed(self) -> str:
-        """Why this node has no evidence that its ring is the whole cluster. Empty if it has. O(members + seeds)."""
-        if (running := self.membership) is None:
+        """Why this node has no evidence that its ring is the whole cluster. Empty if it has. O(members + seeds).
+
+        A seed that appears later with another cookie counts only for `rejection`. Otherwise one misconfigured machine would
+        make all members of a ring that needs no store fail their readiness probes.
+        """
+        if self.membership is None:
             return self._refusal
         if self.group is not None and (waiting := missing_workers(self.group.unmet())):
             return waiting
-        met = [member.node for member in running.members.values() if member.node.incarnation]
-        seeds = self.dialer.reports(met, running.ring.fence)
+        seeds = self._seed_reports()
+        if (rejection := rejecting_seeds([seed for seed in seeds or () if not seed.is_late])) or self._declarations:
+            return rejection
         if (expected := self._kernel.config.expected_machines) is not None:
-            return missing_machines(self._count_machines(), expected, seeds)
-        return missing_seeds(seeds)
+            missing = missing_machines(self._count_machines(), expected, seeds)
+        else:
+            missing = missing_seeds(seeds)
+        return missing and (shared_address(self._live_nodes()) or missing)
+
+    @property
+    def rejection(self) -> str:
+        """Why seeds that refuse the cookie keep this node from creating a store. Empty if none does."""
+        return rejecting_seeds(self._seed_reports())
+
+    def _seed_reports(self) -> list[SeedReport] | None:
+        if (running := self.membership) is None:
+            return None
+        met = [member.node for member in running.members.values() if member.node.incarnation]
+        return self.dialer.reports(met, running.ring.fence)
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether an operator or a setting says that this is the first start, even if the seeds are silent."""
+        return bool(self._declarations) or self._kernel.config.expected_machines == 1
+
+    @contextmanager
+    def first_start(self) -> Iterator[None]:
+        """Force a first start during a block."""
+        self._declarations += 1
+        try:
+            yield
+        finally:
+            self._declarations -= 1
+
+    def warn_if_forced(self) -> None:
+        """Log a warning if the store is being created only because that is forced, or despite many stopped seeds."""
+        if self.is_forced and (doubt := overridden_seeds(self._seed_reports())):
+            cause = (
+                "an operator has asked for that"
+                if self._declarations
+                else "expected_machines is 1. Remove that setting after the first start of the cluster, or any new machine"
+                " that cannot reach the others will serve an empty store"
+            )
+            logger.warning("node %s %s. It creates a store anyway, because %s", self._kernel.id.name, doubt, cause)
+        elif (self._kernel.config.expected_machines or 0) > 1 and (doubt := stopped_seeds(self._seed_reports())):
+            logger.warning(
+                "node %s %s. It creates a store, because the expected machines have met and nothing is running at those"
+                " seeds. If these machines were added to a stopped cluster, stop them, empty their state directories,"
+                " and raise expected_machines above their number",
+                *(self._kernel.id.name, doubt),
+            )
 
     @property
     def isolation(self) -> str:
@@ -193,6 +255,13 @@ class JoinedRing:
             if self.dialer.searching:
                 await self._until_accepted(ring_id, timeout, alone=alone or not self._seeds, wait=wait)
                 self.settles_at = now() + min(now() - began, _MAX_SETTLE)
+                await self._after_join([*self._accepted, *(node.name for node in self._live_nodes())])
+
+    async def _after_join(self, members: Iterable[str]) -> None:
+        """Let the node's services ask the first of these members that is connected."""
+        if link := next(filter(None, map(self._kernel.links.get, members)), None):
+            for work in self._presence.after_join:
+                await work(link.peer)
 
     async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
         """Join the ring that the environment names. The program may still join it, or another one."""
@@ -266,6 +335,8 @@ class JoinedRing:
             timers=config.timers,
             auto_remove_after=config.auto_remove_after,
         )
+        if not is_simulated():  # simulated machines would all have the same beat, unlike real ones
+            membership.probe_on_beat(on_beat)
         self._accepted.clear()
         self._left.clear()
         self.driver = self._kernel.inbound.ring = Driver(
@@ -352,6 +423,7 @@ class JoinedRing:
                 if not await wait_for_event(driver.stepped, deadline - now()):
                     raise JoinTimeout(f"{name} did not accept this node within {timeout:g} s")
         await driver.catch_up(name, deadline)  # its members arrive after its acceptance
+        await self._after_join([name])
 
     # -- leave
 

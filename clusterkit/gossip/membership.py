@@ -9,7 +9,7 @@ It combines the replicated state of the ring (`RingState`), the failure detector
     Probe received   carries digests; if they differ, Pull, then a delta or the full state
     accused          the accuser's News reaches the accused member too, which refutes with News
 
-Rules (docs/reference/wire.md, "Ring messages"): in a Hello, a node speaks only for itself. An incarnation that was
+Rules (docs/contributing/wire.md, "Ring messages"): in a Hello, a node speaks only for itself. An incarnation that was
 removed or superseded is notified and stops, and its other messages are ignored. The incarnation of a joining node is
 checked against the state of its seed before its own state counts.
 
@@ -74,6 +74,10 @@ class Membership:
         self._upkeep = Upkeep(self.ring, self._view, removal_ttl, auto_remove_after)
         self._forgetting = Forgetting(self.ring, wall, send, removal_ttl)
         self._digest = self.ring.ring_digest
+
+    def probe_on_beat(self, on_beat: Callable[[float], float]) -> None:
+        """Let a function shorten the times between the probes of a small ring."""
+        self._detection.on_beat = on_beat
 
     # -- reading
 

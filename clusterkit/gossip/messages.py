@@ -22,7 +22,7 @@
     GOT_PIECE  [17, index]
 
 ``digests`` are two 64-bit numbers, one of the ring and one of the claims about its
-members. docs/reference/wire.md, "Ring messages".
+members. docs/contributing/wire.md, "Ring messages".
 """
 
 from collections.abc import Callable

@@ -16,6 +16,7 @@ from contextlib import suppress
 from inspect import isawaitable
 from typing import Any
 
+from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.replication.packing import MAX_META
@@ -43,6 +44,8 @@ class Presence:
         self._essential: set[Work] = set()
         self.removed: Callable[[Member], object] = lambda _: None
         """Called with each member that this node's program has removed from the ring."""
+        self.after_join: list[Callable[[NodeId], Awaitable[object]]] = []
+        """Awaited before a join returns, with a member that has accepted this node. Each limits its own time."""
 
     def announce(self, key: str, value: Any) -> None:
         """Set one of the user's values; None removes it."""

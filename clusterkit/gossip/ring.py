@@ -6,6 +6,7 @@ Joining and leaving are in `clusterkit.gossip.join`, decisions about members in
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
 from clusterkit.core.checks import Duration, check_seconds, to_seconds
@@ -22,10 +23,10 @@ from clusterkit.gossip.ring_events import CALLBACK_EVENTS, RingEvent
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.hashring.nodes import checked_weight
 from clusterkit.hashring.tokens import Key
+from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.listeners import EventStream, Listeners
-from clusterkit.moved import former_arguments
 from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.ring")
@@ -301,8 +302,26 @@ class GossipRing:
 
     @property
     def unformed(self) -> str:
-        """Why this node may not create its ring's store, as text that follows the node's name. Empty if it may."""
+        """Why this node may not have found its cluster, as text that follows the node's name. Empty if it has."""
         return self._joined.unformed
+
+    @property
+    def rejection(self) -> str:
+        """Why this node may not create a store even if it is not `unformed`, in the same form. Empty if it may."""
+        return self._joined.rejection
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether an operator or a setting says that this is the first start, even if the seeds are silent."""
+        return self._joined.is_forced
+
+    def first_start(self) -> AbstractContextManager[None]:
+        """Force a first start during a ``with`` block."""
+        return self._joined.first_start()
+
+    def warn_if_forced(self) -> None:
+        """Log a warning if the store is being created only because that is forced."""
+        self._joined.warn_if_forced()
 
     @property
     def isolation(self) -> str:

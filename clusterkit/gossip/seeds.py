@@ -4,6 +4,9 @@ Each address is dialled by its own task with back-off, so that a seed that never
 resolved, and callables called, again in each round, for as long as the node is in its ring. A member also redials its
 missing seeds about once a second: a seed that returns with an empty disk must meet the ring before it starts its own.
 
+An address that leads back to this node may be a load balancer, which leads to another node the next time. It counts as this
+node's own only after many dials in a row have done so, and is dialled in every round even then.
+
 If no seed has accepted the node after about a second, the reasons are logged, because the list may be wrong. The delay
 allows for members that start together, which begin to listen one after the other.
 """
@@ -38,6 +41,7 @@ from clusterkit.gossip.driver import why_unreached
 from clusterkit.gossip.formation import SeedReport, SeedState, machine_of
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng, until, wait_for_event
+from clusterkit.transport.link import Link
 
 logger = logging.getLogger("clusterkit.ring")
 
@@ -50,6 +54,9 @@ _EXPECTED_FOR = 3.0  # seconds in which a slow seed may still bring further memb
 _FIRST_ROUND, _LAST_ROUND = 1.0, 30.0  # seconds between two rounds; the interval doubles
 _REDIAL = 0.8  # seconds between two dials of a seed that a member is missing
 _REDIALLED = 3  # the most seeds that are redialled each time
+_LOOPS = 20  # dials in a row; a balancer that picks one of two nodes at random does that once in a million times
+_LOOP_PAUSE = 0.02  # seconds between two of them
+_STARTING = 10.0  # seconds in which every seed that is running has answered
 _REFUSED_WITHIN = 1.0  # seconds; a dial that takes longer is no longer expected to be refused like the one before
 
 
@@ -120,6 +127,9 @@ class SeedDialer:
         self._ended = False
         self._has_reported = False  # `joined` has returned, so no caller learns of later refusals
         self._own_addresses: set[SeedAddress] = set()
+        self._loops: dict[SeedAddress, int] = {}  # other addresses that have led here, and how often in a row
+        self._started_at = 0.0
+        self._rejected_early: set[SeedAddress] = set()
         self._optional: set[SeedAddress] = set()  # of `Origin.DATABASE` alone
         self._names: dict[SeedAddress, str] = {}  # the node that was last known to be at each address
         self._refusing: dict[SeedAddress, float] = {}  # the last dial was refused; until when that is evidence
@@ -156,14 +166,20 @@ class SeedDialer:
         reports = []
         for address in dict.fromkeys(address for source in sources for address in self._usable(source.found)):
             name = places.get((address.host, address.port)) or self._names.get(address, "")
-            if address in self._own_addresses or name in names or has_left(name):
+            if self._is_own(address) or name in names or has_left(name):
                 state = SeedState.MEMBER
+            elif isinstance(self._refused.get(address), AuthFailed):
+                state = SeedState.REJECTS
             else:
                 state = SeedState.REFUSES if now() < self._refusing.get(address, 0.0) else SeedState.UNKNOWN
             problem = self.failures.get(address.shown, "no answer yet")
-            reports.append(SeedReport(address.shown, machine_of(address.host, address.port), state, problem))
+            is_late = state is SeedState.REJECTS and address not in self._rejected_early
+            reports.append(SeedReport(address.shown, machine_of(address.host, address.port), state, problem, is_late))
         failed = {seed: problem for source in sources for seed, problem in source.found.failed.items()}
         return reports + [SeedReport(seed, seed, SeedState.UNKNOWN, problem) for seed, problem in failed.items()]
+
+    def _is_own(self, address: SeedAddress) -> bool:
+        return address in self._own_addresses or self._loops.get(address, 0) >= _LOOPS
 
     def _usable(self, found: FoundSeeds) -> Iterator[SeedAddress]:
         """Yield the addresses that count. A name with both IPv4 and IPv6 addresses lists each machine twice."""
@@ -180,7 +196,7 @@ class SeedDialer:
     @property
     def is_seed(self) -> bool:
         """Whether this node is among its own seeds."""
-        return bool(self._own_addresses)
+        return bool(self._own_addresses or self._loops)
 
     @property
     def refusal(self) -> JoinError | None:
@@ -256,6 +272,8 @@ class SeedDialer:
 
     def add(self, seeds: Seeds, members: Callable[[], Iterable[NodeId]], origin: Origin = Origin.SEEDS) -> None:
         """Dial these seeds too, from now on. ``members`` returns the members that are not down."""
+        if origin is Origin.SEEDS:
+            self._started_at = now() + _STARTING
         self._sources.append(source := _Source(seeds, origin))
         self._incomplete += 1
         self._unanswered += 1
@@ -284,7 +302,10 @@ class SeedDialer:
                 first = False
                 self.failures.update(found.failed)
                 self._note_found(source, found)
-                for address in self._missing(found.addresses, members()):
+                for address in (
+                    *self._missing(found.addresses, members()),
+                    *filter(self._loops.__contains__, found.addresses),
+                ):
                     self._dial(address)
                 if not (is_complete or found.failed):
                     is_complete = True
@@ -311,7 +332,7 @@ class SeedDialer:
         for address in former:
             if address not in listed and self.accepted.is_set():
                 self.failures.pop(address.shown, None)
-                for table in (self._outcomes, self._expected, self._names, self._refusing, self._refused):
+                for table in (self._outcomes, self._expected, self._names, self._refusing, self._refused, self._loops):
                     table.pop(address, None)
 
     async def _until_next_round(self, interval: float) -> None:
@@ -349,7 +370,7 @@ class SeedDialer:
                 self._names[address] = name or ""
                 self._outcomes.pop(address, None)
                 self._refusing.pop(address, None)
-            elif address not in self._own_addresses:
+            elif not self._is_own(address):
                 missing.append(address)
         return missing
 
@@ -391,11 +412,12 @@ class SeedDialer:
         if address in self._refusing:
             self._refusing[address] = now() + _REFUSED_WITHIN
         try:
-            link = await self._kernel.links.dial_seed(address.host, address.port, address.name)
+            link = await self._dial_past_self(address)
         except DialledSelf as error:
-            self._own_addresses.add(address)
-            self._outcomes.pop(address, None)
+            for table in (self._outcomes, self._refusing, self._refused):
+                table.pop(address, None)
             if address.name is not None:
+                self._own_addresses.add(address)
                 self._refused[address] = WrongNode(f"dialled {address.name!r}, and {error}")
             return False
         except (OSError, ClusterError) as error:
@@ -404,9 +426,34 @@ class SeedDialer:
         self._refusing.pop(address, None)
         self._refused.pop(address, None)
         self._outcomes[address] = None
+        if address in self._loops and link.open:  # a further member is not to be expected from this dial
+            del self._outcomes[address]
         self._names[address] = link.peer.name
         self._expected[address] = link.peer.name, now() + _EXPECTED_FOR
         return True
+
+    async def _dial_past_self(self, address: SeedAddress) -> Link:
+        """Dial until the address leads elsewhere. Raises `DialledSelf` if it counts as this node's own."""
+        while True:
+            try:
+                link = await self._kernel.links.dial_seed(address.host, address.port, address.name)
+            except DialledSelf:
+                if address.name is not None:
+                    raise
+                self._loops[address] = loops = self._loops.get(address, 0) + 1
+                if loops >= _LOOPS:
+                    raise
+            except (OSError, ClusterError):
+                self._end_loops(address)
+                raise
+            else:
+                self._end_loops(address)
+                return link
+            await asyncio.sleep(_LOOP_PAUSE)
+
+    def _end_loops(self, address: SeedAddress) -> None:
+        if address in self._loops:
+            self._loops[address] = 0
 
     async def _note_failure(self, address: SeedAddress, error: OSError | ClusterError, cookie: _CookieDoubt) -> bool:
         if isinstance(error, ConnectionRefusedError):
@@ -443,6 +490,8 @@ class SeedDialer:
                     f"authentication of {self._kernel.id.name} with seed {address.shown} failed: {error}"
                 )
                 error.add_note(_SAME_COOKIE)
+            if isinstance(error, AuthFailed) and now() < self._started_at:
+                self._rejected_early.add(address)
             self._refused[address] = error
             return True
         if not isinstance(error, JoinError):

@@ -5,7 +5,7 @@ The workers of a group may share one: see `clusterkit.gossip.takeover`.
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -50,6 +50,13 @@ class StateDirectory:
         """
         self.is_leaving = False
         """Whether this worker has told the others that share the directory not to count on it."""
+        self.is_restarting = False
+        """Whether this node is closing without `Config.leave_on_close`, so that the replicas stay in the directory."""
+        self.stores: Sequence[str] = ()
+        """The identities of the store that this node knows, as far as it uses one."""
+        self.on_stores: Callable[[Sequence[str]], object] = lambda _: None
+        self.is_spare = False
+        """Whether this node leaves all replicas, and its directory, to others: see `clusterkit.sync.hosted`."""
         self._store = store
         self._ring_id = ""  # of the last join
 
@@ -150,6 +157,12 @@ class StateDirectory:
         return self.shared is not None and self.shared.others_stay()
 
     # -- for services that keep a file here
+
+    def note_stores(self, stores: Sequence[str]) -> None:
+        """Record the identities of the store."""
+        if stores != self.stores:
+            self.stores = stores
+            self.on_stores(stores)
 
     @property
     def path(self) -> Path | None:

@@ -2,7 +2,8 @@
 
 Only a file lock decides who holds the directory. The ring merely indicates when an attempt is worthwhile, so a wrong
 suspicion or a paused holder never leads to two holders. A worker outside the group's ring cannot serve the others. It
-therefore does not take the directory, and releases it if another worker is waiting.
+therefore does not take the directory, and releases it if another worker is waiting. So does a spare, whose process has another
+node for the directory.
 """
 
 import asyncio
@@ -58,19 +59,20 @@ class Takeover:
 
     async def _look(self) -> None:
         directory, shared, note = self._directory, self._shared, self._shared.note
-        if not self._is_member:
+        is_wanted = self._is_member and not directory.is_spare
+        if not is_wanted:
             shared.withdraw()
         elif not directory.is_leaving:
             shared.stay()
-        if directory.keeps == self._is_member:
+        if directory.keeps == is_wanted:
             return
         try:
-            await (directory.take_over() if self._is_member else directory.let_go())
+            await (directory.take_over() if is_wanted else directory.let_go())
         except StateError as error:
             if str(error) != self._failure:
                 logger.error("node %s cannot take over or release its state directory: %s", self._name, error)
             self._failure = str(error)
-        if directory.keeps and self._is_member:
+        if directory.keeps and is_wanted:
             logger.info("node %s has taken over the state directory %s", self._name, shared.path)
         if shared.note != note:
             self._ring.presence.changed(self._name)  # the store publishes parts of it

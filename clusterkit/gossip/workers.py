@@ -12,13 +12,16 @@ from contextlib import suppress
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.disk.local_group import LocalGroup
+from clusterkit.disk.sites import SiteFile
 from clusterkit.errors import ListenError, StateError
 from clusterkit.gossip.addresses import Addresses
 from clusterkit.gossip.discovery import name_of
+from clusterkit.gossip.formation import shared_address
+from clusterkit.gossip.members import MemberUp
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.events import LinkDown
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import Tasks, in_thread, uninterrupted, wait_for_event
+from clusterkit.runtime import Tasks, in_thread, on_beat, uninterrupted, wait_for_event
 
 logger = logging.getLogger("clusterkit.ring")
 
@@ -28,7 +31,10 @@ _SOON, _INTERVAL = 0.05, 1.0  # seconds between two looks: after a change, and o
 class Workers:
     """The view of one worker that listens, until `aclose`."""
 
-    def __init__(self, place: LocalGroup, addresses: Addresses, kernel: Kernel, ring: GossipRing) -> None:
+    def __init__(
+        self, place: LocalGroup, addresses: Addresses, kernel: Kernel, ring: GossipRing, site: SiteFile | None = None
+    ) -> None:
+        self._site = site
         self._place = place
         self._addresses = addresses
         self._kernel = kernel
@@ -40,6 +46,13 @@ class Workers:
         self._has_changed = asyncio.Event()
         self._tasks = Tasks(f"workers/{kernel.id.name}")
         self._unfollow = ring.on(LinkDown, lambda _: self._has_changed.set())
+        self._stop_checking = ring.on(MemberUp, self._check_address)
+
+    def _check_address(self, event: MemberUp) -> None:
+        """Warn once if a member announces this worker's address, even if the cluster works through its seeds."""
+        if problem := shared_address([self._kernel.id, event.member.node]):
+            logger.warning("node %s %s", self._kernel.id.name, problem)
+            self._stop_checking()
 
     async def find(self) -> list[str]:
         """Return the addresses of the other workers. Raises `StateError`.
@@ -85,9 +98,9 @@ class Workers:
                 if str(error) != self._failure:
                     logger.error("new workers may not find node %s: %s", self._kernel.id.name, error)
                 self._failure = str(error)
-            await asyncio.sleep(_SOON)
-            if await wait_for_event(self._has_changed, backoff.next()):
+            if await wait_for_event(self._has_changed, on_beat(backoff.next())):
                 backoff.reset()
+                await asyncio.sleep(_SOON)
 
     async def _look(self) -> None:
         if not self._place.is_intact:  # a few microseconds, so not worth a thread
@@ -103,7 +116,10 @@ class Workers:
     @uninterrupted
     async def _repair(self) -> None:
         name, folder = self._kernel.id.name, self._place.folder
-        if await in_thread(self._place.repair):
+        is_same = await in_thread(self._place.repair)
+        if self._site is not None:
+            await in_thread(self._site.restore)
+        if is_same:
             logger.warning("node %s has restored its entry in %s, which something had removed", name, folder)
         else:
             logger.error(
@@ -116,4 +132,5 @@ class Workers:
     async def aclose(self) -> None:
         """Stop."""
         self._unfollow()
+        self._stop_checking()
         await self._tasks.aclose()

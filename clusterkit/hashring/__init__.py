@@ -5,7 +5,7 @@ Read `clusterkit.hashring.ring`, `clusterkit.hashring.tokens` and `clusterkit.ha
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.hashring.bounded_load import BoundedLoad as BoundedLoad

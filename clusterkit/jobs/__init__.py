@@ -1,4 +1,4 @@
-"""Background jobs and cron. Read `clusterkit.jobs.transitions`, `clusterkit.jobs.queue` and `clusterkit.jobs.dispatcher` first.
+"""Background jobs and cron. Read `model.transitions`, `producing.queue` and `dispatch.dispatcher` first.
 
 Everything is kept in one store, ``clusterkit.jobs``, and every decision is a conditional write to it. One job takes three
 writes:
@@ -13,25 +13,29 @@ A dispatcher only gives advice. If two of them offer the same job, one claim fai
 
 The producer side is `queue.JobQueue` with `handle.JobHandle`. It needs only that store, and can ask a member's index, so clients
 have it too. `member.Jobs`, which is ``node.jobs``, adds workers and schedules.
+
+Each folder imports only those before it: `model`, `declaring`, `storage`, `running`, `transactions`, `producing`,
+`dispatch`, `forked` and `working`.
 """
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from clusterkit.jobs.context import RunningJob as RunningJob
-    from clusterkit.jobs.context import current_job as current_job
-    from clusterkit.jobs.control import FailJob as FailJob
-    from clusterkit.jobs.control import RetryJob as RetryJob
-    from clusterkit.jobs.definition import job as job
-    from clusterkit.jobs.family import StepInfo as StepInfo
-    from clusterkit.jobs.handle import JobHandle as JobHandle
-    from clusterkit.jobs.info import JobCounts as JobCounts
-    from clusterkit.jobs.info import JobInfo as JobInfo
-    from clusterkit.jobs.info import JobProgress as JobProgress
-    from clusterkit.jobs.info import ScheduleInfo as ScheduleInfo
+    from clusterkit.jobs.declaring.control import FailJob as FailJob
+    from clusterkit.jobs.declaring.control import RetryJob as RetryJob
+    from clusterkit.jobs.declaring.control import SoftTimeout as SoftTimeout
+    from clusterkit.jobs.declaring.definition import job as job
     from clusterkit.jobs.member import Jobs as Jobs
-    from clusterkit.jobs.queue import JobQueue as JobQueue
+    from clusterkit.jobs.model.info import JobCounts as JobCounts
+    from clusterkit.jobs.model.info import JobInfo as JobInfo
+    from clusterkit.jobs.model.info import JobProgress as JobProgress
+    from clusterkit.jobs.model.info import ScheduleInfo as ScheduleInfo
+    from clusterkit.jobs.producing.handle import JobHandle as JobHandle
+    from clusterkit.jobs.producing.queue import JobQueue as JobQueue
+    from clusterkit.jobs.running.context import RunningJob as RunningJob
+    from clusterkit.jobs.running.context import current_job as current_job
+    from clusterkit.jobs.storage.family import StepInfo as StepInfo
 else:
     __getattr__, __dir__ = lazy_exports(__name__)

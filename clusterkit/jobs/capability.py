@@ -5,13 +5,14 @@ from typing import TYPE_CHECKING
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import UsageError
-from clusterkit.jobs.constants import STORE
+from clusterkit.jobs.model.constants import STORE
 from clusterkit.runtime import Tasks
 from clusterkit.store.sql.database import Database, database_of, key_range
 
 if TYPE_CHECKING:
-    from clusterkit.jobs.index import DatabaseIndex
     from clusterkit.jobs.member import Jobs
+    from clusterkit.jobs.running.cluster_access import ClusterAccess
+    from clusterkit.jobs.storage.index import DatabaseIndex
 
 _ANY_JOB = "SELECT 1 FROM clusterkit_entry WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 1"
 
@@ -19,8 +20,9 @@ _ANY_JOB = "SELECT 1 FROM clusterkit_entry WHERE key >= $1 AND key < $2 ORDER BY
 class LazyJobs:
     """Creates the `Jobs` of a node on first use. ``used`` is None until then."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: Host, access: "ClusterAccess") -> None:
         self.used: Jobs | None = None
+        self._access = access
         self._node = node
         self._tasks = Tasks(f"jobs/{node.kernel.id.name}")  # for the context of the node, instead of the first user's
         self._is_closing = False
@@ -33,7 +35,7 @@ class LazyJobs:
         if self._index is None:
             if not await database.query(_ANY_JOB, *key_range(f"{STORE}\0job/")):
                 return
-            from clusterkit.jobs.index import DatabaseIndex  # noqa: PLC0415 - a node without jobs does not import them
+            from clusterkit.jobs.storage.index import DatabaseIndex  # noqa: PLC0415 - a node without jobs does not import them
 
             self._index = DatabaseIndex(database)
         await self._index.keep_up()
@@ -51,7 +53,7 @@ class LazyJobs:
                 raise UsageError(f"node {self._node.kernel.id.name} is closing or closed: it cannot begin to use jobs")
             from clusterkit.jobs.member import Jobs  # noqa: PLC0415 - a node without jobs does not import them
 
-            self.used = Jobs(self._node, self._tasks)
+            self.used = Jobs(self._node, self._access, self._tasks)
         return self.used
 
     async def drain(self) -> None:

@@ -1,7 +1,8 @@
 """`Jobs`, which is ``node.jobs``: the queue, and a member's part in running jobs and schedules."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import reduce
 from math import inf
@@ -10,52 +11,86 @@ from typing import Any, Literal, cast
 from zoneinfo import ZoneInfo
 
 from clusterkit.actors.host import Host
+from clusterkit.core.checks import Duration
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
-from clusterkit.jobs.attempt import JobStats
-from clusterkit.jobs.constants import STORE
-from clusterkit.jobs.context import RunningJob
-from clusterkit.jobs.declarations import DEFAULT_CONCURRENCY, Declarations, ScheduleOptions
-from clusterkit.jobs.definition import check_name
-from clusterkit.jobs.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer
-from clusterkit.jobs.info import JobCounts
-from clusterkit.jobs.liveness import Liveness
-from clusterkit.jobs.queue import JobQueue
-from clusterkit.jobs.records import CRON, Declaration, WorkerRecord
-from clusterkit.jobs.schedules import Schedules
-from clusterkit.jobs.worker import Worker
+from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
+from clusterkit.jobs.declaring.definition import JobType, check_name
+from clusterkit.jobs.dispatch.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer
+from clusterkit.jobs.dispatch.liveness import Liveness
+from clusterkit.jobs.model.constants import STORE
+from clusterkit.jobs.model.info import JobCounts, Tally, count_jobs
+from clusterkit.jobs.model.queues import takes
+from clusterkit.jobs.model.records import Declaration, WorkerRecord
+from clusterkit.jobs.producing.queue import JobName, JobQueue
+from clusterkit.jobs.running.cluster_access import ClusterAccess
+from clusterkit.jobs.running.context import RunningJob
+from clusterkit.jobs.storage.schedule_table import ScheduleTable
+from clusterkit.jobs.transactions.drainer import Drainer
+from clusterkit.jobs.transactions.sending import LOCATE
+from clusterkit.jobs.working.attempt import JobStats
+from clusterkit.jobs.working.worker import Worker
 from clusterkit.keyed.classes import StoreHost
 from clusterkit.runtime import Tasks, now, wall_time
+from clusterkit.store.sql.database import database_of
+
+logger = logging.getLogger("clusterkit.jobs")
 
 _JOIN_WAIT, _JOIN_TICK = 1.0, 0.01  # seconds
-_SENIORITY = 1.5e9  # seconds by which it outranks earlier releases, which cannot offer all jobs
+_SENIORITY = 3e9  # seconds; it outranks earlier releases, which subtract less and cannot offer all jobs
 
 
 class Jobs(JobQueue):
     """Background jobs and cron: ``node.jobs``. See docs/guides/jobs.md."""
 
-    def __init__(self, node: Host, tasks: Tasks) -> None:
+    def __init__(self, node: Host, access: ClusterAccess, tasks: Tasks) -> None:
         self._node = node
+        self._access = access
         self._stores = cast("StoreHost", node).store
-        super().__init__(self._stores(STORE), max_value=self._stores.max_value, parent=tasks)
+        store, limit = self._stores(STORE), self._stores.max_value
+        super().__init__(store, max_value=limit, parent=tasks, group=lambda: node.ring.id, loop=node.kernel.loop)
         self.declared = Declarations()
         """The jobs and schedules that this member runs. For the worker command; not part of the public interface."""
+        self._unworked: set[JobType] = set()  # other definitions of the jobs that it runs
         self._tasks = tasks
         self._dispatchers = Dispatchers(node)
         self._liveness = Liveness(node)
-        self._dispatcher = Dispatcher(node, self._table, self._liveness, self._dispatchers.is_senior, tasks)
+        self._drainer = drainer = Drainer(node, self._table, lambda: self._dispatchers.ranked, tasks)
+        is_senior = self._dispatchers.is_senior
+        self._dispatcher = Dispatcher(node, self._table, self._liveness, is_senior, tasks, drainer.announced)
+        self._dispatchers.local = self._dispatcher
         self._worker: Worker | None = None
         self._drain_until = inf  # finite or negative once this member has stopped taking jobs
         node.ring.presence.follow(self._look)
         for member in node.ring.members:
             self._dispatchers.look(member.name)
 
-    def work(self, *jobs: Callable[..., Any], concurrency: int = DEFAULT_CONCURRENCY) -> None:
+    def work(
+        self,
+        *jobs: Callable[..., Any],
+        concurrency: int = DEFAULT_CONCURRENCY,
+        order: Order | None = None,
+        queues: Iterable[str] | None = None,
+    ) -> None:
         """Run jobs of these functions on this member from now on, at most ``concurrency`` at a time.
 
         The functions of one call share the slots; call it again to give others their own. Their ``@cron`` schedules begin
         too. Raises `ConfigError` for a function without ``@job``, and for one that already runs here with other settings.
+
+        Within one priority, ``order="oldest"`` starts the oldest job that is not paused or limited, and with "turns" the
+        job names take turns. The default is "oldest" with one slot, and otherwise "turns".
+
+        With ``queues`` it runs only the jobs in those queues, and declares only the schedules whose jobs go there.
         """
-        self._apply(self.declared.with_work(jobs, concurrency))
+        self._apply(self.declared.with_work(jobs, concurrency, order, queues))
+
+    def _type_of(self, job: JobName) -> JobType:
+        kind = super()._type_of(job)
+        if (pool := self.declared.slots.get(kind.name)) is not None and kind not in pool.kinds and kind.function:
+            if kind not in self._unworked and any(map(kind.redefines, pool.kinds)):
+                text = "job %s was redefined, but this member still runs its earlier definition: call work() again"
+                logger.warning(text, kind.name)
+            self._unworked.add(kind)
+        return kind
 
     def _watch_cost(self) -> int:
         return 1 if self._stores.holding() is None else len(self._node.ring)
@@ -63,28 +98,44 @@ class Jobs(JobQueue):
     async def cron(  # noqa: PLR0913 - keyword options
         self,
         job: Callable[..., Any],
-        expression: str,
+        expression: str | None = None,
         *,
+        every: Duration | None = None,
         timezone: str | ZoneInfo = "UTC",
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
         name: str | None = None,
         missed: Literal["once", "skip", "all"] = "once",
         overlap: bool = False,
+        expires: Duration | None = None,
+        queue: str | None = None,
         work: bool = True,
     ) -> None:
         """Enqueue a job at each occurrence of a cron expression, once in the cluster, while any member declares it.
 
+        - ``every``: an interval in place of the expression, in seconds or as a timedelta. The first run is one interval from now.
         - ``name`` identifies the schedule; by default it is the job's name. A later call with the same ``name`` replaces it.
         - ``missed``: of the occurrences that passed during downtime, the last one runs ("once"), or none ("skip"), or "all".
         - ``overlap``: without it, an occurrence counts as missed while the previous run is unfinished.
+        - ``expires``: the job of an occurrence is dropped unless it starts so soon after it; by default as ``@job`` says.
+        - ``queue``: the queue of its jobs; by default as ``@job`` says.
         - ``work``: whether this member also runs the job, as after `work`.
+
+        `save_schedule` makes a schedule that outlives this process.
 
         Raises `ConfigError` for an invalid expression, zone or option, and `TypeError` for arguments that do not fit.
         """
-        self._type_of(job)
+        super()._type_of(job)
         options = ScheduleOptions(
-            timezone=timezone, args=args, kwargs=kwargs, name=name, missed=missed, overlap=overlap
+            timezone=timezone,
+            args=args,
+            kwargs=kwargs,
+            name=name,
+            missed=missed,
+            overlap=overlap,
+            every=every,
+            expires=expires,
+            queue=queue,
         )
         await self.declare(self.declared.with_cron(job, expression, work=work, **options))
 
@@ -96,38 +147,36 @@ class Jobs(JobQueue):
             with suppress(NoQuorum):  # the declarations count as soon as the store answers
                 await self._become_worker().lease.renew()
                 for name, declaration in new.items():
-                    await Schedules(self._table).define(name, declaration)
+                    await ScheduleTable(self._table.store).define(name, declaration)
 
     def _apply(self, declared: Declarations) -> dict[str, Declaration]:
         """Start the slots and schedules that are new in ``declared``, and return those schedules."""
         for slots in dict.fromkeys(declared.slots.values()):
             if slots not in self.declared.slots.values():
-                kinds = sorted(
-                    (self._type_of(cast("Any", kind.function)) for kind in slots.kinds), key=attrgetter("name")
-                )
-                self._become_worker().add(kinds, slots.concurrency)
+                known = super()._type_of
+                kinds = sorted((known(cast("Any", kind.function)) for kind in slots.kinds), key=attrgetter("name"))
+                self._become_worker().add(kinds, slots.concurrency, slots.order, dict(slots.selections))
         lease, former, self.declared = self._become_worker().lease, self.declared.schedules, declared
         new = {
             name: value._replace(since=wall_time())
             for name, value in declared.schedules.items()
             if former.get(name) != value
         }
+        for name in former.keys() - declared.schedules.keys():  # a job was redefined without it
+            lease.record.schedules.pop(name, None)
         lease.record.schedules.update(new)
         lease.publish()
         return new
 
     async def remove_schedule(self, name: str) -> bool:
-        """Stop declaring a schedule on this member. Return whether it is gone, because no other member declares it.
+        """Remove a saved schedule, or stop declaring one here. Return whether it is gone: no other member declares it.
 
         A schedule that is only removed from the code stops too, but stays listed for a week. Raises `NoQuorum`.
         """
         self.declared = self.declared.without_schedule(check_name(name, "schedule name"))
         if self._worker is not None and self._worker.lease.record.schedules.pop(name, None) is not None:
             await self._worker.lease.renew()
-        if any(name in record.schedules for record in (await self._workers()).values()):
-            return False
-        await self._table.store.delete(CRON + name)
-        return True
+        return await super().remove_schedule(name)
 
     # -- taking part
 
@@ -138,7 +187,13 @@ class Jobs(JobQueue):
             raise UsageError(f"node {node.kernel.id.name} is closing or closed: it takes no new jobs")
         if self._worker is None:
             self._worker = Worker(
-                node, self._liveness.own_id(), self._table, self._dispatchers, self._max_payload, self._tasks
+                node,
+                self._access,
+                self._liveness.own_id(),
+                self._table,
+                self._dispatchers,
+                self._max_payload,
+                self._tasks,
             )
             node.spawn(JobServer(self._dispatcher, self._worker.check), SERVER)
             self._tasks.spawn(self._start(self._worker), "start")
@@ -156,6 +211,7 @@ class Jobs(JobQueue):
             with suppress(ClusterError):  # others then wait for the lease if this process is killed
                 await sessions.begin(worker.lease.worker)
         worker.start()
+        self._drainer.start()
         self._announce(wall_time() - _SENIORITY)
 
     def _announce(self, since: float | None) -> None:
@@ -172,15 +228,24 @@ class Jobs(JobQueue):
 
     async def ask_index(self, query: str, *arguments: Any) -> Any:
         """Ask the index in the database, or else the dispatcher. Not part of the public interface."""
-        return await self._dispatchers.ask(self._dispatcher, query, arguments)
+        if query == LOCATE:
+            return [*await self._sender.locate()]
+        return await self._dispatchers.ask(query, arguments)
 
     async def _workers(self) -> dict[str, WorkerRecord]:
         workers = await super()._workers()
         return {worker: record for worker, record in workers.items() if not self._liveness.seems_dead(worker)}
 
+    async def _own_counts(self) -> list[JobCounts]:
+        """Return `counts` for the names and queues that this member runs."""
+        tally, workers, paused = await asyncio.gather(self._tally(), self._workers(), self._table.paused())
+        slots, groups = self.declared.slots, map(Tally._make, tally)
+        own = [g for g in groups if g.name in slots and takes(slots[g.name].selection(g.name), g.lane)]
+        return count_jobs(own, workers, paused, wall_time())
+
     def _is_settling(self) -> bool:
-        """Return whether this member may be about to wake the parents of children that have ended."""
-        return self._dispatcher.is_settling
+        """Return whether this member may be about to wake the parents of children that have ended, or to drain an outbox."""
+        return self._dispatcher.is_settling or self._drainer.is_busy
 
     def lingering(self) -> Mapping[RunningJob, float]:
         """Return the attempts that are over but whose functions still run, with the loop times of their ends."""
@@ -194,6 +259,10 @@ class Jobs(JobQueue):
         is_reporter = not ranked or ranked[0].name == self._node.kernel.id.name
         return (is_reporter and self._dispatcher.counts()) or [], self._worker.stats if self._worker else {}
 
+    def count_expired(self) -> Mapping[str, int]:
+        """Return how many overdue jobs of each name this member has dropped. For the metrics."""
+        return self._table.expired
+
     async def drain(self, timeout: float) -> None:
         """Take no more jobs, and wait up to ``timeout`` seconds for the running ones. The node calls this when it closes.
 
@@ -204,10 +273,17 @@ class Jobs(JobQueue):
             await self._tasks.aclose()
             self._announce(None)
             await self._dispatcher.aclose()
+            await self._drainer.aclose()
             if self._worker is not None:
-                await self._worker.drain(self._drain_until - now())
+                await self._worker.drain(self._drain_until - now(), hands_back=self._outlives_node())
         finally:
             self._drain_until = -inf
+
+    def _outlives_node(self) -> bool:
+        """Return whether anybody could continue a job after this node has closed."""
+        ring = self._node.ring
+        has_peers = any(member.name != self._node.kernel.id.name and not member.is_out for member in ring.members)
+        return has_peers or database_of(self._node) is not None or ring.state_directory.keeps
 
     async def aclose(self) -> None:
         """Return the jobs that still run to the queue. The node calls this when it closes."""

@@ -5,7 +5,7 @@ Read `clusterkit.kernel.kernel`, `clusterkit.kernel.inbound` and `clusterkit.ker
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.kernel.events import ActorStopped as ActorStopped

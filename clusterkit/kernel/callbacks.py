@@ -17,6 +17,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import ArgumentError
+from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.runtime import Tasks, callers, now
 
 logger = logging.getLogger("clusterkit.callbacks")
@@ -92,10 +93,9 @@ class Callback:
     async def _run(self) -> None:
         while self._waiting:
             try:
-                await self._waiting.popleft()
+                await Observed(self._waiting.popleft())
             except (Exception, asyncio.CancelledError) as error:
-                task = asyncio.current_task()
-                if task is not None and task.cancelling():
+                if is_cancelled(error):
                     raise
                 self._failed(error)
         self._dropped = False

@@ -147,10 +147,12 @@ class Call(Outgoing, Waiter):
         self.link.waiting.pop(self.number, None)
         return self.fate == _NEW or self.link.withdraw(self)
 
-    def give_up(self) -> None:
+    def give_up(self, counters: dict[str, int]) -> None:
         """Withdraw the request because its caller gave up, even from a remote mailbox or a cancellable handler."""
         self.slot.pop(self, None)
         self.is_done = True
+        if self.link is None and self.inbox is not None and not self.started and self.inbox.remove(self.request):
+            counters["cancelled"] += 1  # as a peer does for a call in one of its mailboxes
         if self.withdraw():
             return
         if self.link is not None:

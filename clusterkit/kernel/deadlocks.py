@@ -10,11 +10,14 @@ whose caller's turn has the greatest name. Only the node that has that call in a
 
 A cycle is a deadlock only if none of its waits can end by itself. So before a call is refused, whether its chain or a
 search showed the cycle, the nodes of all turns on the cycle are asked how those wait (`clusterkit.kernel.waits`).
+If that is uncertain for one of them, time decides: the cycle is a deadlock if it still exists shortly before its
+first call would time out. A handler's own call to its actor can never be answered, and is refused without asking.
 """
 
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.core.backoff import Backoff
@@ -24,7 +27,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
-from clusterkit.kernel.waits import Waiting, waiting_of
+from clusterkit.kernel.waits import Waiting, awaits, is_uncertain, waiting_of
 from clusterkit.runtime import Tasks, now
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
@@ -42,6 +45,8 @@ _INTERVAL = 0.05  # seconds between checks of the mailboxes in which calls from 
 _LONGEST_PAUSE = 0.4  # seconds between searches from a turn that is merely slow
 _REQUEST_TIMEOUT = 0.5  # seconds; the search does not continue past a node that does not reply
 _MAX_TURNS = 4_096  # turns visited by one search
+_IN_DETAIL = "detail"  # as the handler of a request to `WAITING`, asks for a `Report`; release 0.3 ignores it
+_MARGINS = 0.25, 1.0  # seconds: the least and the most by which a refusal precedes the timeout
 
 
 class Wait(NamedTuple):
@@ -49,6 +54,28 @@ class Wait(NamedTuple):
 
     turn: str
     is_queued: bool
+
+
+class Report(NamedTuple):
+    """A node's report on one of its turns. The defaults are for a turn that is over, or a node that is silent."""
+
+    waiting: int = int(Waiting.FIRMLY)
+    is_uncertain: bool = False
+    delays: Mapping[str, float] = {}
+    """For each turn whose call is queued behind this one, the seconds until that call is about to time out."""
+
+
+def delay_of(cycle: list[str], reports: Mapping[str, Report]) -> float:
+    """Return the seconds until a cycle, in which each turn waits for the next, counts as a deadlock.
+
+    >>> reports = {"a": Report(0, True, {"b": 4.0, "other": 1.0}), "b": Report(0, False, {"a": 3.0})}
+    >>> delay_of(["a", "b"], reports), delay_of(["b", "c"], reports)
+    (3.0, 0.0)
+    """
+    found = [reports.get(turn, Report()) for turn in cycle]
+    if not any(report.is_uncertain for report in found):
+        return 0.0
+    return min(report.delays.get(cycle[place - 1], inf) for place, report in enumerate(found))
 
 
 def find_cycle(graph: Mapping[str, Iterable[Wait]], blocked: str, caller: str) -> list[str] | None:
@@ -126,51 +153,66 @@ class DeadlockDetector:
             elif stall is None or stall.turn != turn:
                 self._watched[inbox] = Stall(turn)
             elif turn is not None and stall.search_at <= time:
-                stall.search_at = float("inf")
+                stall.search_at = inf
                 self._tasks.spawn(self._search(inbox, turn, stall), inbox.shown)
         if self._watched or self._awaited:
             self._arm()
 
     # -- searching
 
-    async def _check_chains(self, inbox: Inbox) -> None:
+    async def _check_chains(self, inbox: Inbox) -> float:
         """Refuse the queued calls that the actor's current turn has caused and cannot stop waiting for.
 
         A short timeout of the library does not help here, because the queued call has inherited it.
+        Returns the seconds until time decides about the first of the other calls.
         """
         self._suspects.discard(inbox)
-        turn = _turn_of(inbox)
+        turn, soonest = _turn_of(inbox), inf
         cycles = {
             request: request.chain[request.chain.index(turn) :]
             for request in inbox.calls_of_handlers(now())
             if request.chain and turn in request.chain and request.handler not in inbox.concurrent
         }
         if not cycles:
-            return
-        waiting = await self._ask_all(WAITING, sorted({turn for cycle in cycles.values() for turn in cycle}))
-        for request, cycle in cycles.items():
-            if _turn_of(inbox) == turn and all(waiting.get(waiter) != Waiting.LOOSELY for waiter in cycle):
+            return soonest
+        reports = await self._ask_how(sorted({turn for cycle in cycles.values() for turn in cycle}))
+        for request, cycle in cycles.items() if _turn_of(inbox) == turn else ():
+            if _is_own_call(inbox, request):
+                delay = 0.0
+            elif any(reports[waiter].waiting == Waiting.LOOSELY for waiter in cycle):
+                continue
+            else:
+                delay = _delay_of_call(inbox, request) if any(reports[waiter].is_uncertain for waiter in cycle) else 0.0
+            if delay > 0:
+                soonest = min(soonest, delay)
+            else:
                 self._refuse(inbox, request, cycle_text(inbox, request.chain or ()))
+        return soonest
 
     async def _search(self, inbox: Inbox, blocked: str, stall: Stall) -> None:
         graph: dict[str, list[Wait]] = {}
+        delay = inf
         try:
-            await self._check_chains(inbox)
+            delay = await self._check_chains(inbox)
             turns = [blocked]
             while turns and len(graph) < _MAX_TURNS:
                 found = await self._ask_all(WAITERS, turns[:_MAX_TURNS])
                 graph |= {turn: _read_waits(found.get(turn, ())) for turn in turns}
                 turns = sorted({wait.turn for turn in turns for wait in graph[turn]} - graph.keys())
-            if _is_waiting(blocked, graph):
-                waiting = await self._ask_all(WAITING, list(graph)[:_MAX_TURNS])
-                graph = {turn: [wait for wait in graph[turn] if not waiting.get(wait.turn)] for turn in graph}
+            if not _is_waiting(blocked, graph):
+                return
+            reports = await self._ask_how(list(graph)[:_MAX_TURNS])
+            graph = _without(graph, {turn for turn, report in reports.items() if report.waiting})
+            if _is_waiting(blocked, graph) and _turn_of(inbox) == blocked:
+                delay = min(delay, self._break(inbox, blocked, graph, reports))
         finally:
-            stall.search_at = now() + stall.pauses.next()
-        if _is_waiting(blocked, graph) and _turn_of(inbox) == blocked:
-            # On busy keys the next cycle forms as soon as this one is broken.
-            stall.pauses.reset()
-            stall.search_at = now()
-            self._break(inbox, blocked, graph)
+            if not delay:
+                stall.pauses.reset()  # on busy keys the next cycle forms as soon as this one is broken
+            stall.search_at = now() + min(delay, stall.pauses.next())
+
+    async def _ask_how(self, turns: list[str]) -> dict[str, Report]:
+        found = await self._ask_all(WAITING, turns)
+        return {turn: _read_report(found.get(turn)) for turn in turns}
 
     async def _ask_all(self, service: str, turns: list[str]) -> dict[str, Any]:
         """Ask the node of each turn about it. A turn whose node does not answer is left out."""
@@ -186,22 +228,32 @@ class DeadlockDetector:
 
     async def _ask(self, node: NodeId, service: str, turns: list[str]) -> dict[str, Any]:
         with suppress(CallError, TypeError, ValueError):  # a node of an earlier release has no such server
-            answer = await self._kernel.call(Address(node, service), "", (turns,), {}, _REQUEST_TIMEOUT)
+            handler = _IN_DETAIL if service == WAITING else ""
+            answer = await self._kernel.call(Address(node, service), handler, (turns,), {}, _REQUEST_TIMEOUT)
             return dict(zip(turns, answer, strict=True))
         return {}
 
-    def _break(self, inbox: Inbox, blocked: str, graph: Mapping[str, list[Wait]]) -> None:
-        """Refuse the queued calls that close a cycle. A call to a concurrent handler is started instead."""
+    def _break(self, inbox: Inbox, blocked: str, graph: dict[str, list[Wait]], reports: Mapping[str, Report]) -> float:
+        """Refuse the queued calls that close a cycle. A call to a concurrent handler is started instead.
+
+        Returns the seconds until the next search is due.
+        """
+        certain = _without(graph, {turn for turn, report in reports.items() if report.is_uncertain})
+        soonest = 0.0 if _is_waiting(blocked, certain) else inf  # another node may be about to break it
         for request in list(inbox.calls_of_handlers(now())):
             assert request.chain
-            if (cycle := find_cycle(graph, blocked, request.chain[-1])) is None:
+            caller = request.chain[-1]
+            if (cycle := find_cycle(certain, blocked, caller) or find_cycle(graph, blocked, caller)) is None:
                 continue
             if request.handler in inbox.concurrent:
                 request.chain = (blocked, *request.chain)
                 inbox.wake()
+            elif (delay := delay_of(cycle, reports)) > 0:
+                soonest = min(soonest, delay)
             else:
-                path = " -> ".join([*cycle, inbox.shown])
+                soonest, path = 0.0, " -> ".join([*cycle, inbox.shown])
                 self._refuse(inbox, request, f"deadlock: {inbox.shown} is waiting for this call: {path}")
+        return soonest
 
     def _refuse(self, inbox: Inbox, request: Request, text: str) -> None:
         if inbox.remove(request):
@@ -220,18 +272,27 @@ class DeadlockDetector:
         match arguments:
             case [list(turns)] if len(turns) <= _MAX_TURNS and all(type(turn) is str for turn in turns):
                 request.result = UNTYPED.result
+                answers = [self._answer(about, turn) for turn in turns]
+                if about == WAITING and request.handler != _IN_DETAIL:
+                    answers = [answer[0] for answer in answers]
                 with suppress(CallError):  # if the reply is too large, the request times out
-                    self._kernel.reply(request, [self._answer(about, turn) for turn in turns])
+                    self._kernel.reply(request, answers)
             case _:
                 self._kernel.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)
 
-    def _answer(self, service: str, turn: str) -> list[Wait] | int:
+    def _answer(self, service: str, turn: str) -> list[Any]:
         """Return who waits for a local turn, or how it waits. Nothing is known about a turn that is over."""
         inbox = self._inbox_of(turn)
         if service == WAITERS:
             return [] if inbox is None else self._waiters(inbox)
         task = None if inbox is None or inbox.holder is None else inbox.holder.turn_task
-        return int(Waiting.FIRMLY if task is None else waiting_of(task, self._kernel.config.call_timeout))
+        if inbox is None or task is None:
+            return list(Report())
+        delays: dict[str, float] = {}
+        for request in inbox.calls_of_handlers(now()):
+            assert request.chain
+            delays[request.chain[-1]] = min(_delay_of_call(inbox, request), delays.get(request.chain[-1], inf))
+        return [int(waiting_of(task, self._kernel.config.call_timeout)), is_uncertain(task), delays]
 
     def _inbox_of(self, turn: str) -> Inbox | None:
         """Return the mailbox of the actor that has a turn now."""
@@ -263,6 +324,33 @@ class DeadlockDetector:
 
 def _turn_of(inbox: Inbox) -> str | None:
     return None if inbox.holder is None else inbox.holder.turn
+
+
+def _is_own_call(inbox: Inbox, request: Request) -> bool:
+    """Return whether the actor's handler has made this call itself, and would drop it if it stopped waiting."""
+    assert inbox.holder is not None
+    return request.link is None and awaits(inbox.holder.turn_task, request.call, owns=True)
+
+
+def _delay_of_call(inbox: Inbox, request: Request) -> float:
+    """Return the seconds until a queued call is about to time out, with time left for the others to finish."""
+    assert inbox.holder is not None
+    assert request.deadline is not None
+    least, most = _MARGINS
+    margin = min(max((request.deadline - inbox.holder.since) / 10, least), most)
+    return max(0.0, request.deadline - margin - now())
+
+
+def _without(graph: Mapping[str, list[Wait]], waiters: set[str]) -> dict[str, list[Wait]]:
+    return {turn: [wait for wait in waits if wait.turn not in waiters] for turn, waits in graph.items()}
+
+
+def _read_report(answer: Any) -> Report:
+    """Decode what a node says about a turn. Release 0.3 sends only the first number."""
+    with suppress(TypeError, ValueError, AttributeError):
+        waiting, uncertain, delays = (answer, False, {}) if type(answer) is int else answer
+        return Report(int(waiting), bool(uncertain), {str(turn): float(delay) for turn, delay in delays.items()})
+    return Report()
 
 
 def _is_waiting(turn: str, graph: Mapping[str, list[Wait]]) -> bool:

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import Executed
 
-DEAD_LETTER_CODES = (  # explained in docs/operations/telemetry.md
+DEAD_LETTER_CODES = (  # explained in docs/reference/metrics.md
     "no_server",
     "no_method",
     "bad_arguments",
@@ -18,6 +18,7 @@ DEAD_LETTER_CODES = (  # explained in docs/operations/telemetry.md
     "unreadable",
     "alarm_failed",
     "task_cancelled",
+    "timer_cancelled",
 )
 
 

@@ -29,9 +29,9 @@ from clusterkit.core.foreign_errors import (
 )
 from clusterkit.core.module_names import shared_name
 from clusterkit.errors import CallError, RemoteError
+from clusterkit.importing.moved import FORMER_ERRORS
 from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
 from clusterkit.kernel.error_values import Placeholder, add_tags, is_exact, is_payload, remove_tags
-from clusterkit.moved import FORMER_ERRORS
 from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10

@@ -5,7 +5,7 @@ from asyncio import get_running_loop
 from threading import get_ident
 
 from clusterkit.errors import UsageError
-from clusterkit.forks import give_up_in_children
+from clusterkit.system.forks import check_may_open, give_up_in_children
 
 
 class Home:
@@ -23,6 +23,7 @@ class Home:
     """
 
     def __init__(self, name: str) -> None:
+        check_may_open()
         self.loop = get_running_loop()
         self.is_closed = False
         self._name = name

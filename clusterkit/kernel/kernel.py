@@ -55,9 +55,9 @@ from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback, send_when_room, wait_for_room
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
-from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
-from clusterkit.logs import protect_loggers
+from clusterkit.kernel.turns import AMBIENT, TIME_WAS_UP, cycle_text, inherited
 from clusterkit.runtime import clock, entropy, task_of, wall_time
+from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
@@ -224,7 +224,7 @@ class Kernel:
             try:
                 await call
             except asyncio.CancelledError:
-                call.give_up()
+                call.give_up(self.counters)
                 raise
         packed, ok, value = call.outcome
         if not ok:
@@ -239,7 +239,7 @@ class Kernel:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from error
 
     def _too_late(self, address: Address, handler: str) -> CallTimeout:
-        text = f"the deadline passed before {handler!r} was sent to {address}"
+        text = f"the deadline passed before {handler!r} was sent to {address}: {TIME_WAS_UP}"
         return CallTimeout(text, node=address.node or self.id, target=f"{address.to}.{handler}", executed="no")
 
     @property

@@ -30,6 +30,9 @@ STOP, SUSPEND, RESUME, FAILED = range(5, 9)  # system messages
 class Holder(Protocol):
     """The kernel's view of the process that reads an inbox."""
 
+    since: float
+    """The loop time at which the current turn began."""
+
     @property
     def turn(self) -> str | None:
         """The name of the turn that currently keeps other messages waiting, or None."""

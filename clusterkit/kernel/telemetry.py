@@ -4,7 +4,7 @@ This is modelled on Erlang's telemetry. Attached functions are called immediatel
 which they were attached. A function that fails is logged and detached, so that it does not fail on every message.
 
 An event with no function attached costs one lookup. All functions get the same two mapping objects, so a function may
-keep them but must not change them. docs/operations/telemetry.md explains each event.
+keep them but must not change them. docs/reference/metrics.md explains each event.
 """
 
 import logging
@@ -24,7 +24,7 @@ CallTimer = Callable[[str, str, float, str], object]
 
 
 class Shape(NamedTuple):
-    """The keys of an event's two mappings."""
+    """The keys that an event's two mappings always have. The events of a job that runs a Django task add ``task``."""
 
     measurements: tuple[str, ...]
     metadata: tuple[str, ...]

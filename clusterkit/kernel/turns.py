@@ -44,6 +44,9 @@ def current_turn() -> Request | None:
     return ambient.request if type(ambient) is Bounded else ambient  # type: ignore[return-value]
 
 
+TIME_WAS_UP = "the time of the surrounding deadline(), or of the call that this handler is answering, was already up"
+
+
 def inherited(deadline: float) -> tuple[float, tuple[str, ...] | None]:
     """Return the deadline (``deadline`` at the latest) and the chain for a call made in this context."""
     ambient = AMBIENT.get()

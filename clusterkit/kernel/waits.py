@@ -4,22 +4,30 @@ Only a cycle of waits that cannot is a deadlock. asyncio keeps no record of how 
 call would slow them all down, so this module reads the suspended coroutines of the handler's task. It runs only for
 handlers that are already known to be part of a cycle.
 
+Reading frames can show that a wait is plain, but not what other code will do. So a wait is *uncertain* if it is inside
+a context manager that is not known here, in code that deals with cancellation, or behind frames that cannot be read.
+Time decides about those (`clusterkit.kernel.deadlocks`). A mistake in that direction only delays the error.
+
 A timeout is *short* if it is less than `Config.call_timeout`. A longer one is a safety net rather than a plan.
 """
 
 import asyncio
 import gc
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext, suppress
 from enum import IntEnum
-from types import FrameType, MethodType
+from types import BuiltinMethodType, FrameType, MethodType
 from typing import Any
 
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.turns import deadline
 from clusterkit.runtime import now
 
-_SENDING = ("call", "_repeat")  # the library's functions whose ``timeout`` is the one that their caller chose
+_SENDING = ("call", "send_with_retries")  # the library's functions whose ``timeout`` is the one that their caller chose
 _MAX_DEPTH = 16  # tasks that await each other
+_KNOWN_PACKAGES = ("clusterkit", "asyncio", "_io", "_thread", "opentelemetry", "sentry_sdk")  # of context managers
+_CANCELLING = frozenset({"cancel", "CancelledError"})
+_PLAIN_ENDS = ("NoneType", "FutureIter", "tuple_iterator")  # what the innermost frame awaits: a future or a `Waiter`
 
 
 class Waiting(IntEnum):
@@ -36,6 +44,52 @@ def waiting_of(task: asyncio.Task[Any], call_timeout: float) -> Waiting:
     """Return how the task of a handler is waiting now."""
     waiting = _of_future(task, call_timeout, _MAX_DEPTH)
     return Waiting.LOOSELY if waiting is None else waiting
+
+
+def is_uncertain(task: asyncio.Task[Any]) -> bool:
+    """Return whether code that is not known here, such as a cancel scope of anyio, may end the wait of a task."""
+    return any(_has_unknown_code(part) for part in _awaited_by(task, _MAX_DEPTH) if isinstance(part, asyncio.Task))
+
+
+def awaits(future: Any, other: object, *, owns: bool = False) -> bool:
+    """Return whether a task or future is waiting for ``other``, directly or through asyncio's functions.
+
+    With ``owns``, a wait counts only if cancelling it cancels ``other`` too, which `shield` and `wait` do not.
+    """
+    return any(part is other for part in _awaited_by(future, _MAX_DEPTH, owns=owns))
+
+
+def _awaited_by(future: Any, depth: int, *, owns: bool = False) -> Iterator[Any]:
+    """Yield a task or future, and everything that it is waiting for."""
+    yield future
+    if not isinstance(future, asyncio.Task):
+        awaited = list(getattr(future, "_children", None) or (() if owns else _shielded_by(future)))
+    else:
+        awaited = [getattr(future, "_fut_waiter", None)]
+        for _, frame in _frames(future):
+            if _package_of(frame) == "asyncio" and not (owns and "fs" in frame.f_locals):
+                awaited += _awaited_in(frame.f_code.co_name, frame.f_locals)
+    for part in dict.fromkeys(awaited) if depth else ():
+        if part is not None:
+            yield from _awaited_by(part, depth - 1, owns=owns)
+
+
+def _has_unknown_code(task: asyncio.Task[Any]) -> bool:
+    innermost = None
+    for coroutine, frame in _frames(task):
+        innermost = _inside(coroutine)
+        if _package_of(frame) not in ("clusterkit", "asyncio") and (
+            _CANCELLING.intersection(frame.f_code.co_names) or any(map(_is_unknown_block, _held_by(coroutine)))
+        ):
+            return True
+    return type(innermost).__name__ not in _PLAIN_ENDS  # such as an async generator, which hides its frame
+
+
+def _is_unknown_block(held: object) -> bool:
+    kind = type(held)
+    if not (hasattr(kind, "__exit__") or hasattr(kind, "__aexit__")) or kind in (suppress, nullcontext):
+        return False
+    return str(kind.__module__).partition(".")[0] not in _KNOWN_PACKAGES
 
 
 def _of_future(future: Any, limit: float, depth: int) -> Waiting | None:
@@ -57,7 +111,7 @@ def _of_task(task: asyncio.Task[Any], limit: float, depth: int) -> Waiting | Non
     least, is_in_library, timeout = Waiting.FIRMLY, False, None
     awaited: Iterable[Any] = [getattr(task, "_fut_waiter", None)]
     for coroutine, frame in _frames(task):
-        package, name = str(frame.f_globals.get("__name__")).partition(".")[0], frame.f_code.co_name
+        package, name = _package_of(frame), frame.f_code.co_name
         if package == "clusterkit":
             if timeout is None and name in _SENDING:
                 timeout = frame.f_locals.get("timeout")
@@ -80,13 +134,28 @@ def _frames(task: asyncio.Task[Any]) -> Iterator[tuple[Any, FrameType]]:
     awaited: Any = task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)) is not None:
         yield awaited, frame
-        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
+        awaited = _inside(awaited)
+
+
+def _inside(coroutine: Any) -> Any:
+    return getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def _held_by(coroutine: Any) -> Iterator[Any]:
+    """Yield a coroutine's variables and open ``with`` blocks. A block has no variable, but the collector can see it."""
+    while (wrapped := getattr(coroutine, "_work", None)) is not None:  # one of our own wrappers
+        coroutine = wrapped
+    for held in gc.get_referents(coroutine):
+        yield held.__self__ if type(held) in (MethodType, BuiltinMethodType) else held
 
 
 def _blocks_of(coroutine: Any, limit: float) -> Iterator[Waiting]:
-    """Find the short timeout blocks that a coroutine is in. They have no variable, but the collector can see them."""
-    for held in gc.get_referents(coroutine):
-        block = held.__self__ if type(held) is MethodType else held
+    """Find the short timeout blocks that a coroutine is in."""
+    for block in _held_by(coroutine):
         if type(block) is deadline and block.expires_at < now() + limit:
             yield Waiting.UNTIL_DEADLINE
         elif type(block) is asyncio.Timeout and vars(block).get("_timeout_handler") is not None:

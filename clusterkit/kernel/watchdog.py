@@ -26,8 +26,8 @@ from types import FrameType
 from typing import Any, Literal
 
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
-from clusterkit.logs import MULTILINE
-from clusterkit.runtime import Daemon, is_simulated, machine_time, processor_time
+from clusterkit.runtime import Daemon, is_simulated, machine_time, on_beat, processor_time
+from clusterkit.system.logs import MULTILINE
 
 logger = logging.getLogger("clusterkit.watchdog")
 
@@ -141,8 +141,9 @@ class Watchdog:
 
     def _expect(self) -> None:
         self._used = processor_time()
-        self._due = machine_time() + self._interval
-        self._timer = self._loop.call_later(self._interval, self._tick)
+        delay = on_beat(self._interval)
+        self._due = machine_time() + delay
+        self._timer = self._loop.call_later(delay, self._tick)
 
     def _tick(self) -> None:
         due, late = self._due, machine_time() - self._due

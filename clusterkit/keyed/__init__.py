@@ -5,7 +5,7 @@ Read `clusterkit.keyed.sender`, `clusterkit.keyed.holder` and `clusterkit.keyed.
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.keyed.actors import Actors as Actors

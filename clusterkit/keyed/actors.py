@@ -1,12 +1,15 @@
 """`Actors`: the actors of one class by key, as callers see them."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Generic, Protocol, TypeVar
+from functools import partial
+from types import EllipsisType
+from typing import Any, Generic, NoReturn, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.handlers import check_timeout
+from clusterkit.actors.handlers import check_timeout, why_not_exported
+from clusterkit.actors.ref import send_with_retries
 from clusterkit.actors.signals import AlarmInfo
-from clusterkit.core.checks import Duration
+from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import StateUnreadable
 from clusterkit.hooks import SENDING, Work, send_message
@@ -14,6 +17,7 @@ from clusterkit.keyed.alarms import describe_alarms
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.store.limits import check_key
+from clusterkit.wire.annotations import written_annotations
 from clusterkit.wire.signatures import Signature
 
 A = TypeVar("A", bound=GenServer)
@@ -30,10 +34,11 @@ class Owners(Protocol):
 class KeyProxy:
     """Represents the actor of one key. `proxy_class` derives a subclass that has the exported methods."""
 
-    __slots__ = ("_key", "_timeout")
+    __slots__ = ("_key", "_retry", "_timeout")
 
-    def __init__(self, key: str, timeout: float | None) -> None:
+    def __init__(self, key: str, timeout: float | None, retry: int) -> None:
         self._key = key
+        self._retry = retry
         self._timeout = timeout
 
     def __repr__(self) -> str:
@@ -42,17 +47,31 @@ class KeyProxy:
     @staticmethod
     def _method(send: Send, kind: str, owner: str, event: str, timeout: float, signature: Signature) -> Send:
         def method(self: "KeyProxy", /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            sends = partial(send_with_retries, self._retry, send) if self._retry else send
             if SENDING and kind in SENDING:
                 message = self._key, event, args, kwargs, self._timeout or timeout, signature
-                return send_message(Work(kind, event, owner, self._key), send, *message)
-            return send(self._key, event, args, kwargs, self._timeout or timeout, signature)
+                return send_message(Work(kind, event, owner, self._key), sends, *message)
+            return sends(self._key, event, args, kwargs, self._timeout or timeout, signature)
 
         return method
+
+
+class _NotExported:
+    """Stands in a proxy for something that its actor has but does not export, in order to say so."""
+
+    def __init__(self, why: str) -> None:
+        self._why = why
+
+    def __get__(self, proxy: object, owner: type) -> NoReturn:
+        raise AttributeError(self._why)
 
 
 def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, timeout: float) -> type[KeyProxy]:
     """Create the proxy class for ``cls``. Real methods cost a fifth as much as ``__getattr__``."""
     methods: dict[str, Any] = {"__slots__": ()}
+    for attribute in (other for base in cls.__mro__ for other in [*vars(base), *written_annotations(base)]):
+        if why := why_not_exported(cls, attribute):
+            methods[attribute] = _NotExported(why)
     for event, handler in cls.__handlers__.items():
         send, kind = (cast, "cast") if handler.kind == "cast" else (call, "call")
         seconds = handler.timeout or timeout
@@ -74,24 +93,39 @@ class Actors(Generic[A]):
     __iter__ = None  # every key has an actor, so Python's fallback would try 0, 1, 2, ...
 
     def __init__(
-        self, proxy: Callable[..., Any], owners: Owners, store: SnapshotStore, timeout: float | None = None
+        self,
+        proxy: Callable[..., Any],
+        owners: Owners,
+        store: SnapshotStore,
+        timeout: float | None = None,
+        retry: int = 0,
     ) -> None:
         self._proxy = proxy
         self._owners = owners
         self._store = store
         self._timeout = timeout
+        self._retry = retry
+
+    def _redefine(self, proxy: Callable[..., Any]) -> None:
+        self._proxy = proxy
 
     def __getitem__(self, key: str) -> A:
         """Return an object with the exported methods of a key's actor. Nothing is sent or started.
 
         A key is a string of 1 byte to 1 KiB. Anything else raises `ConfigError`.
         """
-        actor: A = self._proxy(check_key(key), self._timeout)
+        actor: A = self._proxy(check_key(key), self._timeout, self._retry)
         return actor
 
-    def with_(self, *, timeout: Duration) -> "Actors[A]":
-        """Return the same actors with another timeout, in seconds. Raises `ConfigError` for an invalid one."""
-        return Actors(self._proxy, self._owners, self._store, check_timeout(timeout))
+    def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Actors[A]":
+        """Return the same actors with a different timeout (in seconds) or number of retries, as `Ref.with_` does.
+
+        A message is retried only if no handler has run and the cause may be temporary, such as `MailboxFull` or
+        `GivenUp`. The timeout covers all attempts together. Raises `ConfigError` for an invalid value.
+        """
+        retry = self._retry if isinstance(retry, EllipsisType) else check_retry(retry)
+        seconds = self._timeout if isinstance(timeout, EllipsisType) else check_timeout(timeout)
+        return Actors(self._proxy, self._owners, self._store, seconds, retry)
 
     def owner(self, key: str) -> NodeId | None:
         """Return the member on which a key's actor runs or would start, or None if no member holds the class."""

@@ -5,14 +5,17 @@ has an entry in one register (`clusterkit.keyed.views`), and reading the registe
 
 Rules:
 
-- A holder starts a handler, and acknowledges a write, only if it has found its own entry there within the lease, or in a
-  read that began after the message had arrived or the write had finished.
+- A holder starts a handler, and acknowledges a write, only if it has found its own entry in a read whose lease had not
+  ended when the message arrived or the write finished. A lease counts from the start of its read, so with a distant
+  database that may be a read which is still under way.
 - While the holders agree, an actor compares its state with the database once in each generation. Otherwise it does so for
   each message (`clusterkit.keyed.shared`).
 - A holder that sees a new barrier first waits until all earlier leases have expired. So removing the entry of a silent
   holder is safe even if that holder is alive: it adds its entry again before it does anything else.
 
 Earlier releases have no entry. The change log shows their writes, so these are noticed within a lease.
+
+`LEASE` cannot grow with the distance to the database: a member of release 0.3 may join unseen, and waits no longer.
 """
 
 import asyncio
@@ -27,25 +30,21 @@ from clusterkit.keyed.storage import SHARE, STATES
 from clusterkit.keyed.views import ViewEntry, Views
 from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.lease import RENEW, Observer
+from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import now, wait_for_event, waking_time
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.protocol.operations import Outcome
-from clusterkit.store.sql.database import Database, key_range
-from clusterkit.store.sql.dialect import FIRST_KEPT, NEWEST
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.plan import REGISTER
+from clusterkit.store.sql.polls import WRITER, Polled
 
 logger = logging.getLogger("clusterkit.actors")
 
 LEASE = 0.1  # seconds; also the pause of all actors of a class when its holders change
 _WAIT = 1.1 * LEASE  # allows for clocks that differ in speed
-_BUSY_POLL, _IDLE_POLL = 0.4 * LEASE, 1.0  # seconds between two reads
+_BUSY_POLL, _IDLE_POLL = 0.4 * LEASE, 1.0  # seconds from the start of one read to the next
 _BUSY = 2.0  # seconds after the last message for which the lease is kept valid
 _CLOSE = 0.5  # seconds to remove the entry
-_WRITER = 8  # bytes at the start of a write's id that identify its node
-_MAX_CHANGES = 10_000  # a holder that is further behind assumes that its keys were changed
-_WRITERS = f"""
-    SELECT substr(request, 1, {_WRITER}), 0 FROM clusterkit_change
-    WHERE stamp > $1 AND stamp <= $1 + {_MAX_CHANGES} AND key >= $2 AND key < $3
-    UNION SELECT NULL, ({NEWEST}) UNION SELECT NULL, {FIRST_KEPT} - 1"""  # noqa: S608 - constants
 
 
 class CacheLease:
@@ -70,7 +69,7 @@ class CacheLease:
         self._name = name
         self._key = f"views/{name}"
         self._me = self._registers.label(kernel.id)
-        self._entry = ViewEntry("", database.new_request()[:_WRITER], kernel.config.lock_lease)
+        self._entry = ViewEntry("", database.new_request()[:WRITER], kernel.config.lock_lease)
         self._timeout = SHARE * kernel.config.call_timeout
         self._view = view
         self._on_change = on_change
@@ -80,10 +79,11 @@ class CacheLease:
         self._valid_until = self._ready_at = -inf  # on a clock that continues while the machine is suspended
         self._used_at = self._listed_until = -inf  # on the same clock; nobody acts without its entry until the latter
         self._is_listed = False  # whether its entry has stayed in the register since it had a lease
-        self._stamp = -_MAX_CHANGES - 1  # up to which the change log has been checked
+        self._stamp: int | None = None  # up to which the change log has been checked
         self._epoch: bytes | None = None  # of the database; see `Database.epoch`
         self._failure = ""
-        self._waiting: list[asyncio.Future[None]] = []
+        self._waiting: dict[asyncio.Future[None], float] = {}  # since when each has waited
+        self._sent = -inf  # when the last read began
         self._is_due = asyncio.Event()
 
     def is_exclusive(self) -> bool:
@@ -111,7 +111,7 @@ class CacheLease:
 
     def _next_read(self) -> asyncio.Future[None]:
         loop = asyncio.get_running_loop()
-        self._waiting.append(read := loop.create_future())
+        self._waiting[read := loop.create_future()] = waking_time()
         timer = loop.call_later(self._timeout, self._time_out, read)
         read.add_done_callback(lambda _: timer.cancel())
         self._is_due.set()
@@ -124,26 +124,31 @@ class CacheLease:
         """Keep reading the register, until cancelled."""
         while True:
             self._is_due.clear()
-            waiting = self._waiting = [read for read in self._waiting if not read.done()]
-            count, is_busy = len(waiting), bool(waiting) or waking_time() < self._used_at + _BUSY
+            self._waiting = {read: since for read, since in self._waiting.items() if not read.done()}
+            earlier, pause = list(self._waiting), _BUSY_POLL
+            is_busy = bool(earlier) or waking_time() < self._used_at + _BUSY
             try:
                 if not await self._refresh(is_busy=is_busy):
                     continue
                 self._failure = ""
-                _finish(waiting[:count], None)
+                _finish([*earlier, *(read for read, since in self._waiting.items() if since < self._valid_until)], None)
+                pause += self._sent - waking_time()
             except ClusterError as error:
                 self._failure = str(error)
                 logger.debug("the holders of %s cannot be read: %s", self._name, error)
                 if not isinstance(error, NoQuorum):  # otherwise each waits for its own timeout
-                    _finish(waiting[:count], error)
-            await wait_for_event(self._is_due, _BUSY_POLL if is_busy else _IDLE_POLL)
+                    _finish(earlier, error)
+            if pause > 0 or not is_busy:  # otherwise the next read must not miss the batch of the other classes
+                await wait_for_event(self._is_due, pause if is_busy else _IDLE_POLL)
 
     async def _refresh(self, *, is_busy: bool) -> bool:
         """Read the register, and correct it if necessary. Return False if it has to be read again."""
-        former, self._epoch = self._epoch, await self._database.epoch()
+        states = f"{STATES}{self._name}\0"
+        polled = await self._database.poll(REGISTER + self._key, states, self._stamp if is_busy else None)
+        former, self._epoch, self._sent = self._epoch, polled.epoch, polled.sent
         if former not in (None, self._epoch):  # a failover may have lost states and alarms
             self._on_change(True)
-        sent, seen = waking_time(), await self._registers.read(self._key)
+        sent, seen = polled.sent, Versioned(int(polled.register.version), polled.register.packed)
         views, view = Views.unpack(seen.value), self._view()
         self._note(views)
         self._is_listed &= self._me in views.entries
@@ -158,7 +163,7 @@ class CacheLease:
             await asyncio.sleep(min(pause, _BUSY_POLL))
             return False
         if is_busy:
-            await self._check_writers()
+            self._check_writers(polled)
         if view != self._view():
             return False
         if self._leased != views.generation:  # a comparison that was made before the barrier had passed does not count
@@ -193,20 +198,16 @@ class CacheLease:
             self._observer = Observer()
         self._on_change(not former.entries.keys() <= views.entries.keys() or former.entries == views.entries)
 
-    async def _check_writers(self) -> None:
+    def _check_writers(self, polled: Polled) -> None:
         """Report a change if a process without an entry may have written a state since the last check."""
-        rows = await self._database.query(_WRITERS, self._stamp, *key_range(f"{STATES}{self._name}\0"))
-        stamps = [stamp for writer, stamp in rows if writer is None]
-        known = {None, *(entry.writer for entry in self._views.entries.values())}
-        is_complete = min(stamps) <= self._stamp <= max(stamps) <= self._stamp + _MAX_CHANGES
-        if not is_complete or any(writer not in known for writer, _ in rows):
+        if polled.writers is None or polled.writers - {entry.writer for entry in self._views.entries.values()}:
             self._on_change(False)
-        self._stamp = max(stamps)
+        self._stamp = polled.stamp
 
     async def aclose(self) -> None:
         """Remove this holder's entry if the database answers quickly. Call it after `run` and the actors have ended."""
         self._view, self._valid_until = lambda: None, -inf
-        _finish(self._waiting, UsageError("the node was closed"))
+        _finish(list(self._waiting), UsageError("the node was closed"))
         with suppress(ClusterError, TimeoutError):
             async with asyncio.timeout(_CLOSE):
                 while self._me in self._views.entries:

@@ -5,16 +5,17 @@ import inspect
 import logging
 import typing
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import LATER_METHODS, GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.parameters import signature_of
-from clusterkit.core.checks import Duration, check_seconds
+from clusterkit.core.checks import Duration
 from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.actors import Actors, proxy_class
-from clusterkit.keyed.alarms import FailingAlarm
+from clusterkit.keyed.alarm_clock import FailingAlarm
 from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.holder import ClassHolder
 from clusterkit.keyed.options import ActorOptions, Save
@@ -26,6 +27,8 @@ from clusterkit.keyed.storage import MAX_CLASS_NAME, ActorImports, SnapshotStore
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.stores import Stores
+from clusterkit.wire.codec_values import home_of
+from clusterkit.wire.loaded_classes import defined_as
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -60,6 +63,8 @@ class ClassParts(NamedTuple):
     sender: KeySender
     casts: CastOutbox
     holder: ClassHolder | None
+    former: tuple[type[GenServer], ...] = ()
+    """The earlier definitions of the class, which other modules may still refer to."""
 
 
 class ActorClasses:
@@ -95,6 +100,10 @@ class ActorClasses:
         factory: Callable[[], A] | None = None,
         alarm_attempts: int | None = None,
         alarm_backoff: Duration | None = None,
+        max_overdue: int | None = None,
+        init_timeout: Duration | None = None,
+        terminate_timeout: Duration | None = None,
+        move_timeout: Duration | None = None,
     ) -> Actors[A]:
         """Return the actors of a class by key, and let this member run its share of them.
 
@@ -108,29 +117,42 @@ class ActorClasses:
         - ``alarm_attempts``: how many times a failing alarm is tried before it is reported as a `DeadLetter` and
           removed. By default it is reported after ten attempts, and tried until it succeeds.
         - ``alarm_backoff`` (1): the seconds before the second attempt. The delay doubles each time, up to five minutes.
+        - ``max_overdue`` (50): how many keys work on overdue alarms at a time, for example after downtime.
+        - ``init_timeout`` and ``terminate_timeout`` (300): the seconds after which these callbacks are cancelled.
+        - ``move_timeout`` (2): the seconds that concurrent handlers and deferred replies get when their key moves.
 
-        The first call on a node sets the options, and later calls return the same actors. Raises `ConfigError` if an
-        option is invalid or differs from the first call, or if the fields of the class cannot be saved.
+        The first call on a node sets the options, and later calls return the same actors. A class that a notebook cell
+        or a reloaded module has defined again replaces the earlier definition. Raises `ConfigError` if an option is
+        invalid or differs from the first call, or if the fields of the class cannot be saved.
         """
         if not isinstance(cls, type) or not issubclass(cls, GenServer):
             raise ConfigError(f"node.actors takes a class that is derived from GenServer, not {cls!r:.80}")
-        idle_timeout = None if idle_timeout is None else check_seconds("idle_timeout", idle_timeout)
-        alarm_backoff = None if alarm_backoff is None else check_seconds("alarm_backoff", alarm_backoff)
-        limits = {"idle_timeout": idle_timeout, "max_actors": max_actors, "max_memory": max_memory}
+        limits = {"max_actors": max_actors, "max_memory": max_memory, "max_overdue": max_overdue}
         alarms = {"alarm_attempts": alarm_attempts, "alarm_backoff": alarm_backoff}
-        options: dict[str, Any] = {"hold": hold, "save": save, "factory": factory, **limits, **alarms}
+        times = {"idle_timeout": idle_timeout, "init_timeout": init_timeout, "terminate_timeout": terminate_timeout}
+        options: dict[str, Any] = {"hold": hold, "save": save, "factory": factory, "move_timeout": move_timeout}
+        options |= limits | alarms | times
         given = {option: value for option, value in options.items() if value is not None}
+        wanted = ActorOptions(**given)
         if name is None:
-            name = next((known for known, parts in self._classes.items() if parts.cls is cls), cls.__name__)
+            name = self._name_of(cls)
         if (parts := self._classes.get(check_class_name(name))) is None:
-            parts = self._classes[name] = self._add(cls, name, ActorOptions(**given))
+            parts = self._classes[name] = self._add(cls, name, wanted)
+        changed = [option for option in given if getattr(wanted, option) != getattr(parts.options, option)]
         if parts.cls is not cls:
-            raise ConfigError(f"another class has the name {name!r} on this node: pass name=... for this one")
-        if changed := [option for option, value in given.items() if value != getattr(parts.options, option)]:
+            if cls not in parts.former:
+                self._classes[name] = self._redefine(parts, cls, name, wanted.factory, changed)
+        elif changed:
             raise ConfigError(
                 f"node.actors({name}) was called with another {changed[0]} before: only the first call sets options"
             )
         return parts.actors
+
+    def _name_of(self, cls: type[GenServer]) -> str:
+        for name, parts in self._classes.items():
+            if parts.cls is cls or cls in parts.former:
+                return name
+        return next((name for name, parts in self._classes.items() if _redefines(cls, parts.cls)), cls.__name__)
 
     def parts_of(self, cls: type[GenServer]) -> ClassParts:
         """Return this node's parts for a class that it has been called with. For the testing tools."""
@@ -176,14 +198,38 @@ class ActorClasses:
         return ClassParts(cls, options, actors, owners, sender, casts, holder)
 
     def _persistence(self, cls: type[GenServer], options: ActorOptions, store: SnapshotStore) -> Persistence:
-        _check_class(cls, options.factory or cls)
-        schema = Schema(cls, options.factory or cls, NOT_STATE)
-        defaults = b"" if options.save == "never" else schema.pack_defaults()
-        for warning in schema.take_warnings() if defaults else ():
-            logger.warning("%s", one_line(warning))
-        return Persistence(
-            schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks, logged=False)
-        )
+        writers = Tasks(f"actors/{self._node.kernel.id.name}", self._tasks, logged=False)
+        return Persistence(*_schema_of(cls, options), store, writers)
+
+    def _redefine(
+        self, parts: ClassParts, cls: type[GenServer], name: str, factory: Callable[[], Any] | None, changed: list[str]
+    ) -> ClassParts:
+        """Replace a class by its new definition, which takes over the saved states. Raises `ConfigError`."""
+        kernel = self._node.kernel
+        if not _redefines(cls, parts.cls):
+            text = f"another class has the name {name!r} on this node: pass name=... for this one"
+            if home_of(cls) == home_of(parts.cls):
+                text += (
+                    ". If it is the same class and was redefined, close the node and open it again to keep its state"
+                )
+            raise ConfigError(text)
+        if changed := [option for option in changed if option != "factory"]:
+            raise ConfigError(
+                f"{name} was redefined with another {changed[0]}: close the node and open it again for that"
+            )
+        kernel.check_loop()
+        options = replace(parts.options, factory=factory or parts.options.factory)
+        if parts.holder is not None:
+            schema, defaults = _schema_of(cls, options)
+            if schema.cls in (parts.cls, *parts.former):
+                raise ConfigError(
+                    f"{name} was redefined, but its factory creates the earlier class: pass a new factory"
+                )
+            parts.holder.redefine(schema, defaults)
+        proxy = proxy_class(cls, name, parts.sender.call, parts.casts.cast, kernel.config.call_timeout)
+        parts.actors._redefine(proxy)  # noqa: SLF001 - it is not for programs
+        logger.info("%s was redefined, and its actors start again from their saved state", one_line(name))
+        return parts._replace(cls=cls, options=options, former=(*parts.former, parts.cls))
 
     # -- leaving and coming back
 
@@ -229,6 +275,21 @@ def check_class_name(name: str) -> str:
     if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= MAX_CLASS_NAME:
         raise ConfigError(f"invalid name for an actor class {name!r:.80}: pass a name= of 1 to {MAX_CLASS_NAME} bytes")
     return name
+
+
+def _redefines(cls: type, former: type) -> bool:
+    """Return whether a class has taken the place of another one in its module."""
+    return home_of(cls) == home_of(former) and defined_as(cls.__module__, cls.__qualname__) is cls
+
+
+def _schema_of(cls: type[GenServer], options: ActorOptions) -> tuple[Schema, bytes]:
+    """Return the schema of a class and its packed defaults, and log the warnings about them."""
+    _check_class(cls, options.factory or cls)
+    schema = Schema(cls, options.factory or cls, NOT_STATE)
+    defaults = b"" if options.save == "never" else schema.pack_defaults()
+    for warning in schema.take_warnings() if defaults else ():
+        logger.warning("%s", one_line(warning))
+    return schema, defaults
 
 
 def _check_class(cls: type[GenServer], factory: Callable[[], Any]) -> None:

@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.dispatch import Dispatcher, Outcome
-from clusterkit.actors.gen_server import Stop
+from clusterkit.actors.gen_server import Stop, _NotHandled
 from clusterkit.actors.signals import reason_text
-from clusterkit.errors import ClusterError, NotSaved
+from clusterkit.errors import CallError, ClusterError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, Request
 from clusterkit.keyed.copies import as_received
 from clusterkit.wire.codec import SCALARS
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 ALARM = "clusterkit.alarm"
 """The handler name in the signal for a due alarm."""
+ALARM_SIGNAL = "alarm"
+"""The handler name in the signal that takes that alarm to its handler."""
 
 
 class ReplyGate:
@@ -36,28 +38,37 @@ class ReplyGate:
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
         process = self._process
-        may_leave = process.commit()
-        if type(value) not in SCALARS and (request.link is None or not may_leave):  # it may change with the state
+        if process.is_guarded:
+            barrier = process.barrier_for(request, is_error=False)
+        else:
+            barrier = None if process.commit() else process.state.when_saved
+        if type(value) not in SCALARS and (request.link is None or barrier):  # it may change with the state
             handler = type(process.actor).__handlers__.get(request.handler)
             value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result)
-        if may_leave:
+        if barrier is None:
             process.kernel.reply(request, value)
         elif request.expects_reply:
             request.expects_reply = False  # so that nothing else answers it meanwhile
-            process.state.when_saved(partial(self._release, process.kernel.reply, request, value))
+            barrier(partial(self._release, process.kernel.reply, request, value))
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
         """Answer a call with an error. Changes that a handler made before a crash are not saved."""
         process = self._process
         send = partial(process.kernel.fail, error=error, maybe=maybe)
-        if issubclass(type(error), type(process.actor).crash_on) or process.commit():
+        if issubclass(type(error), type(process.actor).crash_on):
+            barrier = None
+        elif process.is_guarded:
+            barrier = process.barrier_for(request, is_error=True)
+        else:
+            barrier = None if process.commit() else process.state.when_saved
+        if barrier is None:
             send(request, code)
         elif request.expects_reply:
             request.expects_reply = False
-            process.state.when_saved(partial(self._release, send, request, code))
+            barrier(partial(self._release, send, request, code))
 
     def _release(
-        self, send: Callable[[Request, Any], None], request: Request, answer: Any, failure: NotSaved | None
+        self, send: Callable[[Request, Any], None], request: Request, answer: Any, failure: CallError | None
     ) -> None:
         request.expects_reply = True
         try:
@@ -81,6 +92,8 @@ class KeyedDispatcher(Dispatcher):
         """Answer a call, or handle a cast that arrived as a call."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
+        if self._process.is_watched:
+            self._process.before_handler(request)
         if (handler := self._actor.__handlers__.get(request.handler)) is not None and handler.kind == "cast":
             return self._cast(request)
         return Dispatcher.call(self, request)
@@ -109,9 +122,30 @@ class KeyedDispatcher(Dispatcher):
             await self._other(request)
 
     async def _other(self, request: Request) -> None:
+        if self._process.is_watched:
+            self._process.before_handler(request)
         is_alarm = request.kind == SIGNAL and request.handler == ALARM
         await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
-        self._process.commit()
+        if not self._process.is_guarded:
+            self._process.commit()
+
+    def _raised(self, request: Request, error: BaseException) -> Outcome:
+        try:
+            return super()._raised(request, error)
+        except BaseException:
+            self._process.note_crash()  # a concurrent handler's task reports it only in the next iteration of the loop
+            raise
+
+    def leave_open(self, request: Request) -> None:
+        """Keep a call that will be answered later, perhaps by an alarm that its handler has set."""
+        super().leave_open(request)
+        self._process.save_alarms_soon()
+
+    def _not_taken(self, error: Exception, request: Request, *call: Any) -> None:
+        """Fail an alarm that ``handle_info`` passes on to `GenServer`, so that it is kept. Other signals may be ignored."""
+        if type(error) is _NotHandled and request.kind == SIGNAL and request.handler == ALARM_SIGNAL:
+            raise UsageError(f"{type(self._actor).__name__}.handle_info does not accept this alarm") from None
+        super()._not_taken(error, request, *call)
 
     async def _admit(self, request: Request) -> bool:
         """Return True if a request may be handled. Otherwise refuse it."""

@@ -7,7 +7,6 @@ other actor. With a grant (`clusterkit.keyed.grants`) it need not even ask.
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from heapq import nlargest, nsmallest
 from itertools import islice
@@ -28,13 +27,15 @@ from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.keyed.activation import Activation, ClassContext, Confirmed
+from clusterkit.keyed.alarm_clock import AlarmClock, Sleepers
 from clusterkit.keyed.alarm_listing import AlarmListing
-from clusterkit.keyed.alarms import AlarmClock
 from clusterkit.keyed.cache_lease import CacheLease
 from clusterkit.keyed.crashes import CrashHistory
 from clusterkit.keyed.handover import KeyHandover
 from clusterkit.keyed.options import ActorOptions
 from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.saving import TaskSaves, Warnings
+from clusterkit.keyed.schema import Schema
 from clusterkit.keyed.shared import SharedActivation, key_locks
 from clusterkit.keyed.state import Persistence
 from clusterkit.keyed.views import UNSETTLED, view_of
@@ -44,8 +45,10 @@ from clusterkit.wire.payload import decode
 
 logger = logging.getLogger("clusterkit.actors")
 
-Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
-"""Where a key runs. "here" comes with the name of its activation, and "elsewhere" with the name of its owner."""
+Location = tuple[Literal["here", "elsewhere", "ending", "full", "late"], str]
+"""Where a key runs. "here" comes with the name of its activation, and "elsewhere" with the name of its owner.
+
+No member sends "late": it stands for an answer that did not come in time."""
 
 NOTICES = "clusterkit.starts."
 """With the name of a class: the receiver of the notices for it."""
@@ -54,6 +57,7 @@ NUMBERS = 10_000  # in one grant
 _SWEEP = 5.0  # maximum seconds between two searches for idle actors
 _DATABASE_CHECK = 0.5  # seconds between two looks at whether the database can be used
 _BATCH = 200
+_MANY = 1_000  # running actors; beyond that, those that only a backlog of alarms has needed stop immediately
 _MAX_ALIASES = 128  # of one activation; further senders ask for its name
 _ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
@@ -145,10 +149,11 @@ class ClassHolder(GenServer):
         self._has_alarms = has_alarms
         self._tasks = Tasks(f"handover/{node.kernel.id.name}", persistence.writers)
         self._listing = AlarmListing(node.kernel, persistence.store, owners, self._tasks)
-        self.alarm_clock = AlarmClock(persistence.store, self._listing, owners, self._wake)
+        sleepers = Sleepers(self._wake, self._is_awake, self._rest)
+        self.alarm_clock = AlarmClock(persistence.store, self._listing, owners, sleepers, options.max_overdue)
         """The clock that wakes this member's keys."""
         self._handover = KeyHandover(node, owners, self._tasks, self.alarm_clock.reload)
-        self._context = ClassContext(options, persistence, self._handover, self.alarm_clock, set())
+        self._context = ClassContext(options, persistence, self._handover, self.alarm_clock, TaskSaves(), Warnings())
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
         self._evicted: set[str] = set()  # keys that are stopping to make room
@@ -177,6 +182,9 @@ class ClassHolder(GenServer):
             self._tasks.spawn(self._follow_database(), "database")
         if self._has_alarms:
             self.create_task(self.alarm_clock.run())
+            self.create_task(self.alarm_clock.work_off_backlog())
+            self.create_task(self.alarm_clock.watch_wall_clock())
+            self.create_task(self._context.task_saves.run())
 
     async def _follow_database(self) -> None:
         while True:
@@ -308,10 +316,27 @@ class ClassHolder(GenServer):
         self._running[key] = run
         return run
 
-    def _wake(self, key: str) -> None:
-        with suppress(GivenUp, StateUnreadable):  # reported when it happened; the clock rings again
-            if (activation := self._activate(key)) is not None:
-                activation.wake()
+    def _wake(self, key: str) -> bool:
+        try:
+            activation = self._activate(key)
+        except (GivenUp, StateUnreadable):  # reported when it happened; the clock rings again
+            return False
+        except Exception as error:  # noqa: BLE001 - from the user's factory
+            self._context.warnings.log(
+                "wake", "", f"an alarm cannot start {shown_key(self._name, key)}: {reason_text(error)}"
+            )
+            return False
+        if activation is not None:
+            activation.wake()
+        return True
+
+    def _is_awake(self, key: str) -> bool:
+        return (activation := self._running.get(key)) is not None and activation.is_awake
+
+    def _rest(self, key: str) -> None:
+        """Stop an actor that has only handled alarms. With 100,000 of them, each garbage collection takes seconds."""
+        if len(self._running) > _MANY and (run := self._running.get(key)) is not None and run.has_only_rung:
+            run.retire(NORMAL)
 
     def _make_room(self, wanted: int) -> bool:
         """Stop the actors that have been idle longest until ``wanted`` more fit. Return whether they fit."""
@@ -339,6 +364,14 @@ class ClassHolder(GenServer):
         self._make_room(0)
         self._crashes.forget_old(time)
         self._start_errors = {key: failed for key, failed in self._start_errors.items() if time < failed[0] + _SWEEP}
+
+    def redefine(self, schema: Schema, defaults: bytes) -> None:
+        """Stop the running actors as if they moved, so that they start again with a new definition of their class."""
+        persistence = self._context.persistence._replace(schema=schema, defaults=defaults)
+        self._context = self._context._replace(persistence=persistence, warnings=Warnings())
+        self._crashes, self._start_errors = CrashHistory(), {}
+        for activation in [*self._running.values()]:
+            activation.retire(SHUTDOWN, grace=self._options.move_timeout)
 
     def _holders_changed(self, name: str) -> None:
         self._handover.begin_epoch(name)
@@ -370,7 +403,7 @@ class ClassHolder(GenServer):
         """Stop actors in batches, one per loop iteration. Stopping 20,000 in one go would block it for a second."""
         batch = list(islice(activations, _BATCH))
         for activation in batch:
-            activation.retire(reason)
+            activation.retire(reason, grace=self._options.move_timeout)
         if len(batch) == _BATCH:
             self._host.kernel.loop.call_soon(self._retire, activations, reason)
 
@@ -383,6 +416,7 @@ class ClassHolder(GenServer):
             self._lease.view_changed()
         self._moving.discard(process.key)
         self._evicted.discard(process.key)
+        self.alarm_clock.note_stopped(process.key)
         fault = self._fault(process, reason)
         if fault is None or fault is not process.alarm_error:
             process.release(restarted=fault is not None and self._count_crash(process.key, fault))

@@ -8,7 +8,6 @@ is loaded.
 from contextlib import suppress
 from typing import Any
 
-from clusterkit.keyed.saved_values import SavedMessage
 from clusterkit.wire.annotations import codec_of, hints_of, names_in
 from clusterkit.wire.codec import PLAIN, Codec, Tagged
 from clusterkit.wire.codec_containers import (
@@ -22,6 +21,7 @@ from clusterkit.wire.codec_containers import (
 from clusterkit.wire.codec_objects import ObjectCodec
 from clusterkit.wire.codec_values import PlainCodec, ValueCodec
 from clusterkit.wire.message_types import type_of_class
+from clusterkit.wire.stored import SavedMessage
 
 
 def tree_of(value: Any, codec: Codec) -> Any:

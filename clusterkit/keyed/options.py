@@ -8,6 +8,7 @@ from clusterkit.core.checks import Seconds, check_count, check_seconds, convert_
 from clusterkit.errors import ConfigError
 
 Save = Literal["before", "after", "never"]
+_DURATIONS = ("idle_timeout", "alarm_backoff", "init_timeout", "terminate_timeout", "move_timeout")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,15 +27,23 @@ class ActorOptions:
     factory: Callable[[], Any] | None = None
     alarm_attempts: int | None = None
     alarm_backoff: Seconds = Seconds(1.0)  # noqa: RUF009 - a float
+    max_overdue: int = 50
+    init_timeout: Seconds = Seconds(300.0)  # noqa: RUF009 - a float
+    terminate_timeout: Seconds = Seconds(300.0)  # noqa: RUF009 - a float
+    move_timeout: Seconds = Seconds(2.0)  # noqa: RUF009 - a float
 
     def __post_init__(self) -> None:
-        convert_timedeltas(self, "idle_timeout", "alarm_backoff")
+        convert_timedeltas(self, *_DURATIONS)
         self._require("hold", type(self.hold) is bool, "True or False")
         self._require("save", self.save in get_args(Save), '"before", "after" or "never"')
         self._require("factory", self.factory is None or callable(self.factory), "a function that creates an actor")
         check_seconds("idle_timeout", self.idle_timeout)
         check_seconds("alarm_backoff", self.alarm_backoff)
+        check_seconds("init_timeout", self.init_timeout)
+        check_seconds("terminate_timeout", self.terminate_timeout)
+        check_seconds("move_timeout", self.move_timeout, allow_zero=True)
         check_count("max_actors", self.max_actors)
+        check_count("max_overdue", self.max_overdue)
         if self.alarm_attempts is not None:
             check_count("alarm_attempts", self.alarm_attempts)
         if self.max_memory is not None:

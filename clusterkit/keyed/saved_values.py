@@ -1,7 +1,8 @@
 """Packs the fields of an actor, and parses them again without building any of the user's objects. This is pure.
 
 Saved fields are a payload (`clusterkit.wire.payload`), which every release can read. A payload has no room for the time
-zones of its datetimes or the annotations of its nested classes, so `DetailedFields` carries these next to it.
+zones of its datetimes, the annotations of its nested classes, or the difference between a tuple and a list. So
+`DetailedFields` carries these next to it.
 
 Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagged` and `SavedMessage` nodes. A tree can
 be packed again unchanged, which preserves the fields that this version of the program does not know.
@@ -22,18 +23,13 @@ from clusterkit.wire.annotations import hints_of, names_in
 from clusterkit.wire.codec import SECRET, Tagged
 from clusterkit.wire.message_types import type_of, type_of_class
 from clusterkit.wire.payload import MESSAGE_EXT, TYPED_EXT
+from clusterkit.wire.stored import SavedMessage, parse_tree
 
 Shapes = Mapping[str, Mapping[str, int]]
 """For each class, by the name under which it is saved: a checksum of the annotation of each field."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
-
-
-class SavedMessage(Tagged):
-    """An object of a `message` class in a tree: the name of the class, and the fields."""
-
-    __slots__ = ()
 
 
 class SavedZone(NamedTuple):
@@ -45,19 +41,22 @@ class SavedZone(NamedTuple):
 
 
 class DetailedFields(bytes):
-    """Packed fields that contain objects, or datetimes that are not in UTC."""
+    """Packed fields, with what their payload has no room for."""
 
-    zones: Mapping[SavedZone, list[int]]
+    zones: Mapping[SavedZone, list[int]] = {}
     """The positions of each zone's datetimes, counted over all datetimes in the order of packing."""
-    shapes: Shapes
+    shapes: Shapes = {}  # noqa: RUF012 - a mapping, which is only replaced
+    forms: Mapping[str, Any] = {}
+    """By field: the types that its annotation does not restore (`clusterkit.keyed.forms`)."""
+    fingerprint: Any = None
+    """Recognizes the values that were packed (`clusterkit.keyed.fingerprints`). It is not saved."""
 
     @classmethod
-    def of(cls, packed: bytes, zones: Mapping[SavedZone, list[int]], shapes: Shapes) -> Self | bytes:
-        """Attach details to packed fields, if there are any."""
-        if not zones and not shapes:
-            return packed
+    def of(cls, packed: bytes, zones: Mapping[SavedZone, list[int]], shapes: Shapes) -> Self:
+        """Attach details to packed fields."""
         detailed = cls(packed)
-        detailed.zones, detailed.shapes = zones, shapes
+        if zones or shapes:
+            detailed.zones, detailed.shapes = zones, shapes
         return detailed
 
 
@@ -71,18 +70,28 @@ def shapes_of(packed: bytes) -> Shapes:
     return packed.shapes if isinstance(packed, DetailedFields) else {}
 
 
+def forms_of(packed: bytes) -> Mapping[str, Any]:
+    """Return the forms of packed fields."""
+    return packed.forms if isinstance(packed, DetailedFields) else {}
+
+
 def is_same(one: bytes, other: bytes) -> bool:
-    """Return whether two packed states have the same values, in the same time zones."""
-    return one is other or (one == other and zones_of(one) == zones_of(other))
+    """Return whether two packed states have the same values, of the same types and in the same time zones."""
+    return one is other or (one == other and zones_of(one) == zones_of(other) and forms_of(one) == forms_of(other))
 
 
-def _shape_of(cls: Any) -> dict[str, int]:
+def field_hints(cls: Any) -> dict[str, Any]:
+    """Return the annotations of the fields of a dataclass or a pydantic model."""
     if (kind := type_of_class(cls)) is not None:
         cls = kind.form
     if is_dataclass(cls):
         hints = hints_of(cls, names_in(cls))  # type: ignore[arg-type]
-        return {field.name: checksum(hints.get(field.name)) for field in fields(cls)}
-    return {name: checksum(field.annotation) for name, field in cls.model_fields.items()}
+        return {field.name: hints.get(field.name) for field in fields(cls)}
+    return {name: field.annotation for name, field in cls.model_fields.items()}
+
+
+def _shape_of(cls: Any) -> dict[str, int]:
+    return {name: checksum(hint) for name, hint in field_hints(cls).items()}
 
 
 shape_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_shape_of)
@@ -90,8 +99,13 @@ shape_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_shape_of)
 
 
 def checksum(hint: Any) -> int:
-    """Return a checksum of an annotation. It covers the fields of named tuples, which are saved without names."""
-    return crc32(_ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set()))).encode())
+    """Return a checksum of an annotation. Every release must compute the same one."""
+    return crc32(text_of_hint(hint).encode())
+
+
+def text_of_hint(hint: Any) -> str:
+    """Describe an annotation, with the fields of named tuples, which are saved without names."""
+    return _ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set())))
 
 
 def _tuple_fields(hint: Any, seen: set[type]) -> Iterator[str]:
@@ -113,43 +127,48 @@ class FieldPacker:
 
     def __init__(self, extras: Mapping[int, Mapping[str, Any]] | None = None, saved: Shapes | None = None) -> None:
         self.shapes: dict[str, dict[str, int]] = {}
-        self.lost_zones: set[str] = set()
-        """The names of `tzinfo` classes whose rules cannot be saved. Only their offset is saved."""
         self._extras = extras or {}
         self._saved = saved or {}
         self._zones: dict[SavedZone, list[int]] = {}
         self._datetimes = 0
+        self._recorded: set[type] = set()  # the classes in `shapes`
 
-    def pack(self, value: Any) -> bytes:
+    def pack(self, value: Any) -> DetailedFields:
         """Return the payload with its details."""
         return DetailedFields.of(self._pack(value), self._zones, self.shapes)
 
     def _pack(self, value: Any) -> bytes:
-        packed: bytes = msgpack.packb(value, default=self._extension, buf_size=256)
+        packed: bytes = msgpack.Packer(default=self._extension, buf_size=256).pack(value)
         return packed
 
     def _extension(self, value: Any) -> Any:
         if isinstance(value, datetime) and value.tzinfo is not None:
             return self._timestamp(value)
-        if (node := as_node(value)) is None:
+        if (node := value if type(value) is Tagged else as_node(value)) is None:
             raise TypeError(f"{type(value).__name__} cannot be saved")
         content = [node.tag, self._fields(node) if type(node.value) is dict else node.value]
         if node.unset is not None:
             content.append(node.unset)
-        return msgpack.ExtType(MESSAGE_EXT if type(node) is SavedMessage else TYPED_EXT, self._pack(content))
+        code = MESSAGE_EXT if type(node) is SavedMessage else TYPED_EXT
+        return msgpack.ExtType._make((code, self._pack(content)))  # without the checks of its constructor, for speed
 
     def _fields(self, node: Tagged) -> Any:
         """Return the fields of an object together with its unknown ones, and record their annotations."""
+        if type(node.source) in self._recorded and not self._extras:
+            return node.value
         shape, saved = self.shapes.setdefault(node.tag, {}), self._saved.get(node.tag, {})
         unknown = node.value
         if node.source is not None:
             shape.update(shape_of(type(node.source)))
+            self._recorded.add(type(node.source))
             unknown = self._extras.get(id(node.source), {})
         for name in unknown:
             if name in saved:
                 shape.setdefault(name, saved[name])
         if not shape:
             del self.shapes[node.tag]
+        if not unknown or unknown is node.value:
+            return node.value
         return node.value | {name: value for name, value in unknown.items() if name not in node.value}
 
     def _timestamp(self, value: datetime) -> Any:
@@ -164,8 +183,6 @@ class FieldPacker:
         assert zone is not None
         assert offset is not None
         key = (zone.key or "") if isinstance(zone, ZoneInfo) else ""
-        if not key and zone.utcoffset(None) is None:
-            self.lost_zones.add(f"{type(zone).__module__}.{type(zone).__qualname__}")
         return SavedZone(key, offset.total_seconds(), value.fold)
 
 
@@ -180,17 +197,9 @@ def as_node(value: Any) -> Tagged | None:
 
 def parse(packed: bytes) -> Any:
     """Return the tree of a packed value. Raises `ValueError`."""
-    tree = _unpack(packed)
+    tree = parse_tree(packed)
     zones = {position: zone for zone, positions in zones_of(packed).items() for position in positions}
     return _with_zones(tree, (zones.get(position) for position in range(len(packed)))) if zones else tree
-
-
-def _unpack(packed: bytes) -> Any:
-    return msgpack.unpackb(packed, timestamp=3, ext_hook=_node)
-
-
-def _node(code: int, data: bytes) -> Tagged:
-    return (SavedMessage if code == MESSAGE_EXT else Tagged)(*_unpack(data))
 
 
 def _with_zones(tree: Any, zones: Iterator[SavedZone | None]) -> Any:

@@ -33,7 +33,7 @@ from clusterkit.errors import (
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.turns import inherited
+from clusterkit.kernel.turns import TIME_WAS_UP, inherited
 from clusterkit.keyed.copies import copied, size_of
 from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.handover import FIRST_PAUSE, LONGEST_PAUSE
@@ -200,6 +200,11 @@ class KeySender:
         If the actor has failed to start after the time ``since``, raise that error instead of starting it again.
         """
         try:
+            if deadline <= self._now() and since == inf:
+                shown = shown_key(self.name, key)
+                raise CallTimeout(
+                    f"the deadline passed before the call was sent to {shown}: {TIME_WAS_UP}", target=shown
+                )
             try:
                 await route.wait(ticket, deadline)
             except TimeoutError:
@@ -217,7 +222,7 @@ class KeySender:
 
     async def locate(self, key: str, deadline: float, since: float) -> Address:
         """Return the address of a key's activation, and start it if necessary. For ``since``, see `_take_turn`."""
-        delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        delays, left = Backoff(FIRST_PAUSE, LONGEST_PAUSE), deadline - self._now()
         while True:
             member = await self.owner(key, deadline)
             where, name = await self._ask(member, key, deadline, since)
@@ -227,7 +232,7 @@ class KeySender:
             if where == "here":
                 return self._owners.address(member, name)
             if self._now() + 2 * (pause := delays.next()) >= deadline:
-                raise self._not_found(key, where)
+                raise self._not_found(key, where, left)
             await asyncio.sleep(pause)
 
     async def owner(self, key: str, deadline: float) -> NodeId:
@@ -247,7 +252,7 @@ class KeySender:
         except (*_GONE, CallTimeout) as error:
             if not error.target.startswith(self._owners.server):
                 raise  # the actor's `init` raised it
-            return "elsewhere", ""
+            return "late" if isinstance(error, CallTimeout) else "elsewhere", ""
         if grant:
             self._grants.add(member, *grant)
         return where, name
@@ -263,7 +268,7 @@ class KeySender:
                     raise
         return await self._kernel.call(holder, "locate", arguments, {}, deadline - self._now())
 
-    def _not_found(self, key: str, where: str) -> CallError:
+    def _not_found(self, key: str, where: str, left: float = 0.0) -> CallError:
         shown, owner = shown_key(self.name, key), self._owners.find(key)
         if owner is None:
             text = f"no live member holds actors of {self.name}: call node.actors({self.name}) on a member of this ring"
@@ -271,7 +276,10 @@ class KeySender:
         if where == "full":
             text = f"{owner.name} has no room for {shown}, and all its actors are busy: raise max_actors or max_memory"
             return TooManyActors(text, node=owner, target=shown)
-        why = "an earlier message has not finished" if where == "ending" else "that member did not accept the key"
+        why = {
+            "ending": "an earlier message has not finished",
+            "late": f"the {max(left, 0.0):.3g} s that were left for the call ran out before an answer came",
+        }.get(where, "that member did not accept the key")
         return CallTimeout(f"{shown} did not start on {owner.name} in time: {why}", node=owner, target=shown)
 
 

@@ -10,10 +10,11 @@ running twice or in vain. Safety rests on the versions in `clusterkit.keyed.stat
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any
 
 from clusterkit.actors.dispatch import Dispatcher, Outcome
+from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import LockTimeout
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.request import Request
@@ -48,6 +49,8 @@ class SharedDispatcher(KeyedDispatcher):
     async def _verify_and_call(self, request: Request) -> Outcome:
         if not await self._admit(request):
             return "cancelled", None
+        if self._process.is_watched:
+            self._process.before_handler(request)
         handler = self._actor.__handlers__.get(request.handler)
         is_cast = handler is not None and handler.kind == "cast"
         handling = self._cast(request) if is_cast else Dispatcher.call(self, request)
@@ -117,7 +120,7 @@ class SharedActivation(Activation):
 
     def commit(self) -> bool:
         """Like `Activation.commit`, but a save is never postponed while other members may run the key."""
-        if self._context.options.save == "before":
+        if self._save == "before":
             return self.state.save()
         if self._lease.is_agreed:
             return super().commit()

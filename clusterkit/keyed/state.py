@@ -9,10 +9,11 @@ Rules:
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.core.text import one_line
 from clusterkit.errors import NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
@@ -46,6 +47,10 @@ class Capture(NamedTuple):
     fields: bytes
     alarms: dict[str, Alarm]
     is_deleted: bool
+
+    def equals(self, other: "Capture") -> bool:
+        """Return whether saving either would give the same."""
+        return is_same(self.fields, other.fields) and self[1:] == other[1:]
 
 
 class ActorState:
@@ -88,15 +93,10 @@ class ActorState:
         if snapshot is None:
             return
         try:
-            unknown = schema.restore(self._actor, snapshot.fields, snapshot.types)
-            fields = schema.pack(self._actor, unknown, snapshot.fields)
+            fields, self._unknown, self._types = schema.load(self._actor, snapshot.fields, snapshot.types)
         except Exception as error:
             raise self._unreadable(error) from error
-        if unknown.is_exact and snapshot.types == schema.types:
-            snapshot = snapshot._replace(fields=fields)  # equal values, such as sets, may have other bytes here
-        if unknown or unknown.objects:
-            self._unknown, self._types = unknown, {**unknown.types, **schema.types}
-        self.saved = self._latest = snapshot
+        self.saved = self._latest = snapshot._replace(fields=fields)
         self.alarms = dict(snapshot.alarms)
 
     def _unreadable(self, error: Exception) -> StateUnreadable:
@@ -140,13 +140,36 @@ class ActorState:
         if self._captured is not None and self.failure is None:
             self._submit(self._captured)
 
+    @property
+    def newest(self) -> Capture:
+        """The state that was last captured or passed to the store."""
+        return self._captured or Capture(self._latest.fields, dict(self._latest.alarms), self._deletes)
+
+    def peek(self) -> Capture | None:
+        """Return the current state, or None if it cannot be packed."""
+        try:
+            return self._capture()
+        except Exception:  # noqa: BLE001 - as in `save`
+            return None
+
+    def keep(self, capture: Capture) -> bool:
+        """Keep a result of `peek` for `save_captured`. Return False if it could not be written."""
+        if not capture.equals(self.newest):
+            try:
+                self._check_size(capture)
+            except Exception:  # noqa: BLE001 - `check` raises it for those who can report it
+                return False
+            self._captured = capture
+        return True
+
     def check(self) -> Capture:
         """Return the current state. Raises an error if it cannot be saved."""
-        capture = self._capture()
-        self._persistence.store.check_size(
-            ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
-        )
+        self._check_size(capture := self._capture())
         return capture
+
+    def _check_size(self, capture: Capture) -> None:
+        snapshot = ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
+        self._persistence.store.check_size(snapshot)
 
     def _capture(self) -> Capture:
         schema = self._persistence.schema
@@ -184,10 +207,7 @@ class ActorState:
         Return whether the actor's state still equals the saved state. If it does not, the actor must stop.
         """
         self.save_captured()
-        try:
-            is_unchanged = not self._differs(self._capture())
-        except Exception:  # noqa: BLE001 - as in `save`
-            is_unchanged = False
+        is_unchanged = (present := self.peek()) is not None and not self._differs(present)
         self.alarms, self.is_deleted = dict(self._latest.alarms), self._deletes
         if self.alarms.get(tag) == alarm:  # otherwise a concurrent handler has changed it
             del self.alarms[tag]
@@ -200,12 +220,21 @@ class ActorState:
     def _warn_of_strays(self) -> None:
         self._attributes = len(vars(self._actor))
         for name in self._persistence.schema.new_strays(self._actor):
-            text = "%s.%s is not saved: annotate it in the class, or begin its name with _"
-            logger.warning(text, type(self._actor).__name__, one_line(name))
+            advice = self._persistence.schema.advice_for_stray(name)
+            logger.warning("%s.%s is not saved: %s", type(self._actor).__name__, one_line(name), advice)
+
+    @contextmanager
+    def watching_init(self) -> Iterator[None]:
+        """Warn if the block overwrites what has been loaded. The next capture logs the warning."""
+        saved = self.saved.types
+        before = self.peek() if self.saved.saves else None
+        yield
+        if before is not None and (after := self.peek()) is not None:
+            self._persistence.schema.check_init(before.fields, after.fields, saved)
 
     def when_saved(self, callback: OnSaved) -> None:
         """Call ``callback`` once the changes passed to `save` are saved, or with the error."""
-        if self.failure is None:
+        if self.failure is None and self._writing is not None:
             (self._waiting if self._latest is self._writing else self._waiting_next).append(callback)
         else:
             callback(self.failure)
@@ -274,6 +303,7 @@ def _not_saved(shown: str, error: BaseException) -> NotSaved:
         silent = ", ".join(error.silent) if isinstance(error, NoQuorum) else ""
         why = f"{silent} did not answer" if silent else text_of(error).partition(";")[0]
         text = f"no majority has confirmed a change of {shown} ({why}): it may or may not be saved"
+        text += error.remedy if isinstance(error, NoQuorum) else ""
         return NotSaved(text, reason="unconfirmed", executed="maybe")
     failure = NotSaved(f"a change of {shown} cannot be saved: {text_of(error)}", reason="invalid", executed="maybe")
     failure.__cause__ = error  # for the log

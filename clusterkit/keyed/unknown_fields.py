@@ -34,13 +34,17 @@ class KeptObject(NamedTuple):
 class UnknownFields(dict[str, Any]):
     """The trees of an actor's own unknown fields by name, and the unknown fields of the objects in its state."""
 
-    __slots__ = ("_objects", "_present", "is_exact", "shapes", "types")
+    __slots__ = ("_objects", "_present", "forms", "is_exact", "shapes", "types", "unfit")
 
     def __init__(self, shapes: Shapes) -> None:
         super().__init__()
         self.shapes = shapes
         self.types: Mapping[str, int] = {}
         """The checksums with which the actor's own unknown fields were saved."""
+        self.forms: Mapping[str, Any] = {}
+        """The forms of those fields (`clusterkit.keyed.forms`)."""
+        self.unfit: list[str] = []
+        """The fields that were loaded although they do not fit their typed dicts or new types."""
         self.is_exact = True
         """Whether the actor got exactly the saved values: nothing was migrated, and no default was filled in."""
         self._objects: dict[int, KeptObject] = {}

@@ -5,7 +5,7 @@ Read `clusterkit.locks.lock`, `clusterkit.locks.client` and `clusterkit.locks.re
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.locks.fence import Fence as Fence

@@ -19,13 +19,14 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from itertools import count
 from math import inf
 from typing import TypeVar
 
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.errors import LockTimeout, NoQuorum, StateError, UsageError
 from clusterkit.locks.audit import Audit, compare
 from clusterkit.locks.lease import RENEW, Observer

@@ -21,7 +21,7 @@ from clusterkit.disk.sqlite import FileErrors
 from clusterkit.locks.registers import EPOCH, Registers, Versioned
 from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
-from clusterkit.runtime import Threads
+from clusterkit.runtime import Threads, wall_time
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.sql.database import Database, key_range
 from clusterkit.store.sql.dialect import USED_REGISTERS
@@ -76,7 +76,6 @@ class DatabaseRegisters:
         self._files = SessionFiles(Path(f"{url.path}-sessions"), url.path) if isinstance(url, SqliteUrl) else None
         self._thread = Threads(1, "clusterkit/locks")
         self._process = Record.of_this_process("", "", "")
-        self._ended: list[str] = []  # the sessions whose files `begin` has last removed
 
     def label(self, node: NodeId) -> str:
         """Return the label of a node of this process. `has_ended` needs no file for a session that begins with it."""
@@ -102,7 +101,7 @@ class DatabaseRegisters:
 
     def has_ended(self, session: str) -> bool:
         """Return whether the process of a session has exited, according to its label or its file."""
-        if session in self._ended or self._process.has_seen_exit(process_in(session)):
+        if self._process.has_seen_exit(process_in(session)):
             return True
         return self._files is not None and self._files.has_ended(session)
 
@@ -111,11 +110,11 @@ class DatabaseRegisters:
         if (files := self._files) is None:
             return
         await self._run(files, partial(files.folder.mkdir, mode=0o700, exist_ok=True))
-        self._ended = await self._run(files, files.ended)
-        for ended in self._ended:
+        await self._run(files, partial(files.forget_old, wall_time()))
+        for ended in await self._run(files, files.ended):
             key = register_of(ended)
             await self.change(key, await self.read(key), None, durable=False)
-            await self._run(files, partial(files.forget, ended))
+            await self._run(files, partial(files.remember, ended))
         await self._run(files, partial(files.begin, session))
 
     async def end(self, session: str) -> None:

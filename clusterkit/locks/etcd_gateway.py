@@ -9,6 +9,7 @@ Reference: https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/
 
 import asyncio
 import json
+import sys
 from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,6 +18,7 @@ from typing import Any
 import httpx
 
 from clusterkit.config import Config
+from clusterkit.core.redaction import SecretText, clear_variables
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, ConfigError, NoQuorum, StateError
 from clusterkit.runtime import now
@@ -106,27 +108,31 @@ class EtcdGateway:
 
     async def _log_in(self, endpoint: str, expired: str | None = None) -> str:
         """Return the value of the Authorization header; empty without a user."""
-        user, password = self._config.etcd_user, self._config.etcd_password
+        user, password = self._config.etcd_user, SecretText(self._config.etcd_password)
         if not user:
             return ""
         async with self._logging_in:
             if self._authorization is None or self._authorization == expired:
                 try:
                     answer = await self._send(endpoint, "auth/authenticate", {"name": user, "password": password}, "")
-                    self._authorization = str(answer["token"])
+                    self._authorization = SecretText(answer["token"])
                 except _NoUsers:
                     self._authorization = ""
                 except _ProxyLogin:
-                    self._authorization = f"Basic {b64encode(f'{user}:{password}'.encode()).decode()}"
+                    self._authorization = SecretText(f"Basic {b64encode(f'{user}:{password}'.encode()).decode()}")
             return self._authorization
 
     async def _send(self, endpoint: str, method: str, body: Mapping[str, Any], authorization: str) -> Any:
         headers = _HEADERS | ({"Authorization": authorization} if authorization else {})
+        handled = sys.exception()
         try:
             response = await self._http.post(f"{endpoint}/v3/{method}", content=json.dumps(body), headers=headers)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-            raise _connection_fault(endpoint, error) from error
-        text = response.text
+        except BaseException as error:
+            clear_variables(error, handled)  # the frames of httpx hold the request
+            if isinstance(error, httpx.HTTPError | httpx.InvalidURL | OSError):
+                raise _connection_fault(endpoint, error) from error
+            raise
+        text: str = SecretText(response.text)  # an error page may repeat the request
         with suppress(ValueError):
             if isinstance(answer := json.loads(text), dict):
                 if response.is_success and "header" in answer:

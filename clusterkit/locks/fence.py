@@ -8,14 +8,16 @@ any token below the highest that it has seen.
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 
 from clusterkit.core.checks import check_type
+from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.sqlite import WRITE_TIMEOUT, FileKind, SqliteFile, transaction
 from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StaleToken, UsageError
 from clusterkit.locks.lock import Lock
+from clusterkit.system.forks import no_fork
 
 KIND = FileKind(
     name="the file of a Fence",
@@ -93,15 +95,22 @@ class Fence:
             with KIND.explained(file.path):
                 stack.enter_context(self._writers.held(WRITE_TIMEOUT))
                 file.db.execute("BEGIN IMMEDIATE")  # earlier releases know only this lock
-            stack.callback(file.db.execute, "ROLLBACK")
-            _compare_stored(file, name, token)
+                stack.callback(_roll_back, file)
+                _compare_stored(file, name, token)
             yield
 
     def close(self) -> None:
         """Close the file. May be called twice."""
         if self._file is not None:
-            self._file.close()
+            with no_fork:
+                self._file.close()
             self._writers.close()
+
+
+def _roll_back(file: SqliteFile) -> None:
+    if not file.closed:  # in a child that was forked inside the block, the transaction is its parent's
+        with no_fork:
+            file.db.execute("ROLLBACK")
 
 
 def _compare_stored(file: SqliteFile, name: str, token: int) -> None:

@@ -27,7 +27,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.database import open_registers
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.once import Job, bind_job, run_job
+from clusterkit.locks.once import Job, bind_job, check_thread, run_job
 from clusterkit.locks.places import SERVER, LockPlace
 from clusterkit.locks.record import LockInfo, LockRecord
 from clusterkit.locks.registers import Versioned
@@ -168,27 +168,37 @@ class LockFactory(ABC):
         """
         return Lock(self, _check_name(name), is_election=True)
 
-    async def once(self, name: str, job: Job, *, timeout: Duration | None = None, wait: Duration | None = None) -> bool:
+    async def once(
+        self,
+        name: str,
+        job: Job,
+        *,
+        timeout: Duration | None = None,
+        wait: Duration | None = None,
+        thread: bool | None = None,
+    ) -> bool:
         """Run a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
 
         Returns True if this call ran the job, and False if any member had already completed it, even before a restart.
         While another member is running the job, this call waits, and runs the job itself if that member fails or
         crashes. If ``job`` takes an argument, it receives the `Lock`, whose token can protect its writes.
 
-        An async function runs on the event loop, and a plain function runs in a thread. A thread cannot be cancelled:
-        if this call is cancelled, the thread keeps the lock until it finishes, and the job counts as done if it
-        returns.
+        An async function runs on the event loop. A plain function runs in a thread with ``thread=True``, and on the loop
+        with ``thread=False``. By default it runs in a thread, unless its code visibly starts asyncio tasks. A thread
+        cannot be cancelled: if this call is cancelled, the thread keeps the lock until it finishes, and the job counts
+        as done if it returns.
 
         Raises any exception from the job, `LockLost` if another member may run it again, and `LockTimeout` after
         ``timeout`` seconds.
         """
         lock = self.lock(name, timeout=timeout, wait=wait)
         bound = bind_job(job, lock)
+        check_thread(bound, thread)
         if not await lock.enter(once=True):
             return False
         async with AsyncExitStack() as stack:
             stack.push_async_exit(lock)
-            await run_job(bound, lock, self._tasks)
+            await run_job(bound, lock, self._tasks, thread)
             await lock.finish()
         return True
 

@@ -1,8 +1,11 @@
 """Tells from the code of a plain function, without calling it, whether it starts asyncio tasks.
 
+This is the one guess that `once` makes, and only for calls without ``thread=``, which earlier releases did not have.
+
 The search follows the names in the code to the program's other plain functions and methods. It skips async functions,
 whose bodies do not run when they are called, and installed libraries, which often have a branch for asyncio that a
-synchronous caller never takes. It is a heuristic, and when in doubt the answer is no.
+synchronous caller never takes. It also skips code that runs a loop of its own, or is prepared to find none.
+When in doubt the answer is no.
 """
 
 import dis
@@ -11,8 +14,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from types import CodeType, FunctionType, MethodType
+from typing import Any
 
 _STARTS = {
     *("gather", "create_task", "ensure_future", "shield", "wrap_future", "asyncio.Future", "asyncio.Task"),
@@ -22,6 +26,8 @@ _OWN_LOOP = {
     *("asyncio.run", "run_until_complete", "run_forever", "new_event_loop"),
     *("run_coroutine_threadsafe", "call_soon_threadsafe"),
 }
+_GETS_LOOP = {"get_running_loop", "get_event_loop", "current_task", "all_tasks"}
+_ENDS_CLAUSE = ("CHECK_EXC_MATCH", "WITH_EXCEPT_START", "RERAISE", "POP_TOP")
 _ASYNCIO = ("asyncio", "_asyncio", "uvloop")
 _MAX_FUNCTIONS = 64
 _MAX_DOTS = 3  # as in self.mailer.queue.send
@@ -43,12 +49,50 @@ def starts_tasks(job: object) -> bool:
         seen.add(function)
         names = set(_names_in(function.__code__, function.__globals__))
         values = _reachable(function, given, names)
-        if names & _OWN_LOOP:
+        helpers = [_unbound(value) for value in values if _is_helper(_unbound(value)[0], package)]
+        if names & _OWN_LOOP or _works_without_loop(function.__code__, names):
             continue
-        if names & _STARTS and ("asyncio" in names or any(_package_of(value) in _ASYNCIO for value in values)):
+        is_adapter = len(seen) == 1 and _is_adapter(function)
+        if is_adapter and "publish_nowait" in names:
             return True
-        queue.extend(_unbound(value) for value in values if _is_helper(_unbound(value)[0], package))
+        uses_asyncio = "asyncio" in names or any(_package_of(value) in _ASYNCIO for value in values)
+        needs_loop = uses_asyncio and (names & _STARTS or (is_adapter and names & _GETS_LOOP))
+        if needs_loop and not any(_only_looks_for_loop(helper) for helper, _ in helpers):
+            return True
+        queue.extend(helpers)
     return False
+
+
+def _is_adapter(function: FunctionType) -> bool:
+    """Return whether a function is a lambda or wraps an async one. Those rarely do work of their own."""
+    return function.__name__ == "<lambda>" or inspect.iscoroutinefunction(inspect.unwrap(function))
+
+
+def _works_without_loop(code: CodeType, names: set[str]) -> bool:
+    """Return whether code asks if a loop is running, or catches the error that it gets if none is."""
+    if "_get_running_loop" in names or {"get_event_loop", "is_running"} <= names:
+        return True
+    if {"suppress", "RuntimeError"} <= names and names & (_GETS_LOOP | _STARTS):
+        return True
+    bytecode: Any = dis.Bytecode(code)
+    steps = list(bytecode)
+    for block in bytecode.exception_entries:
+        inside = {
+            step.argval for step in steps if block.start <= step.offset < block.end and step.opcode in dis.hasname
+        }
+        clause = takewhile(lambda step: step.opname not in _ENDS_CLAUSE, (s for s in steps if s.offset >= block.target))
+        caught = {step.argval for step in clause if step.opname == "LOAD_GLOBAL"}
+        if "RuntimeError" in caught and inside & (_GETS_LOOP | _STARTS):
+            return True
+        if "Exception" in caught and inside & _GETS_LOOP and not inside & _STARTS:
+            return True
+    return False
+
+
+def _only_looks_for_loop(helper: Any) -> bool:
+    """Return whether a helper is like ``in_event_loop()``, with which its caller decides whether to start a task."""
+    names = set(_names_in(helper.__code__, helper.__globals__))
+    return not names & _STARTS and _works_without_loop(helper.__code__, names)
 
 
 def _unbound(job: object) -> tuple[object, list[object]]:

@@ -1,7 +1,7 @@
 """How `Locks.once` runs its job: an async function on the event loop, a plain function in a thread.
 
-A job is called only once, so the place is chosen beforehand. A plain function whose code starts asyncio tasks, as in
-``return asyncio.gather(...)``, cannot do that in a thread, and runs on the loop.
+A job is called only once, so the place is chosen beforehand, with the option ``thread``. Earlier releases had no such
+option, and ran ``lambda: asyncio.gather(...)`` on the loop. Calls without it therefore consult `needs_loop`.
 """
 
 import asyncio
@@ -10,7 +10,8 @@ import inspect
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
+from traceback import walk_tb
 from typing import TypeAlias, cast
 
 from clusterkit.actors.parameters import signature_of
@@ -24,7 +25,6 @@ Job: TypeAlias = Callable[[], object] | Callable[[Lock], object]
 """An async or plain function without arguments, or one that takes the lock."""
 
 _Outcome: TypeAlias = tuple[object, BaseException | None]
-_NEEDS_LOOP = ("no running event loop", "There is no current event loop")
 logger = logging.getLogger("clusterkit.locks")
 
 
@@ -55,9 +55,24 @@ def _needs_argument(job: Job) -> bool:
     return False
 
 
-async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks) -> None:
+def check_thread(job: Callable[[], object], thread: bool | None) -> None:
+    """Raise `ArgumentError` unless the option ``thread`` is valid for a job."""
+    if thread is not None and not isinstance(thread, bool):
+        raise ArgumentError(f"thread is {thread!r}: it must be True, False or None")
+    if thread and _is_async(job):
+        raise ArgumentError("thread=True is for plain functions, and this job is async: it runs on the event loop")
+
+
+async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks, thread: bool | None = None) -> None:
     """Run a job to completion while its lock is held."""
-    result = job() if _is_async(job) or starts_tasks(job) else await _call_in_thread(job, lock, tasks)
+    if thread is False or _is_async(job):
+        result = job()
+    elif thread is None and starts_tasks(job):
+        function = _function_of(job)
+        _warn_of_loop(getattr(function, "__qualname__", type(function).__qualname__))
+        result = job()
+    else:
+        result = await _call_in_thread(job, lock, tasks, is_chosen=thread is True)
     if inspect.isawaitable(result):
         await result
     elif inspect.isgenerator(result) or inspect.isasyncgen(result):
@@ -66,16 +81,28 @@ async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks) -> None:
         )
 
 
-def _is_async(job: Callable[[], object]) -> bool:
-    """Return whether a job must run on the loop, like ``lambda: asyncio.gather(...)`` but not ``asyncio.run``."""
+def _function_of(job: Callable[[], object]) -> Callable[..., object]:
     while isinstance(job, partial):
         job = job.func
-    if inspect.isfunction(job) and job.__name__ == "<lambda>":
-        return "asyncio" in job.__code__.co_names and "run" not in job.__code__.co_names
-    return any(map(inspect.iscoroutinefunction, (job, type(job).__call__, inspect.unwrap(job))))
+    return job
 
 
-async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -> object:
+def _is_async(job: Callable[[], object]) -> bool:
+    """Return whether a job is an async function. A plain wrapper of one is not: it may block."""
+    function = _function_of(job)
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+@lru_cache(maxsize=256)  # once for each function
+def _warn_of_loop(function: str) -> None:
+    logger.warning(
+        "once runs the plain function %s on the event loop, because its code seems to need it."
+        " Pass thread=False to confirm that, or thread=True if the function blocks",
+        function,
+    )
+
+
+async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks, *, is_chosen: bool) -> object:
     """Call a job in its own thread. A thread cannot be cancelled, so it keeps the lock if the caller is cancelled."""
     work = partial(contextvars.copy_context().run, _outcome_of, job)
     running = tasks.spawn(Threads(1, "clusterkit/once").run(work), "job")
@@ -85,14 +112,23 @@ async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -
         if not running.cancelled():
             lock.keep_until(tasks.spawn(_finish_alone(running, lock), "cancelled job"))
         raise
-    if isinstance(error, RuntimeError) and str(error).startswith(_NEEDS_LOOP):
-        raise UsageError(
-            f"job {lock.name!r} is a plain function, so it ran in a thread, where it failed because it needs the event"
-            " loop. It is not marked as done: define it with `async def`"
-        ) from error
+    if isinstance(error, RuntimeError) and _is_for_lack_of_a_loop(error):
+        if not is_chosen:
+            raise UsageError(
+                f"job {lock.name!r} is a plain function, so it ran in a thread, where it failed because it needs the"
+                " event loop. It is not marked as done: define it with `async def`, or pass thread=False"
+            ) from error
+        error.add_note(f"job {lock.name!r} ran in a thread, which has no event loop: pass thread=False if it needs one")
     if error is not None:
         raise error
     return result
+
+
+def _is_for_lack_of_a_loop(error: RuntimeError) -> bool:
+    """Return whether an error is the one that `asyncio.get_running_loop` or `asyncio.get_event_loop` raises."""
+    frame, _ = list(walk_tb(error.__traceback__))[-1]
+    is_asyncios = frame.f_code.co_name == "get_event_loop"
+    return type(error) is RuntimeError and (is_asyncios or error.args == ("no running event loop",))
 
 
 def _outcome_of(job: Callable[[], object]) -> _Outcome:

@@ -20,6 +20,7 @@ A process that is suspended during a write, which takes less than a millisecond,
 """
 
 import os
+import sqlite3
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -29,10 +30,10 @@ from clusterkit.disk.local_group import own_folder
 from clusterkit.disk.sqlite import WRITE_TIMEOUT, FileKind, SqliteFile, transaction
 from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StateError
-from clusterkit.forks import no_fork
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads, entropy
+from clusterkit.system.forks import no_fork
 
 T = TypeVar("T")
 _WITHOUT_HOME = Path("/var/tmp")  # noqa: S108 - it survives a reboot; the owner and mode of the folder are checked
@@ -60,7 +61,6 @@ class OneMachine:
 
     def __init__(self, file: SqliteFile, threads: Threads) -> None:
         self._file = file
-        self._db = file.db
         self._threads = threads
         self._is_durable = True
         self._boot = _find_boot()
@@ -69,6 +69,10 @@ class OneMachine:
         self._writers = WriterLock(file.path)
         self.id: str = file.value("SELECT id FROM place")
         """The random identity of the file."""
+
+    @property
+    def _db(self) -> sqlite3.Connection:
+        return self._file.db
 
     @classmethod
     async def open(cls, threads: Threads, folder: Path | None = None) -> Self:

@@ -84,7 +84,9 @@ class LockPlace:
         return {key: value for key, value in ((META_KEY, self._id), (ETCD_KEY, self._etcd_id)) if value is not None}
 
     def _compare(self, name: str, theirs: Mapping[str, object]) -> None:
-        if self._id is not None and theirs.get(META_KEY, self._id) != self._id:
+        other = theirs.get(META_KEY, self._id)
+        # The identity of a server changes with a restore, and members share their database anyway.
+        if self._id not in (None, other) and not all(str(one).startswith("postgresql-") for one in (self._id, other)):
             raise ConfigError(
                 f"{name} keeps its locks in another file, or has other voters or an etcd in its Config: give all"
                 " members the same Config, and run them as the same user, with the same CLUSTERKIT_LOCAL_DIR"
@@ -103,9 +105,15 @@ class LockPlace:
             return self._etcd
         if config.voters:
             return VoterRegisters(self._voters.own or me, config.voters, self._vote, self._keys)
-        registers, self._id = await (self.default or self.open_file)()
-        self._node.ring.presence.put(META_KEY, self._id)
+        registers, identity = await (self.default or self.open_file)()
+        self._announce(identity)
+        if (database := database_of(self._node)) is not None and identity == database.identity:
+            database.on_identity(self._announce)
         return registers
+
+    def _announce(self, identity: str) -> None:
+        self._id = identity
+        self._node.ring.presence.put(META_KEY, identity)
 
     async def open_file(self, folder: Path | None = None) -> tuple[Registers, str]:
         """Open the register file in a folder (by default the user's). Return it and its identity."""

@@ -10,18 +10,19 @@ A `Ticket` is the node's local state for one of those requests.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import TypeVar
 
 import msgpack
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import ClusterError, NoQuorum, StateError
-from clusterkit.forks import give_up_in_children
 from clusterkit.locks.lease import HOLD, RENEW
 from clusterkit.locks.lease_timer import LeaseTimer
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.runtime import Tasks, entropy, now, until
+from clusterkit.system.forks import give_up_in_children
 
 T = TypeVar("T")
 logger = logging.getLogger("clusterkit.locks")

@@ -2,17 +2,22 @@
 
 Each session has a file that its process keeps locked. The operating system releases that file lock when the process
 exits, so the session's locks can be taken over immediately. A suspended process keeps the file lock, and loses its
-locks only when its lease expires. The methods block, and raise `OSError`.
+locks only when its lease expires. This needs no process ids, so it also works between containers and without /proc.
+
+A missing file proves nothing. If others may still ask about a session that has ended, its file is therefore renamed and
+kept for a day. The methods block, and raise `OSError`.
 """
 
-from contextlib import closing
+import os
+from contextlib import closing, suppress
 from pathlib import Path
 
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.disk.sharing import share_with_writers
-from clusterkit.forks import keep_from_children
+from clusterkit.system.forks import keep_from_children
 
-_NEW = ".new"
+_NEW, _ENDED = ".new", ".ended"
+_KEPT = 86_400.0  # seconds
 
 
 class SessionFiles:
@@ -50,7 +55,7 @@ class SessionFiles:
         path = self._path(session)
         try:
             if not path.exists():
-                return False
+                return path.with_name(f"{path.name}{_ENDED}").exists()
             LockedFile(path, shared=True).close()
         except OSError:
             return False
@@ -58,12 +63,26 @@ class SessionFiles:
 
     def ended(self) -> list[str]:
         """List the sessions whose process has exited."""
-        sessions = (path.name.replace("@", "/") for path in self.folder.iterdir() if path.suffix != _NEW)
+        sessions = (path.name.replace("@", "/") for path in self.folder.iterdir() if path.suffix not in (_NEW, _ENDED))
         return [session for session in sessions if self.has_ended(session)]
 
     def forget(self, session: str) -> None:
         """Remove the file of a session."""
         self._path(session).unlink(missing_ok=True)
+
+    def remember(self, session: str) -> None:
+        """Take a session out of `ended`, and keep it known to `has_ended`."""
+        path = self._path(session)
+        with suppress(FileNotFoundError):  # another process was faster
+            os.utime(path)
+            path.rename(path.with_name(f"{path.name}{_ENDED}"))
+
+    def forget_old(self, time: float) -> None:
+        """Remove what `remember` has kept for long enough at a Unix time."""
+        for path in self.folder.glob(f"*{_ENDED}"):
+            with suppress(FileNotFoundError):
+                if path.stat().st_mtime < time - _KEPT:
+                    path.unlink()
 
     def close(self) -> None:
         """End all sessions of this process."""

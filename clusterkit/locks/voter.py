@@ -11,24 +11,30 @@ starts, it asks the others, and votes only if a majority (counting itself) knows
 
 This is safe because every promise of the lost file belongs to an earlier epoch, and a state that it had accepted was
 chosen only if another voter has it too.
+
+A file that was restored or cloned has lost promises too. It stops voting as soon as it learns of a mark that it lacks
+(`clusterkit.locks.voter_marks`), and is admitted in the same way, under a new id.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call
-from clusterkit.errors import ClusterError, NoQuorum, StateError
+from clusterkit.errors import ClusterError, NoQuorum, NoSuchMethod, StateError
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
 from clusterkit.locks.sweeper import Sweeper
 from clusterkit.locks.voter_file import FILE, Row, VoterFile
+from clusterkit.locks.voter_marks import MarkExchange, mark_key, unpack_marks
 from clusterkit.locks.voting import Ballot, Slot
 from clusterkit.runtime import Threads, entropy
+from clusterkit.store.protocol.lineage import Lineage
 
 SERVER = "clusterkit.voter"
 _AGAIN = 0.2  # seconds until the other voters are asked again
@@ -70,6 +76,8 @@ class Voter(GenServer):
         self._is_elsewhere = False  # whether another worker holds the directory
         self._is_opened = asyncio.Event()
         self._sweeper = Sweeper(name, voters, ask)
+        self._exchange = MarkExchange(self._others, self._compare_with)
+        self._refused_id = ""  # the id of the file that has been found to be a copy
         self._vote_count = 0
         self._should_sweep = asyncio.Event()
 
@@ -80,6 +88,7 @@ class Voter(GenServer):
             self._directory.users.append(self)
         self.create_task(self._meet_after_each_opening())
         self.create_task(self._keep_sweeping())
+        self.create_task(self._exchange.run())
 
     def _use(self, file: VoterFile | None) -> None:
         self._votes, self._is_elsewhere = False, file is None
@@ -87,6 +96,8 @@ class Voter(GenServer):
             self._why = f"voter {self._name} is moving to another worker of its machine"
         else:
             self._file, self._why = file, f"voter {self._name} has not met the others yet"
+            self._refused_id = ""
+            self._check_marks(file.marks.get(self._key, ()))
             self._is_opened.set()
         self._announce(file is not None)
 
@@ -143,6 +154,10 @@ class Voter(GenServer):
         """Find out whether this file may vote."""
         while not (self._votes or self._is_elsewhere):
             answers = {voter: found for voter in self._others if (found := await self._introduction_of(voter))}
+            if self._is_copy:
+                return
+            if await self._drop_shared_id(answers):
+                continue
             if (files := self._decide(answers)) is not None:
                 epoch, names = files
                 if obstacle := self._find_obstacle(names):
@@ -151,7 +166,7 @@ class Voter(GenServer):
                     return
                 if epoch > self._file.epoch:
                     await self._threads.run(partial(self._file.enter, epoch, names))
-                self._votes = not self._is_elsewhere
+                self._begin_voting()
             else:
                 missing = ", ".join(voter for voter in self._others if voter not in answers)
                 has_voted = any((self._file.epoch, *(epoch for _, epoch, _ in answers.values())))
@@ -160,6 +175,19 @@ class Voter(GenServer):
                 else:
                     self._why = f"voter {self._name} has not met the others yet: waiting for {missing}"
                 await asyncio.sleep(_AGAIN)
+
+    def _begin_voting(self) -> None:
+        self._votes = not (self._is_elsewhere or self._is_copy)
+        self._exchange.changed()
+
+    async def _drop_shared_id(self, answers: Mapping[str, Introduction]) -> bool:
+        """Take a new id if this file and an earlier voter's were cloned before their first meeting. Return whether it has."""
+        if any(epoch for _, epoch, _ in answers.values()) or self._file.epoch:
+            return False
+        if not any(voter < self._name and file_id == self._file.id for voter, (file_id, _, _) in answers.items()):
+            return False
+        await self._threads.run(partial(self._file.rename, entropy(8).hex()))
+        return True
 
     def _find_obstacle(self, files: Mapping[str, str]) -> str:
         """Return why this voter must not vote among these files, or "" if it may."""
@@ -179,7 +207,8 @@ class Voter(GenServer):
         epoch, files = max([*known, (self._file.epoch, self._file.files)], key=lambda pair: pair[0])
         if not epoch:  # no voter has voted yet
             ids = {voter: answer[0] for voter, answer in answers.items()}
-            return (1, {**ids, self._name: self._file.id}) if has_all else None
+            ids[self._name] = self._file.id
+            return (1, ids) if has_all and len({*ids.values()}) == len(ids) else None
         if not has_all and len(known) + 1 < self._majority:
             return None
         if not self._file.epoch:  # it has never voted
@@ -190,17 +219,74 @@ class Voter(GenServer):
         return epoch, files
 
     async def _introduction_of(self, voter: str) -> Introduction | None:
+        """Ask a voter for its introduction, and compare marks with it before that counts."""
         try:
-            name, epoch, files = await self._ask(voter, "introduce")
+            self._check_file()
+            try:
+                name, epoch, files, marks = await self._ask(voter, "introduce", self._marks())
+                await self._learn(marks)
+            except TypeError:  # an earlier release takes no marks
+                name, epoch, files = await self._ask(voter, "introduce")
         except FAILURES:
             return None
         return name, epoch, files
 
-    @call
-    async def introduce(self) -> list[Any]:
-        """Return the id of this voter's file, its epoch, and the ids of all files that vote."""
+    @call(concurrent=True)
+    async def introduce(self, marks: dict[str, Any] | None = None) -> list[Any]:
+        """Return the id of this voter's file, its epoch, the ids of all files that vote, and marks in return for marks."""
+        own = [] if marks is None else [await self.compare(marks)]
         self._check_file()
-        return [self._file.id, self._file.epoch, dict(self._file.files)]
+        return [self._file.id, self._file.epoch, dict(self._file.files), *own]
+
+    # -- marks
+
+    @property
+    def _key(self) -> str:
+        return mark_key(self._name, self._file.id)
+
+    @property
+    def _is_copy(self) -> bool:
+        return self._refused_id == self._file.id
+
+    async def _compare_with(self, voter: str) -> None:
+        self._check_file()
+        with suppress(NoSuchMethod):  # an earlier release keeps no marks
+            await self._learn(await self._ask(voter, "compare", self._marks()))
+
+    @call(concurrent=True)
+    async def compare(self, marks: dict[str, Any]) -> dict[str, Any]:
+        """Take the marks of another voter, and return this voter's."""
+        await self._learn(marks)
+        return self._marks()
+
+    def _marks(self) -> dict[str, Any]:
+        file = self._file
+        keys = (mark_key(voter, file_id) for voter, file_id in file.files.items())
+        own = {self._key: (file.lineage,)} if file.lineage.commits else {}
+        return {key: file.marks[key] for key in keys if key in file.marks} | own
+
+    async def _learn(self, plain: Mapping[str, Any]) -> None:
+        self._check_file()
+        file, marks = self._file, dict(unpack_marks(plain))
+        if not self._check_marks(marks.get(self._key, ())):
+            marks.pop(self._key, None)
+        await self._threads.run(partial(file.keep_marks, marks))
+
+    def _check_marks(self, marks: Sequence[Lineage]) -> bool:
+        """Stop voting if this voter's file lacks a commit that it has told the others of. Return whether it does."""
+        lineage = self._file.lineage
+        lacked = [mark for mark in marks if not lineage.contains(mark)]
+        if lacked and not self._is_copy:
+            self._refused_id, self._votes = self._file.id, False
+            self._why = (
+                f"the file of voter {self._name} was restored or cloned, and lacks votes that the others rely on:"
+                f" run `clusterkit locks --admit {self._name}`. If that concerns a majority of the voters, stop all members"
+                f" and delete {FILE} on every voter"
+            )
+            is_unused = all(mark.contains(lineage) for mark in lacked)
+            harm = "" if is_unused else ". It has voted before that was noticed, so a lock may have had two holders"
+            logger.error("%s does not vote: %s%s", self._name, self._why, harm)
+        return bool(lacked)
 
     # -- votes
 
@@ -214,6 +300,8 @@ class Voter(GenServer):
         agrees, slot = await self._threads.run(
             partial(self._file.answer, kind, key, Ballot(*ballot), Versioned(version, value))
         )
+        if kind != "peek":
+            self._exchange.changed()
         return [agrees, *slot]
 
     @call(concurrent=True)
@@ -276,7 +364,9 @@ class Voter(GenServer):
             if not last:
                 raise NoQuorum(f"no other voter is voting, so {self._name} cannot be admitted: start all of them")
             kept = {voter: known[voter] for voter in self._others if voter in known}  # a replaced voter misses changes
-            epoch, files = max(last, self._file.epoch) + 1, {**kept, self._name: self._file.id}
+            is_stale = self._file.epoch and (self._is_copy or known.get(self._name) != self._file.id)
+            new_id = entropy(8).hex() if is_stale else ""
+            epoch, files = max(last, self._file.epoch) + 1, {**kept, self._name: new_id or self._file.id}
             rows: list[Row] = []
             handed = 0
             for voter in self._others:
@@ -287,8 +377,8 @@ class Voter(GenServer):
                     logger.warning("voter %s did not send its state to %s: %s", voter, self._name, error)
             if handed < self._majority:
                 raise NoQuorum(f"{handed} voters have sent their state, but {self._majority} are needed: try again")
-            await self._threads.run(partial(self._file.enter, epoch, files, rows))
-            self._votes = not self._is_elsewhere
+            await self._threads.run(partial(self._file.enter, epoch, files, rows, new_id))
+            self._begin_voting()
             return True
 
     async def _fetch(self, voter: str, epoch: int, files: Mapping[str, str]) -> list[Row]:
@@ -311,5 +401,8 @@ class Voter(GenServer):
     async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference
         """Close the file."""
         self._has_ended = True
+        if self._votes:
+            self._votes = False
+            await self._exchange.tell_all()
         await self.let_go()
         self._threads.close()

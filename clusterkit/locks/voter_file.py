@@ -5,6 +5,8 @@ Rules:
 - Every change is on disk before its method returns.
 - The file has an id, and records the ids of all voters' files. The others therefore recognise a voter that has lost its
   file; see `clusterkit.locks.voter`.
+- It numbers the commits that others rely on, and keeps their marks; see `clusterkit.locks.voter_marks`. Earlier releases
+  ignore those two tables. Their votes are then not counted, which never makes a file look older than a mark.
 
 Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row, because an earlier release
 would ignore it and give out fencing tokens again.
@@ -13,16 +15,20 @@ All functions block. Any thread may call them, one at a time.
 """
 
 import json
+import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.sqlite import FileKind, SqliteFile, transaction
 from clusterkit.errors import StateError
 from clusterkit.locks.registers import Versioned
+from clusterkit.locks.voter_marks import Marks, merged, unpack_marks
 from clusterkit.locks.voting import Ballot, Floor, Slot, accept, promise
+from clusterkit.store.protocol.lineage import Lineage, Run
+from clusterkit.system.forks import no_fork
 
 FILE = "locks-voter.sqlite"
 KIND = FileKind(
@@ -36,17 +42,22 @@ KIND = FileKind(
 _NEW = replace(KIND, format=1)
 _FLOOR = "\U0010ffff"  # the last key, so that `rows` returns it after the keys that were deleted in the meantime
 _FIRST = "INSERT INTO voter VALUES (?, 0, 0, '{}')"
+_LINEAGE = (  # the number has a table of its own, because every vote writes it
+    "CREATE TABLE IF NOT EXISTS progress AS SELECT 0 AS commits",
+    "CREATE TABLE IF NOT EXISTS lineage AS SELECT '[]' AS runs, '{}' AS marks",
+)
+_RUNS = 48  # that are kept
 _PAGE = 256 << 10  # approximate bytes in a page of `rows`
 Row = tuple[str, str, str, int, bytes | None]
 
 
 class VoterFile:
-    """The open file of one voter. Create it with `open`."""
+    """The open file of one voter. Create it with `open`. ``token`` is a random text for this run."""
 
-    def __init__(self, file: SqliteFile) -> None:
+    def __init__(self, file: SqliteFile, token: str = "") -> None:
         self.path = file.path
         self._file = file
-        self._db = db = file.db
+        db = file.db
         self.id: str
         self.opened: int
         """How many times the file has been opened."""
@@ -56,6 +67,20 @@ class VoterFile:
         """The ids of all voters' files, by voter name. Empty until all voters have met."""
         self.id, self.opened, self.epoch, files = db.execute("SELECT id, opened, epoch, files FROM voter").fetchone()
         self.files = json.loads(files)
+        with transaction(db):
+            for statement in _LINEAGE:
+                db.execute(statement)
+            commits, runs, marks = db.execute("SELECT commits, runs, marks FROM progress, lineage").fetchone()
+            runs = [*(Run(*run) for run in json.loads(runs) if run[0] < commits), Run(commits, token)][-_RUNS:]
+            db.execute("UPDATE lineage SET runs = ?", (json.dumps(runs),))
+        self.lineage = Lineage(tuple(runs), commits)
+        """Its commits that are on disk."""
+        self.marks = unpack_marks(json.loads(marks))
+        """How far the other files have come, and any state of this file that it lacks."""
+
+    @property
+    def _db(self) -> sqlite3.Connection:
+        return self._file.db
 
     @classmethod
     def open(cls, folder: Path, new_id: str) -> Self:
@@ -65,8 +90,37 @@ class VoterFile:
             if not path.exists():
                 _NEW.create(path, (_FIRST, (new_id,)))
             file = SqliteFile.open_shared(path, KIND)
-            file.db.execute("UPDATE voter SET opened = opened + 1")
-            return cls(file)
+            try:
+                file.db.execute("UPDATE voter SET opened = opened + 1")
+                return cls(file, new_id)
+            except BaseException:
+                file.close()
+                raise
+
+    @contextmanager
+    def _commit(self) -> Iterator[None]:
+        """Run a transaction, and count it if it has changed anything."""
+        db, commits = self._db, self.lineage.commits
+        with transaction(db):
+            before = db.total_changes
+            yield
+            if db.total_changes != before:
+                db.execute("UPDATE progress SET commits = ?", (commits := commits + 1,))
+        self.lineage = Lineage(self.lineage.runs, commits)
+
+    def keep_marks(self, learned: Marks) -> None:
+        """Save the marks that are later than the known ones."""
+        if (marks := merged(self.marks, learned)) != self.marks:
+            with self._access():
+                self._db.execute("UPDATE lineage SET marks = ?", (json.dumps(marks),))
+            self.marks = marks
+
+    def rename(self, new_id: str) -> None:
+        """Give a file that has never voted another id."""
+        if not self.epoch:
+            with self._access():
+                self._db.execute("UPDATE voter SET id = ?", (new_id,))
+            self.id = new_id
 
     def answer(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
         """Peek at a register, promise a ballot or accept a state. Return whether the voter agrees, and its slot."""
@@ -79,7 +133,7 @@ class VoterFile:
         with self._access():
             if kind == "peek":
                 return [(True, self._load(key)) for key, _ in states]
-            with transaction(self._db):
+            with self._commit():
                 return [self._vote(kind, key, ballot, seen) for key, seen in states]
 
     def _vote(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
@@ -120,7 +174,7 @@ class VoterFile:
 
     def forget(self, keys: Iterable[str], ballot: Ballot) -> None:
         """Delete those registers that are free, and whose state was accepted under this ballot."""
-        with self._access(), transaction(self._db):
+        with self._access(), self._commit():
             for key in keys:
                 if (slot := self._find(key)) is not None and slot.accepted == ballot and slot.seen.value is None:
                     self._raise_floor(slot)
@@ -138,15 +192,18 @@ class VoterFile:
 
     # -- voters
 
-    def enter(self, epoch: int, files: Mapping[str, str], rows: Iterable[Row] = ()) -> None:
+    def enter(self, epoch: int, files: Mapping[str, str], rows: Iterable[Row] = (), new_id: str = "") -> None:
         """Enter an epoch in which these files vote, refuse earlier epochs, and merge in the slots of other voters.
 
         Does nothing if the file is already in this epoch or a later one, because another voter may have been admitted
-        concurrently.
+        concurrently. With ``new_id`` it begins as a new file: its own slots may be of registers that were deleted since.
         """
         if epoch <= self.epoch:
             return
-        with self._access(), transaction(self._db):
+        with self._access(), self._commit():
+            if new_id:
+                self._db.execute("DELETE FROM slot WHERE key < ?", (_FLOOR,))
+                self._db.execute("UPDATE voter SET id = ?", (new_id,))
             for row in rows:
                 key, slot = row[0], slot_of(row)
                 if key == _FLOOR:
@@ -154,7 +211,7 @@ class VoterFile:
                 elif (known := self._find(key)) is None or known.accepted < slot.accepted:
                     self._save(key, slot)
             self._db.execute("UPDATE voter SET epoch = ?, files = ?", (epoch, json.dumps(dict(files))))
-        self.epoch, self.files = epoch, dict(files)
+        self.id, self.epoch, self.files = new_id or self.id, epoch, dict(files)
 
     def rows(self, after: str) -> list[Row]:
         """Return the slots of the next keys, as many as fit into a message. The list is empty at the end."""
@@ -179,7 +236,9 @@ class VoterFile:
 
     def close(self) -> None:
         """Close the file. May be called twice."""
-        self._file.close()
+        if not self._file.closed:
+            with no_fork:
+                self._file.close()
 
 
 def row_of(key: str, slot: Slot) -> Row:

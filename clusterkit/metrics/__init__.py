@@ -8,8 +8,10 @@
     app.mount("/metrics", clusterkit.metrics.app(node))         # any ASGI application
     REGISTRY.register(clusterkit.metrics.NodeCollector(node))   # alongside your own metrics
 
-It needs the extra ``metrics``. docs/operations/telemetry.md lists the metrics; dashboard.json in this folder shows them
+It needs the extra ``metrics``. docs/reference/metrics.md lists the metrics; dashboard.json in this folder shows them
 in Grafana.
+
+To read the code, start with `collector`, which reads a node, and then `serving`.
 """
 
 from clusterkit.metrics.collector import NodeCollector as NodeCollector

@@ -20,11 +20,11 @@ from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.server import metrics_of
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
-from clusterkit.forks import keep_from_children
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.metrics.collector import READ_TIMEOUT, SILENT, NodeCollector, Reading, is_open, to_families
 from clusterkit.node import Node
 from clusterkit.runtime import Daemon, in_thread, machine_time, uninterrupted
+from clusterkit.system.forks import keep_from_children
 
 logger = logging.getLogger("clusterkit.metrics")
 

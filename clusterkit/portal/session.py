@@ -53,7 +53,7 @@ class PortalSession:
         self._stream = stream
         self._pouring = stream if isinstance(stream, PouringStream) else None
         self._store = store
-        self._begin = self._step if isinstance(store, LocalStore) else self._spawn
+        self._begin = self._step if type(store) is LocalStore else self._spawn  # a subclass may await anything
         self._quick = _quick_requests(store)
         self._frames = Frames()
         self._tasks = Tasks("portal client")
@@ -241,7 +241,11 @@ class PortalSession:
             return response_of(error, getattr(request, "id", 0), request.key)
 
     def _step(self, work: Coroutine[Any, Any, PortalMessage], is_ordered: bool, waited: Any = None) -> None:
-        """Run a request on a `LocalStore`, which waits for futures only: that costs half as much as a task."""
+        """Run a request on a `LocalStore` without a task, which halves its cost.
+
+        The rule for its methods is that they await at most one future, which nothing else awaits, and use nothing that
+        needs a task, such as `asyncio.timeout`.
+        """
         try:
             future = work.send(None)
         except StopIteration as end:
@@ -249,7 +253,6 @@ class PortalSession:
             if waited is not None:
                 self._go_on()
         else:
-            future._asyncio_future_blocking = False  # noqa: SLF001 - as a task does
             future.add_done_callback(partial(self._step, work, is_ordered))
 
     def _spawn(self, work: Coroutine[Any, Any, PortalMessage], is_ordered: bool) -> None:

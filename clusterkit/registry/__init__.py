@@ -5,7 +5,7 @@ Read `clusterkit.registry.services`, `clusterkit.registry.offers` and `clusterki
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.registry.offers import Offer as Offer

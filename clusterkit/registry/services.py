@@ -19,8 +19,8 @@ from clusterkit.gossip.discovery import name_of
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.metadata import Check
 from clusterkit.hashring.tokens import Key
+from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.listeners import EventStream, Listeners
-from clusterkit.moved import former_arguments
 from clusterkit.registry.offers import (
     Backlog,
     Catalogue,

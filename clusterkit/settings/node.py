@@ -17,6 +17,7 @@ from typing import TypeAlias
 from clusterkit.config import Config
 from clusterkit.core.checks import check_type
 from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.addresses import Place
 from clusterkit.gossip.discovery import Seeds, check_member_name, parse_seed
@@ -32,6 +33,10 @@ from clusterkit.wire.proof import prepare_cookies
 
 Cookie: TypeAlias = str | bytes | os.PathLike[str] | Sequence[str | bytes] | Sequence[os.PathLike[str]]
 
+_EMPTY_DATABASE = (
+    "CLUSTERKIT_DATABASE is empty, so this node uses no database, and without a state directory its data ends with the"
+    " processes. If the value comes from another variable, such as DATABASE_URL, set that one. Otherwise unset it"
+)
 _owners: dict[tuple[str, str], str] = {}  # the name that first used a variable with a value
 
 
@@ -58,6 +63,8 @@ class NodeSettings:
     network: Network
     """TCP, with TLS if that is set, unless the program gave its own network."""
     config: Config
+    is_spare: bool = False
+    """Whether the node holds no replicas, because its event loop may be blocked by a call that needs them."""
 
 
 def is_group_name(address: object) -> bool:
@@ -65,6 +72,7 @@ def is_group_name(address: object) -> bool:
     return isinstance(address, str) and "@" not in address and ":" not in address
 
 
+@hides_variables
 def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     address: str | None = None,
     *,
@@ -103,6 +111,8 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     if cookies is None and not is_group:
         raise ConfigError(NO_COOKIE)
     url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
+    if url is None and database is None and "CLUSTERKIT_DATABASE" in environ:
+        warn_once(_EMPTY_DATABASE)
     defaults = {"auto_remove_after": FORGET_AFTER} if is_group else {}
     config = read_config(variables.file, environ, {}, base=config or Config(), defaults=defaults)
     if listen is None and is_group and not (seeds or advertise or config.discovery):
@@ -188,6 +198,7 @@ def _find_ring(address: str, seeds: Seeds, advertise: str | None, variables: Var
     return ring, _split(variables.get("SEEDS", lambda text: [parse_seed(seed) for seed in _split(text)]))
 
 
+@hides_variables
 def find_cookies(
     cookie: Cookie | None, variables: Variables
 ) -> tuple[str | bytes | Sequence[str | bytes] | None, FileVersions | None]:

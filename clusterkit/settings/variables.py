@@ -32,6 +32,8 @@ _OF_SERVICE = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_\d+_(TCP|UDP
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
 _reported: set[str] = set()
+entries_of_command: set[str] = set()
+"""The entries of the file that the command of this process has read as its own options."""
 
 
 def warn_once(message: str) -> None:
@@ -49,9 +51,7 @@ def report_unknown(environ: Mapping[str, str]) -> None:
             known = [variable.removeprefix(_PREFIX) for variable in KNOWN]
             similar = get_close_matches(name.upper().removeprefix(_PREFIX), known, 1)
             remedy = (
-                f"Did you mean {_PREFIX}{similar[0]}?"
-                if similar
-                else "docs/operations/configuration.md lists the variables"
+                f"Did you mean {_PREFIX}{similar[0]}?" if similar else "docs/reference/settings.md lists the variables"
             )
             warn_once(f"{name} is not used: there is no such setting. {remedy}")
 
@@ -73,6 +73,8 @@ class Variables:
                 self._add_entry(name, value, f"{name} in {self.file.origin}")
 
     def _add_entry(self, name: str, value: Any, origin: str) -> None:
+        if name in entries_of_command:
+            return
         if name not in _IN_FILE:
             warn_once(f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command")
             return

@@ -14,7 +14,7 @@ One put on a ring takes this path:
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.kernel.events import StoreConflict as StoreConflict

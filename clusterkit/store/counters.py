@@ -2,15 +2,35 @@
 
 An increment is an update (`clusterkit.store.updates`): a read, and a write that is conditional on the version. So it needs
 nothing from a leader or a database that earlier releases lack, and concurrent increments on one node share a write.
+A back end that has a true attribute ``can_add`` gets them as an `Addition` instead, which needs no read.
 """
 
+from collections.abc import Sequence
+from itertools import accumulate
 from math import isfinite
 from typing import Any, NamedTuple, Self
 
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.store.limits import pack, unpack
+from clusterkit.store.protocol.operations import CONFLICT, KeyOperation, Outcome
 
-_RECEIPT = b"increment:"
+_RECEIPT, _ADDITION_RECEIPT = b"increment:", b"addition:"
+_MAX_STEP = 1 << 42  # a float holds the sum of a thousand such amounts exactly
+
+NOT_ADDED = Outcome(CONFLICT)
+"""An `Addition` has not happened, and never will. Its increments have to be made as updates."""
+BUSY = Outcome(CONFLICT, version="busy")
+"""An `Addition` has not happened, because another node has the key's turn."""
+
+
+class Addition(KeyOperation):
+    """A "put" that adds a packed list of amounts to a number. Its outcome has the former value.
+
+    Its ``ttl`` is for a missing key, and its ``version`` is the key of a turn to respect, if any. Without amounts, it
+    withdraws the addition with its ``request``, or returns the outcome of that addition if it is too late.
+    """
+
+    __slots__ = ()
 
 
 def _is_number(value: Any) -> bool:
@@ -35,11 +55,27 @@ def add(key: str, value: Any, amount: float) -> Any:
     return value + amount
 
 
+def fits_addition(amount: float | None) -> bool:
+    """Return whether an amount can be part of an `Addition`."""
+    return amount is not None and type(amount) in (int, float) and abs(amount) < _MAX_STEP
+
+
+def sums(former: bytes | None, amounts: Sequence[float]) -> list[float]:
+    """Return the number after each amount of an `Addition`.
+
+    >>> sums(pack(1), [2, 0.5]), sums(None, [-1])
+    ([3, 3.5], [-1])
+    """
+    return list(accumulate(amounts, initial=0 if former is None else unpack(former)))[1:]
+
+
 class Receipt(NamedTuple):
     """A write with an unknown outcome, and the result of one increment in it. It travels in `NoQuorum.request`.
 
     Sending that write again settles the outcome. It is acknowledged if it was applied or still can be. After a conflict
     it is certain that the increment has not counted.
+
+    The receipt of an `Addition` has no ``version``, and its ``result`` is the increment's place among the amounts.
     """
 
     key: str
@@ -51,11 +87,13 @@ class Receipt(NamedTuple):
 
     def to_bytes(self) -> bytes:
         """Pack the receipt."""
-        return _RECEIPT + pack(list(self), 2 * len(self.packed or b"") + 8_192)
+        prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT  # earlier releases must refuse the former
+        return prefix + pack(list(self), 2 * len(self.packed or b"") + 8_192)
 
     @classmethod
     def from_bytes(cls, data: bytes, key: str) -> Self:
         """Unpack the receipt for a key. Raises `UsageError` if ``data`` comes from any other operation."""
-        if data.startswith(_RECEIPT) and (receipt := cls(*unpack(data.removeprefix(_RECEIPT)))).key == key:
+        is_receipt = data.startswith((_RECEIPT, _ADDITION_RECEIPT))
+        if is_receipt and (receipt := cls(*unpack(data.partition(b":")[2]))).key == key:
             return receipt
         raise UsageError("retry must be the error that an increment of the same key has raised")

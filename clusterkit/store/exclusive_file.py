@@ -72,11 +72,19 @@ class Database:
         """Yield the rows that a query finds."""
         with self._kind.explained(self.path):
             cursor = self._db.execute(query)
-            page = cursor.fetchmany(_PAGE)
+            page = self._fetch(cursor)
         while page:
             yield from page
             with self._kind.explained(self.path):
-                page = cursor.fetchmany(_PAGE)
+                page = self._fetch(cursor)
+
+    def _fetch(self, cursor: sqlite3.Cursor) -> list[Any]:
+        try:
+            return cursor.fetchmany(_PAGE)
+        except sqlite3.OperationalError as error:
+            if not hasattr(error, "sqlite_errorcode"):  # Python's own, for stored text that is not UTF-8
+                raise self.damaged(str(error)) from error
+            raise
 
     def write(self, *statements: tuple[str, Sequence[Sequence[Any]]], commit: int | None = None) -> None:
         """Execute each statement for all of its rows, in one transaction that is on disk when this returns.
@@ -99,7 +107,8 @@ class Database:
 
     def usage(self) -> tuple[int, int]:
         """Return the size of the file, and how much of it is free, in bytes."""
-        [(pages, free, size)] = self.rows("SELECT * FROM pragma_page_count, pragma_freelist_count, pragma_page_size")
+        with self._kind.explained(self.path):
+            pages, free, size = _pragmas(self._db, "page_count", "freelist_count", "page_size")
         return pages * size, free * size
 
     def vacuum(self) -> None:
@@ -197,9 +206,7 @@ def _check_wal(path: Path, kind: DatabaseKind) -> None:
     had_index = index.exists()
     try:
         with closing(connect(path, "mode=ro")) as db:
-            [(application, version, page_size)] = db.execute(
-                "SELECT * FROM pragma_application_id, pragma_user_version, pragma_page_size"
-            )
+            application, version, page_size = _pragmas(db, "application_id", "user_version", "page_size")
             if application != kind.application or version > kind.format:
                 return
             if wal.exists() and has_lost_commits(wal, page_size):  # the connection's shared lock keeps writers out
@@ -208,11 +215,15 @@ def _check_wal(path: Path, kind: DatabaseKind) -> None:
                 _check_commits(path, kind, db)
     except sqlite3.Error as error:
         # Any other fault means that the WAL index could not be created. The exclusive connection does not need one.
-        if find_fault(error) in {"damaged", "in use"}:
+        if find_fault(error) in {"damaged", "in use", "refused"}:
             raise
     finally:
         if not had_index:
             index.unlink(missing_ok=True)
+
+
+def _pragmas(db: sqlite3.Connection, *names: str) -> list[int]:
+    return [db.execute(f"PRAGMA {name}").fetchall()[0][0] for name in names]
 
 
 def _check_commits(path: Path, kind: DatabaseKind, db: sqlite3.Connection) -> tuple[str, int]:

@@ -9,7 +9,7 @@ Rules:
   system time has no effect.
 
 In format 2, ``application_id`` is 0x636B7376 ("cksv") and ``user_version`` is the format. Table ``item`` holds the
-records, with the key in UTF-8 and the value as a payload (docs/reference/wire.md). Table ``store`` has one row with the
+records, with the key in UTF-8 and the value as a payload (docs/contributing/wire.md). Table ``store`` has one row with the
 last revision and the clock. Table ``fence`` holds the highest token of each lock. Format 1 lacks that table, which is
 added when the file is opened.
 """

@@ -105,7 +105,7 @@ class RingBackend:
         if self._reaches_store():
             return ""
         silent = ", ".join(self.service.locator.waiting_for(CATALOG)) or "other members"
-        remedy = self.service.locator.missing_directories(CATALOG)
+        remedy = self.service.locator.remedy(CATALOG)
         return f"cannot reach a majority of the store's replicas, and is waiting for {silent}{remedy}"
 
     def _reaches_store(self) -> bool:
@@ -257,7 +257,6 @@ class RingBackend:
         except NoQuorum as error:
             self.operations[operation.kind, SILENT] += 1
             self._check_disk(is_sent=error.executed == "maybe")
-            error.args = (f"{error}{self.service.locator.missing_directories(operation.part)}",)
             raise
         self.operations[operation.kind, outcome.code] += 1
         return outcome
@@ -370,6 +369,25 @@ class RingBackend:
             ),
             forced=self.service.bookkeeper.losses,
         )
+
+    async def create(self, timeout: float) -> bool:
+        """Create the store, even if the seeds are silent. Return False if there is one. Raises `NoQuorum`."""
+        ring, deadline = self._node.ring, now() + timeout
+        if not (ring.id or ring.exclusion or ring.unformed):
+            raise UsageError(f"node {self._kernel.id.name} is not in a ring: let it join one first")
+        await self._take_part()
+        if self.service.locator.knows_store:
+            return False
+        with ring.first_start():
+            while True:
+                await self._ready(max(0.0, deadline - now()))
+                try:
+                    await self.service.locator.partitions()
+                    return True
+                except ClusterError:
+                    if now() + _UNFORMED_POLL >= deadline:
+                        raise
+                await asyncio.sleep(_UNFORMED_POLL)
 
     async def recovery_plan(self) -> RecoveryPlan:
         """Return the replicas that `recover` would give up."""

@@ -19,7 +19,7 @@ from clusterkit.store.client.repeats import in_doubt, repeat
 from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.client.watch import RingWatch, SharedUpdate, Source
 from clusterkit.store.copies_check import CopiesCheck
-from clusterkit.store.counters import Receipt, add, check_amount
+from clusterkit.store.counters import Addition, Receipt, add, check_amount, sums
 from clusterkit.store.limits import (
     check_keys,
     check_prefix,
@@ -42,6 +42,7 @@ from clusterkit.store.updates import Access, Edit, Updates
 
 _ANY_KEY = "-"  # listings and watches need all partitions
 _MAX_CONCURRENT = 500  # operations of one `get_many` or `put_many`; each such group has the whole timeout
+_UNSET = KeyOperation("", 0, "")[3:]  # the defaults of its other fields
 
 
 class WriteId(NamedTuple):
@@ -116,7 +117,7 @@ class Store:
 
     def _operation(self, kind: str, key: str, *rest: Any) -> KeyOperation:
         whole, part = self._place(key)
-        return KeyOperation(kind, part, whole, *rest)
+        return from_fields(KeyOperation, (kind, part, whole, *rest, *_UNSET[len(rest) :]))
 
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
         """Return the value of a key, or ``default`` if the key is missing. Raises `NoQuorum`.
@@ -154,12 +155,15 @@ class Store:
         for start in range(0, len(operations), _MAX_CONCURRENT):
             timeout = await self._confirm(keys[start])
             group = operations[start : start + _MAX_CONCURRENT]
-            results = await asyncio.gather(
-                *(self._write(operation, fence, timeout=timeout) for operation in group), return_exceptions=True
-            )
-            outcomes += (result for result in results if not isinstance(result, BaseException))
+            if fence is None and not self._retries and (do_many := getattr(self._backend, "do_many", None)):
+                results = await do_many(group, timeout)
+            else:
+                writes = (self._write(operation, fence, timeout=timeout) for operation in group)
+                results = await asyncio.gather(*writes, return_exceptions=True)
             if errors := [result for result in results if isinstance(result, BaseException)]:
-                raise _error_of_many(errors, has_written=bool(outcomes) and group[0].kind != "get")
+                has_succeeded = bool(outcomes) or len(errors) < len(results)
+                raise _error_of_many(errors, has_written=has_succeeded and group[0].kind != "get")
+            outcomes += results
         return outcomes
 
     def _value(self, key: str, outcome: Outcome, default: Any) -> Any:
@@ -373,7 +377,7 @@ class Store:
         if retry is not None and _is_repeated(retry) and (receipt := await self._settle(key, retry, fence)) is not None:
             settled: float = receipt.result
             return settled
-        edit = Edit(lambda item: add(key, item.value if item.exists else 0, amount), ttl, fence, is_increment=True)
+        edit = Edit(lambda item: add(key, item.value if item.exists else 0, amount), ttl, fence, amount)
         result: float = await self._update(key, edit)
         return result
 
@@ -381,12 +385,20 @@ class Store:
         """Repeat the write of a failed increment. Return its receipt if it counts, and None if it never will."""
         receipt = Receipt.from_bytes(retry.request, self._place(key)[0])
         write = self._operation("put", key, receipt.packed, receipt.ttl, receipt.version, receipt.request)
+        if receipt.version is None:
+            if not hasattr(self._backend, "can_add"):
+                raise UsageError("retry is the error of a member with a database: pass it to such a member")
+            write, fence = Addition("put", write.part, write.key, request=write.request), None
         try:
             outcome = await self._write(write, fence, retry, timeout=self._timeout)
         except NoQuorum as error:
             error.executed, error.request = "maybe", retry.request
             raise
-        return None if outcome.code == CONFLICT else receipt
+        if outcome.code == CONFLICT:
+            return None
+        if receipt.version is None:
+            return receipt._replace(result=sums(outcome.packed, unpack(receipt.packed or b""))[receipt.result])
+        return receipt
 
     async def _update(self, key: str, edit: Edit) -> Any:
         read = self._operation("get", key)

@@ -9,6 +9,9 @@ takes about n²/2 calls, and a node far from the leader may never succeed. Two m
   repeatedly read the turn together with the value, and queue for it while it is taken. The turn is only advice: correctness
   rests on the version alone.
 
+Increments need neither a read nor the turn if the back end can add (`clusterkit.store.counters`). They only wait while
+another node has the turn, because its updates would otherwise never succeed.
+
 An update gets its result, or the exception of its function, only when the value that the function saw is committed.
 """
 
@@ -18,14 +21,14 @@ from contextvars import copy_context
 from copy import copy
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import Conflict, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng
 from clusterkit.store.backend import Backend
-from clusterkit.store.counters import Receipt
+from clusterkit.store.counters import BUSY, Addition, Receipt, fits_addition, sums
 from clusterkit.store.limits import pack
 from clusterkit.store.protocol.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.protocol.operations import CONFLICT, OK, KeyOperation, Outcome
@@ -58,8 +61,12 @@ class Edit(NamedTuple):
     function: Callable[[Item], Any]
     ttl: float | None
     fence: Fencing | None
-    is_increment: bool = False
-    """Then ``ttl`` applies only to a new key, and a `NoQuorum` carries a `Receipt`."""
+    amount: float | None = None
+
+    @property
+    def is_increment(self) -> bool:
+        """Whether ``function`` adds ``amount``. Then ``ttl`` applies only to a new key, and a `NoQuorum` has a `Receipt`."""
+        return self.amount is not None
 
 
 class _Result(NamedTuple):
@@ -160,7 +167,7 @@ class _KeyQueue:
         """Finish some of the updates."""
         batch = self._next_batch()
         try:
-            if batch:
+            if batch and not (self._can_add(batch) and await self._add(batch)):
                 await self._commit(batch, is_busy=is_busy)
         except Exception as error:  # noqa: BLE001 - the callers raise it
             # Reading has failed. Updates that came later still have time for another attempt.
@@ -176,11 +183,41 @@ class _KeyQueue:
         pending = [update for update in self.waiting if not update.future.done()]
         return [update for update in pending if update.token == pending[0].token][:_MAX_BATCH]
 
+    def _can_add(self, batch: list[_Update]) -> bool:
+        return getattr(self._backend, "can_add", False) and all(
+            update.token is None and fits_addition(update.edit.amount) for update in batch
+        )
+
+    async def _add(self, batch: list[_Update]) -> bool:
+        """Let the back end make some increments. Return False if they have to be made as updates."""
+        backoff, deadline = self._new_backoff(), now() + _TURN
+        _, part, key, *_ = self._read
+        while batch:
+            amounts, timeout = [cast("float", update.edit.amount) for update in batch], _time_left(batch)
+            turn = turn_of(key) if now() < deadline else None
+            write = Addition("put", part, key, pack(amounts), batch[0].edit.ttl, turn, self._backend.new_request())
+            try:
+                outcome = await self._backend.do(write, timeout)
+            except (NoQuorum, StoreError) as error:
+                if error.executed == "no":
+                    raise
+                for place, update in enumerate(batch):
+                    if isinstance(own := copy(error), NoQuorum):
+                        own.request = Receipt(key, write.packed, write.ttl, None, write.request, place).to_bytes()
+                    update.finish(_Result(error=own))
+                return True
+            if outcome.code == OK:
+                for update, value in zip(batch, sums(outcome.packed, amounts), strict=True):
+                    update.finish(_Result(value))
+            if outcome != BUSY:
+                return outcome.code == OK
+            await asyncio.sleep(backoff.next())
+            batch[:] = [update for update in batch if not update.future.done()]
+        return True
+
     async def _commit(self, batch: list[_Update], *, is_busy: bool) -> None:
         first = min(batch, key=lambda update: update.deadline)
-        current, must_queue = await self._get(
-            max(first.deadline - now(), min(first.timeout, _MIN_READ)), is_busy=is_busy
-        )
+        current, must_queue = await self._get(_time_left(batch), is_busy=is_busy)
         wasted = 0
         while True:
             if must_queue:
@@ -289,12 +326,20 @@ def turn_of(key: str) -> str:
     return f"{TURNS}\0{blake2b(key.encode(), digest_size=12).hexdigest()}"
 
 
+def _time_left(batch: list[_Update]) -> float:
+    """Return the timeout for the first operation of a batch."""
+    first = min(batch, key=lambda update: update.deadline)
+    return max(first.deadline - now(), min(first.timeout, _MIN_READ))
+
+
 def _not_executed(error: Exception) -> Exception:
     """Return a copy of an error for an update that has certainly not been written."""
     if isinstance(error, NoQuorum) and error.executed != "no":
         silent = f"{', '.join(error.silent)} did not answer; " if error.silent else ""
-        return NoQuorum(f"no quorum in time: {silent}this update was not written", silent=error.silent)
+        return NoQuorum(f"no quorum in time: {silent}this update was not written{error.remedy}", silent=error.silent)
     own = copy(error)
+    if isinstance(own, NoQuorum):
+        own.request = b""  # there is nothing to settle
     if isinstance(own, StoreError):
         own.executed = "no"
     return own

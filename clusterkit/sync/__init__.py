@@ -24,13 +24,16 @@ All `SharedNode` objects of one group in a process use the same `Node`. It opens
 exits. A forked child opens its own, so keep whatever belongs to a node (subscriptions, tasks, stores) together with that
 node, for example in a `weakref.WeakKeyDictionary`, and touch it on the background loop only.
 
+While `clusterkit.web.lifespan` has a node in the group, that one is the member, and ``run`` and ``arun`` go to its loop. Read
+`clusterkit.sync.lifespans` and `clusterkit.sync.hosted` for that.
+
 ``run`` raises `UsageError` in a thread whose event loop is running. A back end whose library makes blocking calls from
 coroutines passes ``may_block_loop=True``.
 """
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.sync.actors import Actors as Actors

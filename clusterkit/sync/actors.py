@@ -6,6 +6,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from clusterkit.actors import ref
 from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import why_not_exported
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ArgumentError, ConfigError
@@ -33,7 +34,8 @@ class Proxy(Wrapper[Any]):
             raise AttributeError(name)
         if name not in (exported := _exported(self._cls)):
             known = ", ".join(sorted(exported)) or "none"
-            raise AttributeError(f"{self._cls.__name__} has no exported method {name!r}; it exports {known}")
+            why = why_not_exported(self._cls, name) or f"it exports {known}"
+            raise AttributeError(f"{self._cls.__name__} has no exported method {name!r}; {why}")
         return lambda *args, **kwargs: self._run(lambda proxy: getattr(proxy, name)(*args, **kwargs))
 
 
@@ -121,9 +123,9 @@ class Actors(Wrapper[actors.Actors[A]]):
         result: R = getattr(self[key], name)(*args, **kwargs)
         return result
 
-    def with_(self, *, timeout: Duration) -> "Actors[A]":
-        """Return the same actors with another timeout, in seconds."""
-        return Actors(self._source, lambda cluster: self._make(cluster).with_(timeout=timeout), self._cls)
+    def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Actors[A]":
+        """Return the same actors with another timeout or with retries, as `clusterkit.Actors.with_` does."""
+        return Actors(self._source, lambda cluster: self._make(cluster).with_(timeout=timeout, retry=retry), self._cls)
 
     def owner(self, key: str) -> NodeId | None:
         """Return the member on which the actor of a key runs, or would start. A client raises `UsageError`."""

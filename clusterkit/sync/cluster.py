@@ -12,10 +12,11 @@ from clusterkit.client.target import Cookie
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
+from clusterkit.core.redaction import Hidden, hides_variables
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.gossip.discovery import Seeds
+from clusterkit.importing.moved import former_arguments
 from clusterkit.keyed.options import ActorOptions, Save
-from clusterkit.moved import former_arguments
 from clusterkit.settings.node import resolve_settings
 from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.placement import USUAL_COPIES
@@ -46,6 +47,10 @@ class ActorSettings(TypedDict, total=False):
     factory: Callable[[], Any]
     alarm_attempts: int
     alarm_backoff: Duration
+    max_overdue: int
+    init_timeout: Duration
+    terminate_timeout: Duration
+    move_timeout: Duration
 
 
 class Stores(Wrapper[StoreFactory]):
@@ -66,7 +71,7 @@ class _Features(Wrapper[C]):
 
     def open(self) -> Self:
         """Open it in this process now instead of at its first use, and return it. Does nothing if it is open."""
-        self._wait(self._target())
+        self._get(lambda _: None)
         return self
 
     def __enter__(self) -> Self:
@@ -132,6 +137,7 @@ class Node(_Features[node.Node]):
     process share one member, so they must not be given different settings.
     """
 
+    @hides_variables
     def __init__(self, group: str | None = None, **settings: Unpack[Settings]) -> None:
         if group is None:
             group = resolve_settings(None, **settings).address
@@ -220,7 +226,8 @@ class _ClientOfProcess:
     """The connection of a `Client` in each process. It is closed when no wrapper uses it any more."""
 
     def __init__(self, make: Callable[[], client.ClusterClient]) -> None:
-        self.lazy = Lazy(lambda: make().open())
+        hidden = Hidden(make)  # its arguments may be secrets
+        self.lazy = Lazy(lambda: hidden.value().open())
         self.is_closed = False
         weakref.finalize(self, self.lazy.close_soon).atexit = False
 
@@ -261,6 +268,7 @@ class Client(_Features[client.ClusterClient]):
         return self.run(client.ClusterClient.members)
 
 
+@hides_variables
 def connect(
     target: str | Iterable[str],
     *,

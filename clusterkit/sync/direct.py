@@ -4,10 +4,13 @@ The methods of a `DirectStore` block instead of suspending, so `finish` runs a c
 event loop. The same coroutine serves every other storage on the background loop.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.jobs.model.constants import STORE
 from clusterkit.node import Node
 from clusterkit.store.backend import Backend
 from clusterkit.store.client.pages import Page, Scope
@@ -15,19 +18,23 @@ from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.limits import pack
 from clusterkit.store.protocol.fencing import Fencing
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
-from clusterkit.store.sql.backend import SqlBackend
+from clusterkit.store.sql.backend import DatabaseBackend
 from clusterkit.store.sql.direct import Mode, Write
 from clusterkit.store.sql.plan import Plan
 from clusterkit.store.store import Store
 from clusterkit.store.updates import Edit, turn_of
 from clusterkit.sync import loop
+from clusterkit.sync.hosted import Detached
 from clusterkit.sync.servers import check_threads
+
+if TYPE_CHECKING:
+    from clusterkit.jobs.producing.handle import JobHandle
+    from clusterkit.jobs.producing.queue import JobQueue
 
 # A `DirectStore` shares the parts of the node's own `Store`.
 # ruff: noqa: SLF001
 
 T = TypeVar("T")
-_on_loop = partial(loop.run, may_block_loop=True)
 
 
 def finish(work: Awaitable[T]) -> T:
@@ -40,29 +47,46 @@ def finish(work: Awaitable[T]) -> T:
     raise AssertionError("a coroutine has awaited something other than a DirectStore")
 
 
-def direct_store(node: Node | None, name: str, mode: Mode) -> Store | None:
+def direct_store(node: Node | Detached | None, name: str, mode: Mode) -> Store | None:
     """Return a store for `finish`, or None if this thread has to use the background loop. Call `notice_fork` first."""
     if node is None or (database := node.database) is None:
         return None
     if database.sqlite is None or database.is_closed or loop.is_current():
         return None
     check_threads()
-    backend = cast("SqlBackend", node.store.backend)
+    backend = cast("DatabaseBackend", node.store.backend)
     if (store := backend.direct_stores.get((name, mode))) is None:
         store = backend.direct_stores[name, mode] = DirectStore(node.store(name), backend, mode)
     return store
 
 
+def enqueue_directly(
+    node: Node | Detached | None, enqueue: Callable[["JobQueue"], Awaitable["JobHandle[Any]"]]
+) -> "JobHandle[Any] | None":
+    """Store a job in this thread and return its handle, or None if the node's loop has to. Call `notice_fork` first."""
+    if node is None:
+        return None
+    queue = LazyJobs.of(node).used if isinstance(node, Node) else node.jobs  # only its loop may create it
+    if queue is None or (store := direct_store(node, STORE, Mode())) is None:
+        return None
+    return copy_context().run(finish, enqueue(queue._through(store)))  # what a hook sets ends with the call
+
+
 class DirectStore(Store):
     """A store whose methods block, and which is its own back end. It has no ``fence``, ``retry``, ``stale`` or watches.
 
-    What this thread cannot do is left to ``store`` on the background loop.
+    What this thread cannot do is left to ``store`` on its event loop.
     """
 
-    def __init__(self, store: Store, backend: SqlBackend, mode: Mode) -> None:
+    def __init__(self, store: Store, backend: DatabaseBackend, mode: Mode) -> None:
         super().__init__(cast("Backend", self), store.name, store._copies, updates=store._updates, check=store._check)
         self.max_value, self.new_request = backend.max_value, backend.new_request
         self._store, self._sql, self._mode = store, backend, mode
+
+    def _on_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        home = self._sql._kernel.loop
+        run = loop.run if loop.is_background(home) else partial(loop.run_on, home)
+        return run(work, may_block_loop=True)
 
     async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Read or write one key."""
@@ -71,17 +95,17 @@ class DirectStore(Store):
         else:
             [outcome] = self._commit((Write.of(operation),))
         if outcome is None:
-            return _on_loop(self._sql.do(operation, timeout))
+            return self._on_loop(self._sql.do(operation, timeout))
         self._sql.operations[operation.kind, outcome.code] += 1
         return outcome
 
     async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
         """Return the first keys after one, in order."""
-        return _on_loop(self._sql.page(scope, after, timeout))
+        return self._on_loop(self._sql.page(scope, after, timeout))
 
     async def status(self) -> StoreStatus:
         """Count the keys."""
-        return _on_loop(self._store.status())
+        return self._on_loop(self._store.status())
 
     async def _do_many(
         self, keys: Sequence[str], operations: Sequence[KeyOperation], fence: Fencing | None
@@ -94,7 +118,7 @@ class DirectStore(Store):
         )
         left = [operation for operation, outcome in zip(operations, outcomes, strict=True) if outcome is None]
         self._sql.operations[kind, OK] += len(operations) - len(left)
-        rest = iter(_on_loop(self._store._do_many(keys, left, fence)) if left else ())
+        rest = iter(self._on_loop(self._store._do_many(keys, left, fence)) if left else ())
         return [outcome or next(rest) for outcome in outcomes]
 
     def _commit(self, writes: Sequence[Write]) -> Sequence[Outcome | None]:
@@ -118,6 +142,6 @@ class DirectStore(Store):
             return plan.decide(KeyOperation("put", 0, whole, packed, ttl, current.version, self.new_request()))
 
         if self._commit([Write(decide, (whole, turn))])[0] is None:
-            return _on_loop(self._store._update(key, edit))
+            return self._on_loop(self._store._update(key, edit))
         self._sql.operations["put", OK] += 1
         return value

@@ -1,4 +1,4 @@
-"""The caches, channel layers and task back ends in the settings of a Django project. Nothing here imports Django.
+"""``CLUSTERKIT``, and the caches, channel layers and task back ends in a Django project's settings. It imports no Django.
 
 Django creates each back end on first use. The node must not depend on which one that is, so every user of a group reads
 the options of all of them.
@@ -10,11 +10,18 @@ from typing import Any, NamedTuple
 
 
 class Backend(NamedTuple):
-    """One entry of ``CACHES``, ``CHANNEL_LAYERS`` or ``TASKS``."""
+    """``CLUSTERKIT``, or one entry of ``CACHES``, ``CHANNEL_LAYERS`` or ``TASKS``."""
 
     path: str
     group: object
     options: Mapping[str, Any]
+
+
+def project_settings() -> Mapping[str, Any]:
+    """Return the setting ``CLUSTERKIT``. Without a ``group`` it is a constant of the project that only has this name."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    found = getattr(settings, "CLUSTERKIT", None) if settings is not None and settings.configured else None
+    return found if isinstance(found, Mapping) and "group" in found else {}
 
 
 def configured_backends() -> Iterator[Backend]:
@@ -22,6 +29,8 @@ def configured_backends() -> Iterator[Backend]:
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if settings is None or not settings.configured:
         return
+    if own := project_settings():
+        yield Backend("clusterkit.sync.Node", own["group"], own)
     for cache in settings.CACHES.values():
         yield Backend(cache.get("BACKEND", ""), cache.get("LOCATION"), cache.get("OPTIONS") or {})
     for setting, key in (("CHANNEL_LAYERS", "CONFIG"), ("TASKS", "OPTIONS")):

@@ -2,18 +2,41 @@
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Candidates, Target
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.node import Node
 from clusterkit.sync import loop
 from clusterkit.sync.cluster import _Features
 from clusterkit.sync.shared import Lazy
 from clusterkit.sync.source import Pinned
+from clusterkit.transport.base import Network
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS
 
 T = TypeVar("T")
+
+if TYPE_CHECKING:
+    from clusterkit.jobs.running import context
+
+    class RunningJob(context.RunningJob):
+        """The attempt in which the caller runs, as type checkers see it: ``node`` and ``sync`` have their types."""
+
+        @property
+        def node(self) -> Node:
+            """The `Node` of the worker, for ``async`` code. With ``process=True`` it is a client."""
+
+        @property
+        def sync(self) -> "BlockingCluster":
+            """The worker's jobs, stores, locks, topics and actors with blocking methods, for a plain ``def``."""
+
+    def current_job() -> RunningJob:
+        """Return the attempt in which the caller runs."""
 
 
 class BlockingCluster(_Features[Any]):
@@ -28,20 +51,40 @@ class BlockingCluster(_Features[Any]):
 class WorkerClient(Target):
     """The connection of a job's process to its worker, which is opened on first use. It is also the client's target."""
 
-    def __init__(self, worker: Kernel) -> None:  # a worker has nothing to look up in the environment
-        self.config, self.database, self.group, self._seeds, self._discovers = worker.config, None, "", (), False
+    def __init__(self, worker: NodeId, config: Config, address: tuple[str, int], network: Network) -> None:
+        self.config, self.database, self.group, self._seeds, self._discovers = (
+            config,
+            None,
+            "",
+            (),
+            False,
+        )  # no look-ups
         self.key = b""
-        self._worker, self._acceptor = worker.id, worker.links.acceptor
+        self._worker, self._address, self._network = worker, address, network
         self._client: ClusterClient | None = None
-        self._lazy = Lazy(lambda: ClusterClient(self, self._acceptor.network).open())
+        self._lazy = Lazy(lambda: ClusterClient(self, network).open())
         self.blocking = BlockingCluster(self._lazy.get)
+
+    @classmethod
+    def of(cls, worker: Kernel) -> "WorkerClient":
+        """Return the client for the children of a worker."""
+        return cls(worker.id, worker.config, worker.links.acceptor.own_address, worker.links.acceptor.network)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Describe the client to a fresh interpreter, which reads the files for TLS itself. Raises `ConfigError`."""
+        files: tuple[Any, ...] = ()
+        if (tls := getattr(self._network, "tls", None)) is not None:
+            if tls.files is None:
+                raise ConfigError('a job with process="spawn" cannot be given an SSLContext: use TLS.from_files')
+            files = tls.files.paths, tls.verify_names
+        return _load_client, (self._worker, self.config, self._address, *files)
 
     def __str__(self) -> str:
         return f"the worker {self._worker.name}"
 
     async def find(self, members: Sequence[str]) -> Candidates:  # noqa: ARG002 - the process ends with its worker
         """Return the address on which the worker listens, and the one that it tells others."""
-        return dict.fromkeys([self._acceptor.own_address, (self._worker.host, self._worker.port)], (self.key,))
+        return dict.fromkeys([self._address, (self._worker.host, self._worker.port)], (self.key,))
 
     def get(self) -> ClusterClient:
         """Return the client, and block to connect it the first time."""
@@ -55,3 +98,10 @@ class WorkerClient(Target):
             return await work
 
         return loop.run(run())
+
+
+def _load_client(
+    worker: NodeId, config: Config, address: tuple[str, int], files: Sequence[str] = (), verify_names: bool = True
+) -> WorkerClient:
+    tls = TLS.from_files(*files, verify_names=verify_names) if files else None
+    return WorkerClient(worker, config, address, TcpNetwork(tls))

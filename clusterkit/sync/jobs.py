@@ -1,14 +1,27 @@
 """Background jobs and cron for synchronous code."""
 
 import builtins
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from clusterkit.core.checks import Duration
-from clusterkit.jobs import handle, queue
-from clusterkit.jobs.declarations import DEFAULT_CONCURRENCY, ScheduleOptions
-from clusterkit.jobs.info import JobInfo
-from clusterkit.jobs.preparing import Options, Timing
+from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
+from clusterkit.jobs.declaring.definition import JobType, job_type
+from clusterkit.jobs.declaring.preparing import (
+    SUBMIT_OPTIONS,
+    ManyOptions,
+    SubmitOptions,
+    call_in,
+    check_call,
+    has_key_function,
+    with_keys,
+)
+from clusterkit.jobs.model.info import JobInfo
+from clusterkit.jobs.producing import handle, queue
+from clusterkit.jobs.running.django import close_sqlite_connections
+from clusterkit.jobs.transactions.sending import Request, decide, may_depend, send_blocking
+from clusterkit.sync import loop
+from clusterkit.sync.direct import enqueue_directly
 from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.source import Source, Wrapper, blocking
 
@@ -18,15 +31,16 @@ R = TypeVar("R")
 class JobHandle(Wrapper[handle.JobHandle[R]]):
     """A `clusterkit.jobs.JobHandle` with blocking methods."""
 
-    def __init__(self, source: Source, job_id: str, job: Any) -> None:
+    def __init__(self, source: Source, job_id: str, job: Any, is_duplicate: bool = False) -> None:
         super().__init__(source, lambda cluster: cluster.jobs.handle(job_id, job))
         self.id = job_id
+        self.is_duplicate = is_duplicate
 
     def __repr__(self) -> str:
         return f"<sync.JobHandle {self.id!r}>"
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Wait for the job and return its result. Raises `JobFailed`, `JobCancelled` and `TimeoutError`."""
+        """Wait for the job and return its result. Raises `JobFailed`, `JobCancelled`, `JobExpired` and `TimeoutError`."""
         return self._run(lambda target: target.result(timeout))
 
     def watch(self) -> Iterator[JobInfo]:
@@ -34,10 +48,19 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
         return self._iterate(lambda target: target.watch(), 1)
 
     info = blocking(handle.JobHandle[Any].info)
+    send = blocking(handle.JobHandle[Any].send)
     cancel = blocking(handle.JobHandle[Any].cancel)
     retry = blocking(handle.JobHandle[Any].retry)
     purge = blocking(handle.JobHandle[Any].purge)
     steps = blocking(handle.JobHandle[Any].steps)
+
+
+class _PendingHandle(JobHandle[R]):
+    """The handle of a job that depends on a transaction."""
+
+    def __init__(self, source: Source, job_id: str, kind: JobType) -> None:
+        super().__init__(source, job_id, None)
+        self._make = lambda cluster: cluster.jobs._pending(job_id, kind)  # noqa: SLF001 - hidden from programs
 
 
 class JobQueue(Wrapper[queue.JobQueue]):
@@ -54,7 +77,21 @@ class JobQueue(Wrapper[queue.JobQueue]):
     def enqueue(self, job: str, /, *args: Any, **kwargs: Any) -> JobHandle[Any]: ...
     def enqueue(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:
         """Store a job and return its handle. ``id``, ``delay``, ``at`` and ``priority`` are options, not arguments."""
-        return JobHandle(self._source, self._run(lambda target: target.enqueue(job, *args, **kwargs)).id, job)
+        if may_depend(kind := job_type(job), {}) or _has_keys(job):
+            options = queue.take_options(kind, args, kwargs)
+            return self.submit(job, args, kwargs, **options)
+        decide(kind, {})
+        return self._wrapped(self._add(lambda target: target.enqueue(job, *args, **kwargs)), job)
+
+    def _add(self, enqueue: Callable[[queue.JobQueue], Awaitable["handle.JobHandle[R]"]]) -> "handle.JobHandle[R]":
+        return self._run(enqueue)
+
+    def _send(self, request: Request) -> builtins.list[JobHandle[Any]]:
+        ids = send_blocking(lambda work: self._run(lambda target: work(target._sender)), request)  # noqa: SLF001
+        return [_PendingHandle(self._source, job_id, request.kind) for job_id in ids]
+
+    def _wrapped(self, added: "handle.JobHandle[Any]", job: Any) -> JobHandle[Any]:
+        return JobHandle(self._source, added.id, job, added.is_duplicate)
 
     def submit(
         self,
@@ -62,18 +99,37 @@ class JobQueue(Wrapper[queue.JobQueue]):
         /,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[SubmitOptions],
     ) -> JobHandle[R]:
         """Do what `enqueue` does, with the arguments apart from the options, so that they may have the same names."""
-        return JobHandle(self._source, self._run(lambda target: target.submit(job, args, kwargs, **options)).id, job)
+        options = decide(kind := job_type(job), options)
+        if may_depend(kind, options):
+            check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
+            return self._send(Request(kind, [(args, kwargs)], options))[0]
+        given: Any = options
+        if not (_has_keys(job) or "unique" in options or "unique_key" in options):
+            return self._wrapped(self._add(lambda target: target.submit(job, args, kwargs, **given)), job)
+        if has_key_function(kind):
+            check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
+            given = with_keys(kind, [(args, kwargs)], options)
+        return self._wrapped(self._run(lambda target: target.submit(job, args, kwargs, **given)), job)
 
     def enqueue_many(
-        self, job: queue.JobName, arguments: Iterable[tuple[Any, ...] | dict[str, Any]], /, **options: Unpack[Timing]
+        self,
+        job: queue.JobName,
+        arguments: Iterable[tuple[Any, ...] | dict[str, Any]],
+        /,
+        **options: Unpack[ManyOptions],
     ) -> builtins.list[JobHandle[Any]]:
         """Enqueue a job for each tuple of positional arguments or dict of named ones, and return the handles in order."""
         calls = list(arguments)  # in this thread, because it may query a database
-        stored = self._run(lambda target: target.enqueue_many(job, calls, **options))
-        return [JobHandle(self._source, one.id, job) for one in stored]
+        options = decide(kind := job_type(job), options)
+        if may_depend(kind, options):
+            check_call((), {}, options, SUBMIT_OPTIONS[1:])
+            return self._send(Request(kind, [*map(call_in, calls)], options))
+        given: Any = with_keys(kind, map(call_in, calls), options) if has_key_function(kind) else options
+        stored = self._run(lambda target: target.enqueue_many(job, calls, **given))
+        return [self._wrapped(one, job) for one in stored]
 
     @overload
     def handle(self, job_id: str, job: Callable[..., Coroutine[Any, Any, R]], /) -> JobHandle[R]: ...
@@ -91,12 +147,24 @@ class JobQueue(Wrapper[queue.JobQueue]):
 
     counts = blocking(queue.JobQueue.counts)
     schedules = blocking(queue.JobQueue.schedules)
+    schedule = blocking(queue.JobQueue.schedule)
+    save_schedule = blocking(queue.JobQueue.save_schedule)
+    change_schedule = blocking(queue.JobQueue.change_schedule)
     pause = blocking(queue.JobQueue.pause)
     resume = blocking(queue.JobQueue.resume)
     change_some = blocking(queue.JobQueue.change_some)
     retry_all = blocking(queue.JobQueue.retry_all)
     cancel_all = blocking(queue.JobQueue.cancel_all)
     purge = blocking(queue.JobQueue.purge)
+
+    def remove_schedule(self, name: str) -> bool:
+        """Remove a saved schedule, or one that is no longer declared. Return False if a running member declares it."""
+        return self._run(lambda target: target.remove_schedule(name))
+
+
+def _has_keys(job: Any) -> bool:
+    """Return whether a job has a key function, which belongs in the caller's thread, or is unique, which needs the loop."""
+    return not isinstance(job, str) and bool((kind := job_type(job)).options.unique or has_key_function(kind))
 
 
 class CronOptions(ScheduleOptions, total=False):
@@ -112,16 +180,31 @@ class Jobs(JobQueue):
         super().__init__(shared.node)
         self._shared = shared
 
-    def work(self, *jobs: Callable[..., Any], concurrency: int = DEFAULT_CONCURRENCY) -> None:
-        """Run jobs of these functions, at most ``concurrency`` at a time in each process."""
-        self._shared.declare(self._shared.declared.with_work(jobs, concurrency))
+    def _add(self, enqueue: Callable[[queue.JobQueue], Awaitable[handle.JobHandle[R]]]) -> handle.JobHandle[R]:
+        loop.check_may_block()
+        return enqueue_directly(self._shared.opened, enqueue) or super()._add(enqueue)
 
-    def cron(self, job: Callable[..., Any], expression: str, **options: Unpack[CronOptions]) -> None:
-        """Enqueue a job at each occurrence of a cron expression, once in the cluster."""
-        self._shared.declare(self._shared.declared.with_cron(job, expression, **options))
+    def work(
+        self,
+        *jobs: Callable[..., Any],
+        concurrency: int = DEFAULT_CONCURRENCY,
+        order: Order | None = None,
+        queues: Iterable[str] | None = None,
+    ) -> None:
+        """Run jobs of these functions, at most ``concurrency`` at a time in each process, from some ``queues`` or all."""
+        self._declare(self._shared.declared.with_work(jobs, concurrency, order, queues))
+
+    def cron(self, job: Callable[..., Any], expression: str | None = None, **options: Unpack[CronOptions]) -> None:
+        """Enqueue a job at each occurrence of a cron expression or an interval, once in the cluster."""
+        self._declare(self._shared.declared.with_cron(job, expression, **options))
+
+    def _declare(self, declared: Declarations) -> None:
+        if any(kind.options.process is True for slots in declared.slots.values() for kind in slots.kinds):
+            close_sqlite_connections()  # any from the program's set-up would leave no safe moment for the fork
+        self._shared.declare(declared)
 
     def remove_schedule(self, name: str) -> bool:
-        """Stop declaring a schedule in this process. Return whether it is gone, because no other member declares it."""
+        """Remove a saved schedule, or stop declaring one here. Return whether it is gone: no other member declares it."""
         if name in self._shared.declared.schedules:
             self._shared.declare(self._shared.declared.without_schedule(name))
         return self._shared.run(lambda node: node.jobs.remove_schedule(name))

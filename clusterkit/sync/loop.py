@@ -23,11 +23,11 @@ from importlib import import_module
 from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import UsageError
-from clusterkit.forks import notice_fork, run_in_children
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
 from clusterkit.runtime import machine_time
 from clusterkit.sync.servers import before_forks_from_c, check_threads, may_fork_from_c
+from clusterkit.system.forks import notice_fork, run_in_children
 
 T = TypeVar("T")
 Closer = Callable[[], Awaitable[object]]

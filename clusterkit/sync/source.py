@@ -13,13 +13,14 @@ from clusterkit.core.checks import Duration, check_seconds
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 from clusterkit.sync import loop
+from clusterkit.sync.shared import Moved, SharedNode
 
 T = TypeVar("T")
 R = TypeVar("R")
 P = ParamSpec("P")
 Cluster: TypeAlias = Node | ClusterClient
 Source: TypeAlias = Callable[[], Awaitable[Cluster]]
-"""Returns the node or client of this process on the background loop, and opens it if necessary."""
+"""Returns the node or client of this process on its event loop, and opens it if necessary."""
 
 _BATCH = 100  # items of a listing that cross between the threads together
 _END: Any = object()
@@ -46,11 +47,15 @@ class Wrapper(Generic[T]):
     def __init__(self, source: Source, make: Callable[[Cluster], T]) -> None:
         self._source = source
         self._make = make
+        owner = getattr(source, "__self__", None)
+        self._owner = owner if isinstance(owner, SharedNode) else None
 
     async def _target(self) -> T:
         return self._make(await self._source())
 
     def _wait(self, work: Coroutine[Any, Any, R], *, may_block_loop: bool = False) -> R:
+        if self._owner is not None:
+            return self._owner.wait(work, may_block_loop=may_block_loop)
         if isinstance(self._source, Pinned):
             return loop.run_on(self._source.home, work, may_block_loop=may_block_loop)
         return loop.run(work, may_block_loop=may_block_loop)
@@ -59,13 +64,21 @@ class Wrapper(Generic[T]):
         async def apply() -> R:
             return await work(await self._target())
 
-        return self._wait(apply())
+        while True:
+            try:
+                return self._wait(apply())
+            except Moved:
+                continue
 
     def _get(self, read: Callable[[T], R]) -> R:
         async def apply() -> R:
             return read(await self._target())
 
-        return self._wait(apply())
+        while True:
+            try:
+                return self._wait(apply())
+            except Moved:
+                continue
 
     def _iterate(self, listing: Callable[[T], AsyncIterator[R]], size: int = _BATCH) -> Iterator[R]:
         """Iterate over a listing, ``size`` items ahead. An error is raised after the items that came before it."""
@@ -123,6 +136,8 @@ class Block(Wrapper[M]):
         async def begin(manager: M) -> None:
             if await enter(manager) is not False:
                 self._entered = manager
+                if self._owner is not None:
+                    self._owner.blocks.add(self)
 
         try:
             self._run(begin)
@@ -143,6 +158,8 @@ class Block(Wrapper[M]):
                 self._wait(leave(), may_block_loop=True)
             finally:
                 self._pid, self._entered = 0, None
+                if self._owner is not None:
+                    self._owner.blocks.discard(self)
 
     @property
     def _current(self) -> M:

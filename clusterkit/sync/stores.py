@@ -19,7 +19,6 @@ from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
-from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.source import Source, Stream, Wrapper, blocking
 
 R = TypeVar("R")
@@ -57,9 +56,8 @@ class Store(Wrapper[store.Store]):
         check_merge(merge)
         super().__init__(source, lambda cluster: cluster.store(name, copies=copies, merge=merge))
         self.name = name
-        owner = getattr(source, "__self__", None)
         # With a rule for merging, the calls go through the node, which needs that rule for its exports.
-        self._shared = owner if isinstance(owner, SharedNode) and merge is None else None
+        self._shared = self._owner if merge is None else None
 
     def __repr__(self) -> str:
         return f"<sync.Store {self.name!r}>"

@@ -4,25 +4,24 @@ The worker is the process's shared node, so a `clusterkit.sync.Node` or a back e
 """
 
 import asyncio
-import os
-import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from inspect import getattr_static
-from pathlib import Path
+from inspect import getattr_static, unwrap
 from types import ModuleType
 from typing import Any
 
 from clusterkit.core.text import counted, one_line
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
-from clusterkit.jobs.declarations import DEFAULT_CONCURRENCY, Declarations
-from clusterkit.jobs.definition import job_type
+from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order
+from clusterkit.jobs.declaring.definition import job_type
+from clusterkit.jobs.model.django_tasks import PREFIX
+from clusterkit.jobs.model.queues import DEFAULT, UNSTATED, check_queue, takes
 from clusterkit.node import Node
-from clusterkit.runtime import in_thread
+from clusterkit.sync.reloading import Reloader
 from clusterkit.sync.shared import SharedNode
 
-_POLL = 0.3  # seconds between two looks at the queue, or at the source files
+_POLL = 0.3  # seconds between two looks at the queue, or for a request of the reloader
 
 
 def jobs_in(modules: Iterable[ModuleType]) -> list[Callable[..., Any]]:
@@ -31,30 +30,39 @@ def jobs_in(modules: Iterable[ModuleType]) -> list[Callable[..., Any]]:
     return list(dict.fromkeys(value for value in values if getattr_static(value, "__clusterkit_job__", None)))
 
 
-def run_worker(
+def run_worker(  # noqa: PLR0913 - keyword options
     shared: SharedNode,
     jobs: Sequence[Callable[..., Any]],
     *,
     concurrency: int = DEFAULT_CONCURRENCY,
+    order: Order | None = None,
     only: Sequence[str] = (),
+    queue: Sequence[str] = (),
+    default_queue: str = DEFAULT,
     burst: bool = False,
-    reload: bool = False,
+    reloader: Reloader | None = None,
     say: Callable[[str], object],
     prepare: Callable[[Node], Awaitable[object]] | None = None,
 ) -> None:
     """Run jobs and their schedules until SIGINT or SIGTERM, then drain and close the node. Call it in the main thread.
 
-    Earlier calls of ``work`` and ``cron`` on the node apply too, and the other ``jobs`` share ``concurrency``. ``only``
-    selects jobs by name. With ``burst`` it also ends when the queue is empty, and with ``reload`` the process restarts when
-    a source file changes. ``prepare`` is awaited once the node is open. Raises `ConfigError`, and what `Node.open` raises.
+    Earlier calls of ``work`` and ``cron`` on the node apply too, and the other ``jobs`` share ``concurrency`` and ``order``.
+    ``only`` selects jobs by name, and ``queue`` further ones by their queue. Those that name none are in ``default_queue``.
+    With ``burst`` it also ends when the queue is empty, and with a ``reloader`` when that asks for it. ``prepare`` is
+    awaited once the node is open. Raises `ConfigError`, and what `Node.open` raises.
     """
-    declared, sources = _select(shared.declared, jobs, concurrency, only), Sources()
+    declared = _select(shared.declared, jobs, concurrency, order, only)
+    if only or queue:
+        declared = declared.only(only, frozenset(map(check_queue, queue)), default_queue)
+    if not declared.slots:
+        raise ConfigError(f"the program's calls of work(queues=) leave no job for the queue {queue[0]!r}")
     retried: set[str] = set()
     shared.forget("jobs")  # they start below, when all is prepared
 
     def report(_: str, measured: Mapping[str, float], job: Mapping[str, Any]) -> None:
         (retried.add if burst and job["outcome"] == "retried" else retried.discard)(job["id"])
         line = f"{datetime.now().astimezone():%H:%M:%S} {job['outcome']} {job['job']} {job['id']}"
+        line += f" {job['task']}" if "task" in job else ""
         error = f": {job['reason']}" if job["reason"] else ""
         say(one_line(f"{line} ({measured['seconds']:.2f} s, attempt {measured['attempt']:g}){error}"))
 
@@ -62,14 +70,16 @@ def run_worker(
         if prepare is not None:
             await prepare(node)
         node.telemetry.attach("clusterkit.job.stop", report)
+        if reloader is not None:
+            reloader.running(node.kernel.config.job_drain_limit + node.kernel.config.drain_timeout)
         for line in _describe(node, declared):
             say(one_line(line))
         await node.jobs.declare(declared)
         empty_looks = 0
         while empty_looks < 3:  # the counts may be a moment behind, and a parent wakes a moment after its children
-            await asyncio.sleep(_POLL if burst or reload else 3_600)
-            if reload and await in_thread(sources.look):
-                return f"{sources.changed} has changed"
+            await asyncio.sleep(_POLL if burst or reloader else 3_600)
+            if reloader is not None and reloader.reason:
+                return reloader.reason
             empty_looks = empty_looks + 1 if burst and await _is_empty(node, retried) else 0
         return "the queue is empty"
 
@@ -80,30 +90,62 @@ def run_worker(
             shared.run(Node.aclose)  # although the modules may still refer to it
         shared.close()
     say("stopped")
-    if sources.changed:
-        restart()
 
 
 def _select(
-    declared: Declarations, jobs: Sequence[Callable[..., Any]], concurrency: int, only: Sequence[str]
+    declared: Declarations,
+    jobs: Sequence[Callable[..., Any]],
+    concurrency: int,
+    order: Order | None,
+    only: Sequence[str],
 ) -> Declarations:
-    """Add the jobs that have no slots of their own yet, and apply the selection."""
+    """Add the jobs that have no slots of their own yet, and check the names of the selected ones."""
+    _check_names(jobs)
     placed = {kind for slots in declared.slots.values() if not slots.is_implicit for kind in slots.kinds}
     if others := [job for job in jobs if job_type(job) not in placed]:
-        declared = declared.with_work(others, concurrency)
+        declared = declared.with_work(others, concurrency, order)
     if not declared.slots:
         raise ConfigError("there are no jobs to run: decorate a function with @job")
     if unknown := [name for name in only if name not in declared.slots]:
         raise ConfigError(f"there is no job {unknown[0]!r:.200}: the jobs are {', '.join(sorted(declared.slots))}")
-    return declared.only(only) if only else declared
+    return declared
+
+
+def path_of(job: Callable[..., Any]) -> str:
+    """Return the module and the name of a job's function."""
+    function = unwrap(job)
+    return f"{function.__module__}.{function.__qualname__}"
+
+
+def _check_names(jobs: Sequence[Callable[..., Any]]) -> None:
+    """Raise a `ConfigError` that lists all functions which share a name, so that one round of edits corrects them."""
+    paths: dict[str, set[str]] = {}
+    for job in jobs:
+        paths.setdefault(job_type(job).name, set()).add(path_of(job))
+    if shared := sorted(name for name, found in paths.items() if len(found) > 1):
+        edits = [f'{path} needs @job(name="{path}")' for name in shared for path in sorted(paths[name])]
+        raise ConfigError(
+            f"several functions are named {' and '.join(map(repr, shared))}, because a job's name does not include its"
+            f" module. Give them names of their own: {'; '.join(edits)}. If jobs are already stored under such a name,"
+            " let the function that they are meant for keep it"
+        )
 
 
 def _describe(node: Node, declared: Declarations) -> Iterable[str]:
     where = f"in {node.database.url}" if node.database else "on the ring, since there is no database"
     yield f"worker {node.id.name} has joined {node.ring.id}; jobs are kept {where}"
     for slots in dict.fromkeys(declared.slots.values()):
-        names = sorted(kind.name for kind in slots.kinds)
-        yield f"runs {counted(len(names), 'job')}, {slots.concurrency} at a time: {', '.join(names)}"
+        if names := sorted(kind.name for kind in slots.kinds if takes(slots.selection(kind.name), UNSTATED)):
+            yield f"runs {counted(len(names), 'job')}, {slots.concurrency} at a time: {', '.join(names)}"
+    selections = [pair for slots in dict.fromkeys(declared.slots.values()) for pair in slots.selections]
+    for queue in sorted({queue for _, selection in selections for queue in selection} - {UNSTATED}):
+        kinds = filter(None, (declared.kind_named(name) for name, selection in selections if queue in selection))
+        is_named = any((kind.options.queue or DEFAULT) == queue for kind in kinds)
+        is_of_tasks = any(name.startswith(PREFIX) and name.endswith(f":{queue}") for name in declared.slots)
+        note = (
+            "" if is_named or is_of_tasks else f", which no @job names: only submit(queue={queue!r}) puts a @job there"
+        )
+        yield f"takes from the queue {queue}{note}"
     for name, schedule in declared.schedules.items():
         yield f"schedule {name}: {schedule.job} at {schedule.expression} ({schedule.timezone})"
 
@@ -113,8 +155,8 @@ async def _is_empty(node: Node, retried: set[str]) -> bool:
     if node.jobs._is_settling():  # noqa: SLF001 - hidden from programs
         return False
     with suppress(ClusterError):
-        for row in await node.jobs.counts():
-            if row.name in node.jobs.declared.slots and (row.running or (row.waiting > row.unfit and not row.paused)):
+        for row in await node.jobs._own_counts():  # noqa: SLF001 - hidden from programs
+            if row.running or (row.waiting > row.unfit and not row.paused):
                 return False
         for job_id in list(retried):
             with suppress(UnknownJob):
@@ -123,33 +165,3 @@ async def _is_empty(node: Node, retried: set[str]) -> bool:
                     return False
         return True
     return False
-
-
-class Sources:
-    """The files of the program's imported modules, and some ``more``. Installed packages are not followed."""
-
-    def __init__(self, more: Iterable[str] = ()) -> None:
-        self.changed = ""
-        self._times = dict.fromkeys(more, 0)
-        self.look()
-
-    def look(self) -> bool:
-        """Return whether a file has changed since it was first seen, and note it in ``changed``."""
-        files = (getattr_static(module, "__file__", None) for module in list(sys.modules.values()))
-        installed = tuple(f"{Path(prefix, 'lib')}" for prefix in (sys.prefix, sys.base_prefix))
-        for file in {
-            *self._times,
-            *(file for file in files if isinstance(file, str) and not file.startswith(installed)),
-        }:
-            with suppress(OSError):  # an editor may be replacing it
-                modified = Path(file).stat().st_mtime_ns
-                if self._times.get(file, 0) not in (0, modified):
-                    self.changed = file
-                self._times[file] = modified
-        return bool(self.changed)
-
-
-def restart() -> None:
-    """Replace this process by a new run of its command."""
-    sys.stdout.flush()
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - the same program

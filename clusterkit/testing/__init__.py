@@ -15,7 +15,7 @@ To read the code, begin with `clusterkit.testing.loop`, then `clusterkit.testing
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.testing.history import History as History

@@ -14,7 +14,6 @@ meant for ``node.actors``. So an actor that is isolated without a key runs as a 
 """
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from copy import copy, deepcopy
@@ -26,12 +25,14 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import NORMAL, AlarmInfo
 from clusterkit.config import Config
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ArgumentError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.keyed.alarms import alarm_signal, check_alarm, describe_alarms, end_alarm, set_alarm
+from clusterkit.keyed.alarms import alarm_signal, check_alarm, describe_alarms, end_alarm, ignored_delay, set_alarm
 from clusterkit.keyed.classes import NOT_STATE, ClassParts
+from clusterkit.keyed.saving import Warnings
 from clusterkit.keyed.schema import missing_defaults
 from clusterkit.keyed.snapshot import Alarm
 from clusterkit.node import Node
@@ -45,7 +46,7 @@ _COOKIE = "the cookie of an isolated actor"
 A = TypeVar("A", bound=GenServer)
 
 
-@contextlib.asynccontextmanager
+@asynccontextmanager
 async def isolated(
     actor: A, *, name: str | None = None, key: str | None = None, config: Config | None = None, **options: Any
 ) -> AsyncIterator[Ref[A]]:
@@ -104,16 +105,27 @@ class KeyLikeProcess(Process):
         super().__init__(*args, **kwargs)
         self.key = self.mailbox.name or "test"
         self.alarms: dict[str, Alarm] = {}
+        self._warnings = Warnings()
         self._alarm_timers: dict[str, asyncio.TimerHandle] = {}
         vars(self.actor).update(missing_defaults(self.actor, NOT_STATE))
         if not hasattr(type(self.actor), "key"):
             vars(self.actor).setdefault("key", self.key)
 
-    def remind(self, tag: str, when: datetime | timedelta | float, period: float | None) -> None:
-        """Set an alarm."""
+    def remind(
+        self, tag: str, when: datetime | timedelta | float, period: float | None, *, restart: bool = False
+    ) -> bool:
+        """Set an alarm, and return whether it has been replaced."""
         check_alarm(type(self.actor), tag)
-        set_alarm(self.alarms, tag, when, period)
+        is_replaced = set_alarm(self.alarms, tag, when, period, restart=restart)
         self._schedule(tag)
+        return is_replaced
+
+    def note_ignored_delay(self, tag: str) -> None:
+        """Warn that a repeating alarm has kept its time."""
+        self._warnings.log("delay", tag, ignored_delay(type(self.actor), tag))
+
+    async def save_state(self) -> None:
+        """Do nothing, since nothing is saved."""
 
     def list_alarms(self) -> dict[str, AlarmInfo]:
         """Describe the alarms."""

@@ -6,7 +6,6 @@ everything that remains, with the line where it waits.
 
 import asyncio
 from collections.abc import Iterable
-from types import CoroutineType
 from typing import Any
 
 from clusterkit.errors import ClusterError
@@ -64,7 +63,7 @@ def waiting_tasks(loop: asyncio.AbstractEventLoop) -> list[str]:
 def _where(work: Any) -> str:
     """Return the innermost line of a suspended coroutine that is not part of asyncio."""
     place = f"the start of {getattr(work, '__qualname__', work)}"
-    while isinstance(work, CoroutineType) and work.cr_frame is not None:
+    while getattr(work, "cr_frame", None) is not None:
         code = work.cr_frame.f_code
         if "/asyncio/" not in code.co_filename:
             place = f"{code.co_filename}:{work.cr_frame.f_lineno} in {code.co_qualname}"

@@ -28,6 +28,7 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, TypeVarTuple
 
 from clusterkit.core.checks import Duration, to_seconds
+from clusterkit.core.foreign_errors import add_note
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.testing.leaks import check_leaks, waiting_tasks
 from clusterkit.testing.machine import Machine, context_of, here, machine_of
@@ -250,6 +251,13 @@ class SimulationLoop(asyncio.BaseEventLoop):
 
     # -- machines ---------------------------------------------------------------
 
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        """Start a task. Owners such as `clusterkit.runtime.Tasks` give theirs a context, and any other is loose."""
+        task: asyncio.Task[Any] = super().create_task(coro, **options)
+        if options.get("context") is None and (machine := here()) is not None:
+            machine.loose_tasks[task] = None
+        return task
+
     def halt(self, machine: Machine) -> None:
         """Hold back all callbacks of a machine from now on."""
         machine.halted = True
@@ -343,5 +351,5 @@ def simulate(main: Callable[..., Coroutine[Any, Any, T]], *args: Any, seed: int 
             check_leaks(runner)
             return result
     except BaseException as error:
-        error.add_note(f"simulation: seed {seed}; the same seed fails the same way")
+        add_note(error, f"simulation: seed {seed}; the same seed fails the same way")
         raise

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Coroutine
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 T = TypeVar("T")
 _HERE: "ContextVar[Machine | None]" = ContextVar("clusterkit.testing.machine", default=None)
@@ -30,6 +31,8 @@ class Machine:
         """Seconds by which its wall clock is ahead."""
         self.halted = False
         self.held: deque[asyncio.Handle] = deque()
+        self.loose_tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
+        """The tasks that its code has started with a plain ``create_task``, in that order. They may have no owner."""
 
     def __repr__(self) -> str:
         return f"<Machine {self.name}{' halted' if self.halted else ''}>"

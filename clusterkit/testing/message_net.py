@@ -33,7 +33,7 @@ from typing import Generic, Protocol, TypeVar
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import UsageError
-from clusterkit.moved import former_arguments
+from clusterkit.importing.moved import former_arguments
 
 M = TypeVar("M")
 M_contra = TypeVar("M_contra", contravariant=True)

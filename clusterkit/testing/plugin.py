@@ -17,6 +17,10 @@ async fixtures, on a `SimulationLoop`. The plugin needs pytest-asyncio 1.5 or ne
 
 If a test and its fixtures leave anything on the loop, the test is reported as an error. This check always runs for
 simulations, and for all async tests with the ini option ``clusterkit_leaks = all``.
+
+The ini option ``clusterkit_jobs`` gives the whole suite an `IsolatedJobs`, which is emptied before each test. It is ``eager``
+to run jobs when they are enqueued, or ``collect``. ``clusterkit_jobs_propagate`` and ``clusterkit_jobs_delayed`` are its
+other options.
 """
 
 import asyncio
@@ -39,17 +43,26 @@ _SEED_IN_ID = re.compile(r"seed=(\d+)")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add ``--seed``, ``--seeds`` and ``clusterkit_leaks``."""
+    """Add ``--seed``, ``--seeds`` and the ini options."""
     group = parser.getgroup("clusterkit", "simulations of clusterkit")
     group.addoption("--seed", type=int, default=None, help="run every simulation with this seed")
     group.addoption("--seeds", type=int, default=None, help="run every simulation with this many seeds")
     parser.addini(
         "clusterkit_leaks", "where to check for leaks: simulations, or all async tests", default="simulations"
     )
+    parser.addini(
+        "clusterkit_jobs", "keep the jobs of all tests from the real queue: eager runs them, collect does not"
+    )
+    parser.addini("clusterkit_jobs_propagate", "raise the exception of an eager job", type="bool", default=True)
+    parser.addini("clusterkit_jobs_delayed", "skip the delay of an eager job", type="bool", default=True)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker."""
+    """Register the marker, and the fixtures that ``clusterkit_jobs`` asks for."""
+    if (mode := config.getini("clusterkit_jobs")) not in ("", "eager", "collect"):
+        raise pytest.UsageError(f"clusterkit_jobs is {mode!r}: it must be eager or collect")
+    if mode:
+        config.pluginmanager.import_plugin("clusterkit.testing.suite_fixtures")
     config.addinivalue_line(
         "markers",
         "simulation(seed=0, seeds=1, limit=3600): run this async test on a seeded loop with virtual time",
@@ -60,6 +73,13 @@ def pytest_configure(config: pytest.Config) -> None:
 def isolated_jobs() -> Iterator["testing.IsolatedJobs"]:
     """A queue that collects the jobs which the test enqueues, and runs them on request."""
     with testing.IsolatedJobs() as queue:
+        yield queue
+
+
+@pytest.fixture
+def eager_jobs() -> Iterator["testing.IsolatedJobs"]:
+    """A queue that runs each job when the test enqueues it."""
+    with testing.IsolatedJobs(eager=True) as queue:
         yield queue
 
 

@@ -15,7 +15,6 @@ The processes get a temporary ``CLUSTERKIT_LOCAL_DIR``, so their locks and group
 """
 
 import asyncio
-import contextlib
 import os
 import shutil
 import socket
@@ -27,6 +26,7 @@ from typing import Any, Self
 
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.identity import NodeId
 from clusterkit.locks.one_machine import find_folder
 from clusterkit.node import Node
@@ -103,7 +103,7 @@ class ProcessCluster:
             "seeds": [address for other, address in self._addresses.items() if other != name],
         }
 
-    @contextlib.asynccontextmanager
+    @asynccontextmanager
     async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
         """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
         async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, environ={}) as node:

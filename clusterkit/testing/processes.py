@@ -30,6 +30,7 @@ from typing import Any, Self, TypeAlias
 
 from clusterkit import runtime
 from clusterkit.core.checks import Duration, to_seconds
+from clusterkit.core.foreign_errors import add_note
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.runtime import uninterrupted
 from clusterkit.testing import fork_server
@@ -266,6 +267,8 @@ class Processes:
         arguments = ("-m", "clusterkit.testing.child", target, json.dumps(argument))
         path = os.pathsep.join(filter(None, sys.path))
         environment = {**os.environ, "PYTHONPATH": path, **self._environment}
+        if self._environment.get("CLUSTERKIT_DATABASE") == "":  # the test hides it on purpose, so nothing should warn
+            del environment["CLUSTERKIT_DATABASE"]
         if self._fork and not within:
             return await _ForkedProcess.start(arguments, environment)
         return await asyncio.create_subprocess_exec(
@@ -297,7 +300,7 @@ class Processes:
             await self._tasks.aclose()
             self._tasks = None
             if error is not None:
-                error.add_note("\n".join(child.tail() for child in children))
+                add_note(error, "\n".join(child.tail() for child in children))
             if self._temporary is not None:
                 with contextlib.suppress(OSError):
                     self._temporary.cleanup()

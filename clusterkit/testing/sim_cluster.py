@@ -17,6 +17,7 @@ Rules:
 - A test's calls on ``sim["a"]`` run as the test's code, and only their network traffic belongs to the node.
   `SimCluster.run` runs a coroutine as the node's code.
 - A crashed node does nothing until the block exits. Then it is cleaned up, without the other nodes noticing.
+  Tasks that its handlers and jobs have started are cancelled too, since they would have died with the process.
 - A node also packs messages to its own actors, so payloads are the same wherever an actor runs.
 - Locks are kept in memory, whichever backend ``config`` names. Nodes on the larger side of a network split can use
   them.
@@ -325,6 +326,8 @@ class SimCluster:
             if life.task is not None and not life.leaving.is_set():  # a node that was stopping continues to stop
                 life.task.cancel()
         await _ended(self._dead)
+        if loose := [task for life in self._dead for task in list(life.machine.loose_tasks) if task.cancel()]:
+            await asyncio.wait(loose, timeout=_CLEAN_UP)
         if gently and failed:
             raise failed[0]
 

@@ -5,7 +5,7 @@ Read `clusterkit.topics.topic`, `clusterkit.topics.publisher` and `clusterkit.to
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.topics.delivery import Sent as Sent

@@ -7,10 +7,12 @@ The calls are addressed to the name ``clusterkit.topics``, like calls to an acto
                              ->  last number, after, end, complete,
                                  [[node, incarnation, number, stamp, value, age, previous], ...]
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
+    subscribed               ->  names of the nodes with a subscriber, for a node that has just joined
 
-``history`` is for releases that do not have ``page``.
+``history`` is for releases that do not have ``page``. Up to release 0.3, a node does not have ``subscribed``, nor the
+name itself until it uses a topic.
 
-A node that uses no topics does not have that name. A batch is one flat MessagePack array::
+A batch is one flat MessagePack array::
 
     stream, number, complete, changes, lost,
     topic, subscriber, name, subscribes,        for each of ``changes``

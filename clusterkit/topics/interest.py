@@ -130,6 +130,10 @@ class Interest:
         """Return the subscribers of exactly this topic or pattern, as ``{node: {number: name}}``."""
         return self._table(name).get(name, {})
 
+    def all_nodes(self) -> list[str]:
+        """List the nodes that have any subscriber."""
+        return [node for node, topics in self._wanted.items() if topics]
+
     def of(self, node: str) -> Iterator[tuple[str, int, str | None]]:
         """Iterate over all subscribers of a node: topic or pattern, number, name."""
         for topic in self._wanted.get(node, ()):

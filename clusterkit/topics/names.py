@@ -6,6 +6,8 @@ A pattern has at least one ``*``, which matches any run of characters, even an e
 from clusterkit.errors import ArgumentError, ConfigError
 
 MAX_NAME = 1_024  # bytes
+BACK_END = "clusterkit.contrib"
+"""The name under which a back end subscribes through the node of a web application. It listens until that node closes."""
 
 
 def check_topic(name: str) -> str:

@@ -302,6 +302,10 @@ class Peers:
 
     # -- members
 
+    def is_down(self, name: str) -> bool:
+        """Return whether a member is down."""
+        return name in self.by_name and self.by_name[name].is_down
+
     def look(self, name: str) -> None:
         """Update the peer of a member that may have changed."""
         if name == self._kernel.id.name:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from threading import get_ident
 from typing import Any
 
-from clusterkit import forks
 from clusterkit.actors.handlers import check_timeout
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.core.checks import Duration
@@ -15,6 +14,7 @@ from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import environment
+from clusterkit.system import forks
 from clusterkit.topics.batch import HEAD, pack_message
 from clusterkit.topics.delivery import CLUSTER, PendingAnswers, Sent
 from clusterkit.topics.history import TopicHistories
@@ -26,6 +26,7 @@ from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.wire.payload import encode
 from clusterkit.wire.signatures import UNTYPED
 
+_LATE_TIMEOUT = 0.5  # seconds for the answers to a message whose inherited deadline had passed before it was sent
 _TRUSTED_FOR = 0.1  # seconds until the ring is asked again whether it is isolated, which takes longer than publishing
 
 
@@ -102,7 +103,10 @@ class MessagePublisher:
                 self._trusted_until = time + _TRUSTED_FOR
         if not answers.waiting:
             return answers.sent
-        return await answers.wait(self._deadlines, inherited(time + seconds)[0])
+        deadline, _ = inherited(time + seconds)
+        if deadline <= time:  # the message has been sent anyway, and `missed` must not list healthy members
+            deadline = time + min(seconds, _LATE_TIMEOUT)
+        return await answers.wait(self._deadlines, deadline)
 
     def _publish(self, topic: str, value: Any, answers: PendingAnswers | None, exclude: Subscription | None) -> None:
         self.check_open()

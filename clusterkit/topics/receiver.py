@@ -17,7 +17,7 @@ from clusterkit.topics.peers import Peers, TopicPeer
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.wire.messages import Code, pack_reply
 from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.session import Lane, Outgoing
+from clusterkit.wire.session import Lane, Notice, Outgoing
 
 _REPLY_LANE = int(Lane.REPLY)
 
@@ -42,6 +42,7 @@ class BatchReceiver:
 
         If a batch has a single message, its readers are added to ``woken``, and get it before the answer is sent.
         """
+        answer: object
         try:
             if request.handler == "take":
                 answer = self.take(request.peer, unpack_batch(request.args), woken)
@@ -49,6 +50,8 @@ class BatchReceiver:
                 answer = self.earlier.page(*decode(request.args))
             elif request.handler == "history":
                 answer = self.earlier.answer(*decode(request.args))
+            elif request.handler == "subscribed":
+                answer = [name for name in self.interest.all_nodes() if not self.peers.is_down(name)]
             else:
                 text = f"{self.kernel.id.name} has no call {request.handler!r} for topics: it may need a later release"
                 self.kernel.fail(request, Code.NO_METHOD, text, maybe=False)
@@ -58,7 +61,8 @@ class BatchReceiver:
         else:
             body = pack_reply(request.number, ALL_TAKEN if answer == [] else encode(answer))
             assert request.link is not None
-            request.link.send(Outgoing(body, _REPLY_LANE))
+            kind = Notice if request.handler == "subscribed" else Outgoing  # no dead letter if the new member crashes
+            request.link.send(kind(body, _REPLY_LANE))
 
     def take(self, node: NodeId, batch: Received, woken: list[Waiter]) -> list[int] | None:
         """Handle a batch once. Return the indexes of messages that no subscriber got, or None for a non-member."""

@@ -18,7 +18,7 @@ from clusterkit.runtime import until
 from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories
 from clusterkit.topics.interest import Interest
-from clusterkit.topics.names import is_pattern, matches
+from clusterkit.topics.names import BACK_END, is_pattern, matches
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.queue import LossCause, MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
@@ -48,6 +48,7 @@ class Subscriptions:
         self._matching: dict[str, tuple[Subscription, ...]] = {}  # a cache of `_find`, by topic
         self._packed = 0  # subscriptions with `keeps_packed`
         self._is_closed = False
+        self._spares_back_ends = True
 
     def __len__(self) -> int:
         return len(self._numbers)
@@ -175,7 +176,7 @@ class Subscriptions:
             if history:
                 kept, until = await self._earlier.collect(topic, history, published, silent)
                 subscription.release([self._kept_for(subscription, item) for item in kept], until)
-            if self._is_closed:
+            if self._must_end(subscription):
                 subscription.close()
                 self._end(subscription)
         except BaseException:
@@ -245,12 +246,16 @@ class Subscriptions:
             peers[name].late[subscription] = peers[name].outbox.changed
         return waiting
 
-    def close(self) -> None:
+    def close(self, *, spares_back_ends: bool = False) -> None:
         """End all subscriptions, including any that start later. Their queued messages can still be read."""
         self._is_closed = True
-        for subscription in list(self._numbers):
+        self._spares_back_ends &= spares_back_ends
+        for subscription in list(filter(self._must_end, self._numbers)):
             subscription.close()
             self._end(subscription)
+
+    def _must_end(self, subscription: Subscription) -> bool:
+        return self._is_closed and not (self._spares_back_ends and subscription.name == BACK_END)
 
     # -- inspection
 

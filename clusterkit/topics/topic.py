@@ -5,7 +5,7 @@ from typing import Any, Protocol
 
 from clusterkit.core.checks import Duration
 from clusterkit.errors import UsageError
-from clusterkit.moved import former_arguments
+from clusterkit.importing.moved import former_arguments
 from clusterkit.topics.delivery import Sent
 from clusterkit.topics.history import check_history
 from clusterkit.topics.interest import Subscriber

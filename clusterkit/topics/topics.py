@@ -6,18 +6,27 @@
     subscribe  receiver -> subscriptions -> queue of each subscriber
 
 The rules of sending each message once and in order are in `clusterkit.topics.outbox`.
+
+A node takes part as soon as it or any other member uses a topic, so every member knows the subscribers, and a ring
+without topics exchanges no lists.
 """
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from threading import get_ident
 
 from clusterkit.actors.host import Host
 from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.core.identity import NodeId
 from clusterkit.kernel.events import LinkUp
+from clusterkit.kernel.request import Request
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.runtime import now
 from clusterkit.topics.batch import SERVER
 from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.history import TopicHistories
 from clusterkit.topics.interest import Interest, Subscriber
+from clusterkit.topics.joining import ask_for_subscribed, wait_for_lists
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.publisher import MessagePublisher
 from clusterkit.topics.queue import MessageQueue
@@ -27,6 +36,7 @@ from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.topics.topic import Topic
 
 _FLUSH = 0.5  # seconds
+_LEARN = 2.0  # seconds for which a join waits for the subscribers of the other members
 
 
 class Topics:
@@ -51,6 +61,9 @@ class Topics:
             kernel, self.peers, self.interest, self.subscriptions, self._earlier, clock, self.counters
         )
         self._unfollow: list[Callable[[], object]] = []
+        self._is_closed = False
+        kernel.inbound.handlers[SERVER] = self._first_contact
+        node.ring.presence.after_join.append(self._learn_subscribers)
 
     def __call__(self, name: str, *, history: int = 0) -> Topic:
         """Return a topic, or all topics that match a pattern such as ``"room:*"``.
@@ -59,12 +72,33 @@ class Topics:
         Raises `ConfigError` for an invalid name.
         """
         if not self._unfollow:
-            self._begin()
+            self._on_loop(self._begin)
         return Topic(self, name, history)
 
+    def _on_loop(self, work: Callable[..., object], *args: object) -> None:
+        """Do the set-up for a topic. Another thread may name a topic, and leaves this to the loop, which then uses it."""
+        if self._is_closed or self._kernel.home.thread in (0, get_ident()):  # 0 in a forked child
+            self.publisher.check_open()
+            work(*args)
+        else:
+            self._kernel.loop.call_soon_threadsafe(work, *args)
+
+    def _first_contact(self, request: Request, woken: list[Waiter]) -> None:
+        if request.handler != "subscribed":
+            self._begin()
+        self._receiver.handle(request, woken)
+
+    async def _learn_subscribers(self, member: NodeId) -> None:
+        deadline = now() + _LEARN
+        names = await ask_for_subscribed(self._kernel, member, deadline)
+        if names:
+            self._begin()
+            await wait_for_lists(self.peers, names, deadline)
+
     def _begin(self) -> None:
-        """Start taking part in topics. A node does this only when it first uses one."""
-        self.publisher.check_open()
+        """Start taking part in topics."""
+        if self._unfollow or self._is_closed:
+            return
         self._kernel.inbound.handlers[SERVER] = self._receiver.handle
         ring, look = self._node.ring, self.peers.look
         self._unfollow = [ring.presence.follow(look), ring.on(LinkUp, lambda event: look(event.peer.name))]
@@ -79,8 +113,7 @@ class Topics:
 
     def keep(self, topic: str, count: int) -> None:
         """Keep the last messages of a topic from now on."""
-        self.publisher.check_open()
-        self._history.keep(topic, count)
+        self._on_loop(self._history.keep, topic, count)
 
     # -- inspection
 
@@ -91,7 +124,7 @@ class Topics:
 
     @property
     def is_used(self) -> bool:
-        """Whether this node takes part in topics. Otherwise it knows no subscribers."""
+        """Whether this node takes part in topics. Otherwise no member has used one."""
         return bool(self._unfollow)
 
     @property
@@ -101,7 +134,7 @@ class Topics:
 
     def is_down(self, node: str) -> bool:
         """Return whether a member is down. Its subscribers count again when it comes back."""
-        return node in self.peers.by_name and self.peers.by_name[node].is_down
+        return self.peers.is_down(node)
 
     def read_here(self, topic: str) -> Mapping[int, Subscription]:
         """Return this node's own subscriptions to exactly this topic or pattern, by number."""
@@ -119,12 +152,15 @@ class Topics:
 
     def end_streams(self) -> None:
         """End all subscriptions after their queued messages, including later ones. Publishing still works."""
-        self.subscriptions.close()
+        self.subscriptions.close(spares_back_ends=True)
 
     async def aclose(self) -> None:
         """End all subscriptions, and give published messages half a second to leave this node."""
+        self._is_closed = True
+        if not self._unfollow:
+            self._kernel.inbound.handlers.pop(SERVER, None)
         self.publisher.close()
-        self.end_streams()
+        self.subscriptions.close()
         if self._unfollow:
             for unfollow in self._unfollow:
                 unfollow()

@@ -5,7 +5,7 @@ Read `clusterkit.transport.link`, `clusterkit.transport.connection` and `cluster
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.transport.tls import TLS as TLS

@@ -1,6 +1,6 @@
 """Listens for connections and authenticates them, within the limits for callers that are still unknown.
 
-Rules (docs/reference/wire.md, "Handshake" and "Limits"):
+Rules (docs/contributing/wire.md, "Handshake" and "Limits"):
 
 - A caller is admitted or refused only after it has proven that it knows the cookie.
 - The number of unauthenticated connections is limited. Beyond it, the oldest one of the busiest source is closed.
@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from ipaddress import IPv6Network
 from typing import TYPE_CHECKING
 
-from clusterkit.errors import ClusterError, InvalidChecksum, ListenError, ProtocolError
+from clusterkit.errors import ClusterError, DialledSelf, InvalidChecksum, ListenError, ProtocolError
 from clusterkit.runtime import entropy, is_simulated, now
 from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.capacity import connection_limit
@@ -80,7 +80,7 @@ class Acceptor:
             proven = await self._respond(stream)
             self._owner.check_incarnation(boot, proven.peer)
         except ClusterError as error:
-            self._owner.counters["refused"] += 1
+            self._owner.counters["refused"] += not isinstance(error, DialledSelf)  # a seed may keep leading here
             self._owner.counters["invalid_checksum"] += isinstance(error, InvalidChecksum)
             logger.debug("connection from %s closed: %s", stream.remote, error)
             await close_stream(stream)

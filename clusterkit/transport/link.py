@@ -3,7 +3,7 @@
 The session outlives its connections (`clusterkit.wire.session`). Messages sent while there is no connection are queued,
 and unacknowledged messages are resent on the next connection. A `Dialler` dials the peer.
 
-Rules (docs/reference/wire.md, "Sessions"):
+Rules (docs/contributing/wire.md, "Sessions"):
 
 - Only the newest connection is open.
 - A replaced connection neither sends nor delivers messages.

@@ -1,6 +1,6 @@
 """All links of a node: admits callers, dials peers, and keeps one link for each.
 
-Rules (docs/reference/wire.md, "Handshake" and "Limits"):
+Rules (docs/contributing/wire.md, "Handshake" and "Limits"):
 
 - A caller that the `Acceptor` has authenticated is admitted or refused in the order of the status table.
 - The number of sessions that wait for their peers to reconnect is limited.

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from clusterkit.core.redaction import SecretBytes, hides_variables
 from clusterkit.errors import ConfigError
 
 NO_COOKIE = (
@@ -85,7 +86,7 @@ def read_cookie(path: str | os.PathLike[str]) -> tuple[bytes, str]:
     with Path(path).open("rb") as file:
         mode = exposed_mode(path, os.fstat(file.fileno()))
         text = file.read(_SIZE)
-    return text.removesuffix(b"\n").removesuffix(b"\r") if text.endswith(b"\n") else text, mode
+    return SecretBytes(text.removesuffix(b"\n").removesuffix(b"\r") if text.endswith(b"\n") else text), mode
 
 
 def cookie_files(environ: Mapping[str, str]) -> tuple[str, ...]:
@@ -98,6 +99,7 @@ def has_cookies(environ: Mapping[str, str]) -> bool:
     return bool(environ.get("CLUSTERKIT_COOKIE") or cookie_files(environ))
 
 
+@hides_variables
 def find_cookies(environ: Mapping[str, str]) -> list[bytes]:
     """Return the cookie in CLUSTERKIT_COOKIE, or the cookies in CLUSTERKIT_COOKIE_FILE. Raises `ConfigError`."""
     if given := environ.get("CLUSTERKIT_COOKIE"):

@@ -19,7 +19,8 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from clusterkit import forks, runtime
+from clusterkit import runtime
+from clusterkit.system import forks
 from clusterkit.transport.base import Listener, Stream
 from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.racing import connect_first, interleaved

@@ -1,6 +1,8 @@
 """Web applications whose workers are nodes: ``FastAPI(lifespan=clusterkit.web.lifespan("chat"))``.
 
 For any ASGI framework and server; this package needs none of them. docs/guides/web.md shows how to use it.
+
+To read the code, start with `application`, then `sse` and `websocket`.
 """
 
 from clusterkit.web.application import NodeMiddleware as NodeMiddleware

@@ -6,15 +6,18 @@ would delay the shutdown indefinitely, so SIGINT and SIGTERM immediately close a
 
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from typing import Any
 
 from clusterkit.actors.parameters import signature_of
 from clusterkit.actors.subclasses import host_of
 from clusterkit.core.checks import check_type
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.core.contexts import asynccontextmanager
+from clusterkit.core.redaction import hides_variables
+from clusterkit.errors import ArgumentTypeError, ConfigError, UsageError
 from clusterkit.node import Node
-from clusterkit.signals import also_at_signal
+from clusterkit.sync import lifespans
+from clusterkit.system.signals import also_at_signal
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Mapping[str, Any] | None]]
 Scope = MutableMapping[str, Any]
@@ -33,6 +36,7 @@ _PLAIN_TEXT = (
 )
 
 
+@hides_variables
 def lifespan(
     address: str | None = None, *, app_lifespan: Lifespan | None = None, **settings: Any
 ) -> Callable[[Any], AbstractAsyncContextManager[dict[str, Any]]]:
@@ -40,21 +44,31 @@ def lifespan(
 
     Takes the arguments of `Node`. The node is ``request.state.node`` and ``websocket.state.node`` in FastAPI and
     Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs
-    while the node is open.
+    while the node is open. The back ends and the `clusterkit.sync.Node` of the same group use this node too.
     """
-    signature_of(Node).bind(address, **settings)  # raises TypeError for an unknown setting here, not in the worker
+    known = [name for name in signature_of(Node).parameters if name != "address"]
+    if unknown := [name for name in settings if name not in known]:  # here, and not only in the worker
+        raise ArgumentTypeError(
+            f"unknown setting {unknown[0]}=: web.lifespan and web.NodeMiddleware take a group or an address, such as"
+            f" 'chat', and the settings of a Node: {', '.join(known)}"
+        )
     check_type("address", address, str | None, "a group or an address; write lifespan=lifespan('chat')")
     check_type("app_lifespan", app_lifespan, Callable | None, "a function of the application")
+    return _lifespan_of(lifespans.Lifespan(address, settings), app_lifespan)
 
+
+def _lifespan_of(
+    shared: lifespans.Lifespan, app_lifespan: Lifespan | None
+) -> Callable[[Any], AbstractAsyncContextManager[dict[str, Any]]]:
     @asynccontextmanager
     async def open_node(app: Any) -> AsyncIterator[dict[str, Any]]:
-        async with AsyncExitStack() as stack:
-            node = await stack.enter_async_context(Node(address, **settings))
-            stack.enter_context(also_at_signal(lambda: _end_streams(node)))
-            if hasattr(app, "state"):
-                app.state.node = node
-            state = await stack.enter_async_context(app_lifespan(app)) if app_lifespan is not None else None
-            yield {**(state or {}), "node": node}
+        async with shared.open() as node:
+            with also_at_signal(lambda: _end_streams(node)):
+                if hasattr(app, "state"):
+                    app.state.node = node
+                async with nullcontext() if app_lifespan is None else app_lifespan(app) as state:
+                    await lifespans.settle(node)
+                    yield {**(state or {}), "node": node}
 
     return open_node
 
@@ -92,9 +106,12 @@ class NodeMiddleware:
     protocol, but the server must. With ``ready_path="/ready"``, the middleware answers that path itself, as `ready` does.
     """
 
+    @hides_variables
     def __init__(
         self, app: Application, address: str | None = None, *, ready_path: str | None = None, **settings: Any
     ) -> None:
+        if isinstance(app, str):
+            raise ArgumentTypeError("the ASGI application comes first: write NodeMiddleware(application, 'chat')")
         if ready_path is not None and not (isinstance(ready_path, str) and ready_path.startswith("/")):
             raise ConfigError(f"ready_path is {ready_path!r}: it must be a path such as '/ready'")
         self._ready_path = ready_path
@@ -133,6 +150,8 @@ class NodeMiddleware:
         async def app_send(message: Message) -> None:
             if message["type"].startswith("lifespan.shutdown"):
                 await stack.aclose()
+            elif message["type"] == "lifespan.startup.complete":
+                await lifespans.settle(opened["node"])
             sent.append(message["type"])
             await send(message)
 

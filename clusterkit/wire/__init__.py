@@ -1,11 +1,11 @@
-"""The wire format, without I/O: payloads, messages, signed records, sessions, handshake (docs/reference/wire.md).
+"""The wire format, without I/O: payloads, messages, signed records, sessions, handshake (docs/contributing/wire.md).
 
 Read `clusterkit.wire.messages`, `clusterkit.wire.record` and `clusterkit.wire.session` first.
 """
 
 from typing import TYPE_CHECKING
 
-from clusterkit.exports import lazy_exports
+from clusterkit.importing.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.wire.codec_objects import register_type as register_type

@@ -1,7 +1,7 @@
 """Decides whether a listener accepts an authenticated caller.
 
 The rules are checked in the order of `Status`, and the first that applies is the answer. `refusal` turns that status
-into the error that the caller raises. See docs/reference/wire.md, "Handshake".
+into the error that the caller raises. See docs/contributing/wire.md, "Handshake".
 """
 
 from dataclasses import dataclass
@@ -37,7 +37,7 @@ class Here:
 
 
 def judge(caller: Party, here: Here) -> Status:
-    """Return the first status that applies, in the order of docs/reference/wire.md."""
+    """Return the first status that applies, in the order of docs/contributing/wire.md."""
     me = here.me
     node = caller.role is Role.NODE
     if caller.version != me.version:
@@ -95,7 +95,10 @@ def _wrong_ring(responder: Party, me: Party) -> JoinError:
         )
     if not responder.ring:
         return NotInRing(f"{who} is not in a ring yet")
-    if responder.ring != me.ring or responder.database == me.database:
+    if (responder.ring, responder.database) == (me.ring, me.database):
+        # Its proof shows it as it was when it accepted the connection, and it has judged the caller later.
+        return NotInRing(f"{who} has left ring {me.ring!r} or changed its database during the handshake")
+    if responder.ring != me.ring:
         return WrongRing(f"{who} is in ring {responder.ring!r}, not in {me.ring!r}")
     theirs, mine = responder.database.split("-"), me.database.split("-")
     if theirs[0] == mine[0] == "sqlite" and theirs[2] != mine[2]:
@@ -105,7 +108,8 @@ def _wrong_ring(responder: Party, me: Party) -> JoinError:
         )
     other = "another one" if theirs[0] == mine[0] else _DATABASES[mine[0]]
     return WrongDatabase(
-        f"{who} of ring {me.ring!r} has {_DATABASES[theirs[0]]}, and {me.name!r} has {other}: give all members the same"
-        " database= or CLUSTERKIT_DATABASE. To change it, stop the whole ring, and move its data with"
-        " `clusterkit store export` and `clusterkit store import`"
+        f"{who} of ring {me.ring!r} has {_DATABASES[theirs[0]]}, and {me.name!r} has {other}. If they belong to"
+        " different sites, such as a test and a server, give each site its own group name or CLUSTERKIT_LOCAL_DIR."
+        " Otherwise give all members the same database= or CLUSTERKIT_DATABASE. To change it, stop the whole ring, and"
+        " move its data with `clusterkit store export` and `clusterkit store import`"
     )

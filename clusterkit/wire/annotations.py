@@ -5,6 +5,7 @@ stands for the type that a subclass gives it, or otherwise for its bound. Aliase
 """
 
 import inspect
+import re
 import sys
 import types
 from collections import Counter, OrderedDict, abc, defaultdict
@@ -28,7 +29,6 @@ from typing import (
     get_args,
     get_origin,
     get_type_hints,
-    is_typeddict,
 )
 
 from clusterkit.wire.codec import PLAIN, Codec
@@ -43,7 +43,7 @@ from clusterkit.wire.codec_containers import (
     TypedDictCodec,
     UnionCodec,
 )
-from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, registered_codec
+from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, is_model, registered_codec
 from clusterkit.wire.codec_values import PlainCodec, value_codec
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, is_buildable
 
@@ -78,6 +78,20 @@ def names_in(cls: type) -> dict[str, Any]:
     return {cls.__name__: cls} | {variable.__name__: variable for variable in getattr(cls, "__type_params__", ())}
 
 
+def is_typed_dict(kind: Any) -> bool:
+    """Return whether a class is a `TypedDict`, also of ``typing_extensions``, which pydantic needs in Python 3.11."""
+    return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
+
+
+def without_modules(annotation: str) -> str:
+    """Return the text of an annotation as it is wherever its types are defined.
+
+    >>> without_modules("list[shop.models.Line] | None")
+    'list[Line] | None'
+    """
+    return re.sub(r"(?:(?:[^\W\d]\w*|<locals>)\.)+", "", annotation)
+
+
 def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
     """Return the resolvable annotations of a function or class. ``names`` are added to its module's names."""
     names = dict(names)
@@ -90,6 +104,17 @@ def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
             hints.pop(name, None)
             hints.update(_one_hint(base, name, annotation, names))
     return hints
+
+
+def unresolved_in(owner: Any, names: Mapping[str, Any]) -> dict[str, str]:
+    """Describe the annotations that `hints_of` leaves out, by the name of their parameter or field."""
+    hints, bases = hints_of(owner, names), reversed(owner.__mro__) if isinstance(owner, type) else [owner]
+    return {
+        name: f"the annotation `{name}: {getattr(hint, '__forward_arg__', hint)}` of {owner.__qualname__}"
+        for base in bases
+        for name, hint in written_annotations(base).items()
+        if name not in hints
+    }
 
 
 def written_annotations(owner: Any) -> dict[str, Any]:
@@ -132,7 +157,7 @@ class _Compiler:
         origin, args = get_origin(annotation), get_args(annotation)
         if origin in _WRAPPERS:
             return self.codec(args[0])
-        if origin is Unpack and is_typeddict(args[0]):
+        if origin is Unpack and is_typed_dict(args[0]):
             return OptionsCodec(self.fields(args[0]))
         if origin is Literal:  # it may hold enum members
             return UnionCodec([self.codec(value_type) for value_type in dict.fromkeys(map(type, args))])
@@ -155,7 +180,18 @@ class _Compiler:
     def _inside(self, kind: Any, args: tuple[Any, ...]) -> "_Compiler":
         """Return the compiler for annotations inside a generic class or alias."""
         parameters = getattr(kind, "__type_params__", ()) or getattr(kind, "__parameters__", ())
-        return _Compiler(dict(zip(parameters, map(self.codec, args), strict=False)), self._known)
+        return _Compiler(dict(zip(parameters, map(self._argument, args), strict=False)), self._known)
+
+    def _argument(self, annotation: Any) -> Codec:
+        """Return the same codec for the same type argument, so that `_once` recognizes ``Box[int]`` again."""
+        variables = (annotation,) if isinstance(annotation, TypeVar) else getattr(annotation, "__parameters__", ())
+        try:  # the text is a part of the key, because unions in another order are equal
+            key = repr(annotation), annotation, *map(self.variables.get, variables)
+            if key not in self._known:
+                self._known[key] = self.codec(annotation)
+        except TypeError:  # it cannot be hashed
+            return self.codec(annotation)
+        return self._known[key]
 
     def owners(self, kind: Any) -> dict[type, "_Compiler"]:
         """Return the compilers of a class (this one) and of its bases."""
@@ -194,12 +230,11 @@ class _Compiler:
     def _object(self, kind: Any, args: tuple[Any, ...]) -> Codec:
         if MESSAGE_MARK in vars(kind):
             return PlainCodec(kind)
-        if is_typeddict(kind):
-            return self._once(kind, args, lambda inner: TypedDictCodec(inner.fields(kind)))
+        if is_typed_dict(kind):
+            return self._once(kind, args, lambda inner: TypedDictCodec(inner.fields(kind), kind=kind))
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
             return self._once(kind, args, lambda inner: _named_tuple(kind, inner.fields(kind)))
-        pydantic = sys.modules.get("pydantic")
-        if pydantic is not None and issubclass(kind, pydantic.BaseModel):
+        if is_model(kind):
             return self._once(kind, args, lambda inner: ModelCodec(kind, lambda: inner.model_fields(kind)))
         if is_buildable(kind):
             return self._once(kind, args, lambda inner: DataclassCodec(kind, lambda: inner.fields(kind)))

@@ -3,7 +3,7 @@
 A channel combines a `Session`, which outlives it, with the keys of one connection. It turns bytes into effects
 (`receive`), turns queued messages into records (`next_record`), and checks the peer's health (`watch`).
 
-Rules (docs/reference/wire.md, "Sessions" and "State machines"):
+Rules (docs/contributing/wire.md, "Sessions" and "State machines"):
 
 - Each side first sends RESUME, starting with the initiator.
 - Records start small and grow, so that messages get through even if every connection breaks early.

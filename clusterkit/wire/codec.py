@@ -28,7 +28,7 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 class Tagged:
     """A plain value, and the name of the type that it stands for."""
 
-    __slots__ = ("build", "source", "tag", "unset", "value")
+    __slots__ = ("build", "is_argument", "source", "tag", "unset", "value")
 
     def __init__(
         self,
@@ -44,6 +44,7 @@ class Tagged:
         self.unset = unset  # for a pydantic model: the fields that were not set
         self.source = source  # the dataclass object or model that was converted; it is not sent
         self.build = build  # builds the object instead of its codec, because saved state has different rules
+        self.is_argument = False  # it was received as a part of an argument, so no field that was set may be dropped
 
     @property
     def plain(self) -> Any:
@@ -78,6 +79,10 @@ class Codec:
     def matches_shallowly(self, value: Any) -> bool:
         """Like `matches`, but without checking the parts of the value."""
         return self.matches(value)
+
+    def choices(self, value: Any) -> list["Codec"]:  # noqa: ARG002 - subclasses use it
+        """Return the codecs that may unpack a value: this one, or the members of a union."""
+        return [self]
 
 
 PLAIN = Codec()

@@ -3,9 +3,11 @@
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from itertools import chain
 from typing import Any
 
 from clusterkit.wire.codec import PLAIN, SCALARS, Codec, Tagged, convert_at, is_sendable, map_parts
+from clusterkit.wire.codec_values import PlainCodec
 from clusterkit.wire.field_checks import Mismatch
 
 _SEQUENCES = (list, tuple)
@@ -81,21 +83,21 @@ class NamedTupleCodec(TupleCodec):
 
     def __init__(self, kind: Any, places: Sequence[Codec]) -> None:
         super().__init__(places, is_open=False)
-        self._kind = kind
+        self.kind = kind
 
     def unpack(self, value: Any) -> Any:
         """Turn a list into the named tuple. A list of a wrong length stays a list."""
         if not self.matches_shallowly(value):
             return PLAIN.unpack(value)
-        missing = self._kind._fields[len(value) :]
-        return self._kind._make([*super().unpack(value), *map(self._kind._field_defaults.get, missing)])
+        missing = self.kind._fields[len(value) :]
+        return self.kind._make([*super().unpack(value), *map(self.kind._field_defaults.get, missing)])
 
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a list of a possible length."""
         if type(value) is not list:
             return False
-        longest = len(self._kind._fields)
-        return longest - len(self._kind._field_defaults) <= len(value) <= longest
+        longest = len(self.kind._fields)
+        return longest - len(self.kind._field_defaults) <= len(value) <= longest
 
 
 def _hashable(value: Any) -> Any:
@@ -109,7 +111,7 @@ class SetCodec(Codec):
     packs = True
 
     def __init__(self, kind: Callable[[Any], Any] | None, element: Codec) -> None:
-        self._kind = kind  # None: set or frozenset, as it was sent
+        self.kind = kind  # None: set or frozenset, as it was sent
         self.parts = (element,)
 
     def pack(self, value: Any) -> Any:
@@ -117,6 +119,8 @@ class SetCodec(Codec):
         if not isinstance(value, AbstractSet):
             return value
         tag = "frozenset" if isinstance(value, frozenset) else "set"
+        if type(self.parts[0]) is PlainCodec and SCALARS.issuperset(map(type, value)):
+            return Tagged(tag, list(value))
         return Tagged(tag, [convert_at(item, self.parts[0].pack, item) for item in value])
 
     def unpack(self, value: Any) -> Any:
@@ -125,13 +129,13 @@ class SetCodec(Codec):
             return super().unpack(value)
         elements = [convert_at(index, self.parts[0].unpack, item) for index, item in enumerate(value.value)]
         try:
-            return (self._kind or _SETS[value.tag])(map(_hashable, elements))
+            return (self.kind or _SETS[value.tag])(map(_hashable, elements))
         except TypeError as error:
             raise Mismatch(f"invalid set: {error}") from error
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a set whose elements match."""
-        is_kind = self.matches_shallowly(value) and self._kind in (None, _SETS[value.tag])
+        is_kind = self.matches_shallowly(value) and self.kind in (None, _SETS[value.tag])
         return is_kind and ListCodec(self.parts[0]).matches(value.value)
 
     def matches_shallowly(self, value: Any) -> bool:
@@ -146,7 +150,7 @@ class DictCodec(Codec):
     """Dictionaries. They are sent as a map if all keys are str, and otherwise as a tagged ``[keys, values]``."""
 
     def __init__(self, kind: Callable[[Any], Any], key: Codec, value: Codec) -> None:
-        self._kind = kind
+        self.kind = kind
         self.packs = not key.matches("")
         self.unpacks = kind is not dict
         self.parts = (key, value)
@@ -180,7 +184,7 @@ class DictCodec(Codec):
             }
         except TypeError as error:
             raise Mismatch(f"invalid dict: {error}") from error
-        return made if self._kind is dict else self._kind(made)
+        return made if self.kind is dict else self.kind(made)
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a dictionary whose keys and values match."""
@@ -198,11 +202,12 @@ class DictCodec(Codec):
 
 
 class TypedDictCodec(Codec):
-    """Dictionaries with a codec for each known key, and ``rest`` for the others."""
+    """Dictionaries with a codec for each known key, and ``rest`` for the others. ``kind`` is their `TypedDict`."""
 
-    def __init__(self, places: dict[str, Codec], rest: Codec = PLAIN) -> None:
+    def __init__(self, places: dict[str, Codec], rest: Codec = PLAIN, kind: Any = None) -> None:
+        self.kind = kind
         self.places = places
-        self._rest = rest
+        self.rest = rest
         self.parts = (*places.values(), rest)
 
     def pack(self, value: Any) -> Any:
@@ -223,7 +228,7 @@ class TypedDictCodec(Codec):
 
     def _each(self, value: dict[Any, Any], way: str) -> dict[Any, Any]:
         return {
-            key: convert_at(key, getattr(self.places.get(key, self._rest), way), item) for key, item in value.items()
+            key: convert_at(key, getattr(self.places.get(key, self.rest), way), item) for key, item in value.items()
         }
 
 
@@ -235,12 +240,17 @@ class UnionCodec(Codec):
     """Unions: each value matches one of several codecs."""
 
     def __init__(self, parts: Sequence[Codec]) -> None:
-        self.parts = tuple(parts)
+        members = (part.parts if isinstance(part, UnionCodec) else (part,) for part in parts)
+        self.parts = tuple(dict.fromkeys(chain.from_iterable(members)))
+        self._containers = sum(bool(part.parts) or isinstance(part, RecursiveCodec) for part in self.parts)
 
     def pack(self, value: Any) -> Any:
         """Pack with the first codec whose result is fully sendable, or else the first that changes the value."""
-        changed = [packed for part in self.parts if (packed := part.pack(value)) is not value]
-        return next(filter(is_sendable, changed), changed[0]) if len(changed) > 1 else changed[0] if changed else value
+        changed = (packed for part in self.parts if (packed := part.pack(value)) is not value)
+        first = next(changed, value)
+        if self._containers > 1 and first is not value and is_sendable(first):
+            return first  # trying the others too would double the work at each level of a recursive type
+        return next(filter(is_sendable, [first, *others]), first) if (others := list(changed)) else first
 
     def unpack(self, value: Any) -> Any:
         """Unpack with the first codec that matches; if none does, with the first that raises no `Mismatch`."""
@@ -263,6 +273,10 @@ class UnionCodec(Codec):
         """Return whether one of the codecs matches."""
         return any(part.matches_shallowly(value) for part in self.parts)
 
+    def choices(self, value: Any) -> list[Codec]:
+        """Return the members. A union among them is replaced by its own members."""
+        return [choice for part in self.parts for choice in part.choices(value)]
+
 
 class RecursiveCodec(Codec):
     """A reference to an enclosing codec, for a recursive type. ``parts`` is set once that codec has been built."""
@@ -278,3 +292,7 @@ class RecursiveCodec(Codec):
     def matches(self, value: Any) -> bool:
         """Return whether the value matches, without its parts, which would otherwise be checked at every level."""
         return self.parts[0].matches_shallowly(value)
+
+    def choices(self, value: Any) -> list[Codec]:
+        """Return the choices of the codec that this one stands for."""
+        return self.parts[0].choices(value)

@@ -4,15 +4,18 @@ An object is sent as its fields and the name of its class. The receiver builds i
 class: it never looks up a class by a name that came from outside.
 """
 
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-from clusterkit.wire.codec import PLAIN, Codec, Tagged
-from clusterkit.wire.codec_values import ValueCodec, home_of
+from clusterkit.wire.codec import PLAIN, SCALARS, Codec, Tagged
+from clusterkit.wire.codec_values import PlainCodec, ValueCodec, home_of, unless_redefined
 from clusterkit.wire.dataclass_fields import Fields, summary
-from clusterkit.wire.field_checks import Mismatch
+from clusterkit.wire.field_checks import Mismatch, shown
+from clusterkit.wire.model_input import ModelInput
 
 FieldCodecs = Callable[[], dict[str, Codec]]
 
@@ -35,7 +38,7 @@ class ObjectCodec(Codec, ABC):
     def pack(self, value: Any) -> Any:
         """Turn an object into its tagged fields."""
         if type(value) is not self.kind:
-            return value
+            return value if isinstance(value, self.kind) else unless_redefined(value, self.kind)
         return Tagged(self.tag, self._each(self._read(value), "pack"), self._unset(value), source=value)
 
     def unpack(self, value: Any) -> Any:
@@ -44,7 +47,7 @@ class ObjectCodec(Codec, ABC):
             return super().unpack(value)
         if value.build is not None:
             return value.build(self, value)
-        self._sift(value.value)
+        self._sift(value)
         return self.build(self._each(value.value, "unpack"), value.unset)
 
     def matches(self, value: Any) -> bool:
@@ -54,6 +57,9 @@ class ObjectCodec(Codec, ABC):
     def _each(self, values: dict[str, Any], way: str) -> dict[str, Any]:
         made, codecs = {}, self.codecs
         for name, value in values.items():
+            if way == "pack" and type(value) in SCALARS and type(codecs.get(name)) is PlainCodec:
+                made[name] = value
+                continue
             try:
                 made[name] = getattr(codecs.get(name, PLAIN), way)(value)
             except Mismatch as error:
@@ -68,8 +74,9 @@ class ObjectCodec(Codec, ABC):
     def _unset(self, value: Any) -> list[str] | None:  # noqa: ARG002 - models use it
         return None
 
-    def _sift(self, values: dict[str, Any]) -> None:
-        """Remove or reject received fields that the class lacks. A pydantic model does this itself."""
+    @abstractmethod
+    def _sift(self, received: Tagged) -> None:
+        """Remove or reject received fields that the class lacks."""
 
     @abstractmethod
     def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
@@ -86,8 +93,8 @@ class DataclassCodec(ObjectCodec):
     def _read(self, value: Any) -> dict[str, Any]:
         return self._fields.read(value)
 
-    def _sift(self, values: dict[str, Any]) -> None:
-        self._fields.sift(values)
+    def _sift(self, received: Tagged) -> None:
+        self._fields.sift(received.value)
 
     def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:  # noqa: ARG002 - models use it
         """Build an object, with defaults for missing fields."""
@@ -95,31 +102,65 @@ class DataclassCodec(ObjectCodec):
 
 
 class ModelCodec(ObjectCodec):
-    """Pydantic models. Received fields are validated by field name, not by alias."""
+    """Pydantic models. Received fields are validated again (`clusterkit.wire.model_input`)."""
+
+    @cached_property
+    def _input(self) -> ModelInput:
+        self.kind.model_rebuild(raise_errors=False)
+        return ModelInput(self.kind)
 
     def _read(self, value: Any) -> dict[str, Any]:
         codecs = self.codecs  # ``vars`` also has the results of cached properties
         return {name: field for name, field in vars(value).items() if name in codecs} | (value.__pydantic_extra__ or {})
 
     def _unset(self, value: Any) -> list[str] | None:
-        return sorted(self.kind.model_fields.keys() - value.model_fields_set)
+        return sorted(self.codecs.keys() - value.__pydantic_fields_set__)
+
+    def _sift(self, received: Tagged) -> None:
+        """Refuse an argument that would lose a field which its sender has set, unless the model says what to do."""
+        if received.value.keys() <= self.codecs.keys() or self.kind.model_config.get("extra") is not None:
+            return
+        for name in received.value if received.is_argument else ():
+            if not (name in self.codecs or name in (received.unset or ()) or self._is_converted(name, received)):
+                raise Mismatch(f'{self.tag} has no field {shown(name)} on this node; to drop it, set extra="ignore"')
+
+    def _is_converted(self, name: str, received: Tagged) -> bool:
+        """Return whether a validator of the model makes use of an unknown field, as it may after a rename."""
+        try:
+            full = self.build(self._each(received.value, "unpack"))
+        except Mismatch:
+            return False
+        try:
+            short = self.build(self._each({key: part for key, part in received.value.items() if key != name}, "unpack"))
+        except Mismatch:
+            return True
+        with suppress(Exception):  # `!=` of numpy arrays, for example
+            given = full.model_fields_set
+            return given != short.model_fields_set or any(getattr(full, key) != getattr(short, key) for key in given)
+        return False
 
     def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
         """Validate the fields. ``unset`` are those that were not given when the model was first made."""
         try:
-            if self.kind.__pydantic_root_model__:
-                return self.kind.model_validate(values["root"])
-            model = self.kind.model_validate(values, by_name=True, by_alias=False)
-            model.model_fields_set.difference_update(unset or ())
+            model = self._input.validate(values)
+            if unset and not self.kind.__pydantic_root_model__:
+                model.model_fields_set.difference_update(unset)
         except Exception as error:
             raise Mismatch(f"{self.tag} refused the fields: {summary(error)}") from error
         return model
+
+
+def is_model(kind: type) -> bool:
+    """Return whether a class is a pydantic model."""
+    pydantic = sys.modules.get("pydantic")
+    return pydantic is not None and issubclass(kind, pydantic.BaseModel)
 
 
 # -- registered types
 
 
 _registered: dict[type, ValueCodec] = {}
+_registered_as: dict[str, ValueCodec] = {}
 
 
 def register_type(
@@ -138,14 +179,15 @@ def register_type(
         raise TypeError(f"register_type takes a class, not {cls!r}")
     if name is not None and (not isinstance(name, str) or not name):
         raise TypeError(f"register_type: name is {name!r}; it must be a non-empty str")
-    _registered[cls] = ValueCodec(cls, home_of(cls) if name is None else name, pack, unpack)
+    codec = _registered[cls] = ValueCodec(cls, home_of(cls) if name is None else name, pack, unpack)
+    _registered_as[codec.tag] = codec
 
 
-def registered_codec(kind: type) -> Codec | None:
+def registered_codec(kind: type) -> ValueCodec | None:
     """Return the codec of a registered class, or None."""
     return _registered.get(kind)
 
 
-def is_registered(tag: str) -> bool:
-    """Return whether a tag is the name of a registered class."""
-    return any(codec.tag == tag for codec in _registered.values())
+def registered_as(tag: str) -> ValueCodec | None:
+    """Return the codec of the class that was last registered under a name, or None."""
+    return _registered_as.get(tag)

@@ -13,8 +13,8 @@ from pathlib import PurePath
 from typing import Any
 
 from clusterkit.core.module_names import shared_name
-from clusterkit.wire.codec import SECRET, Codec, Tagged, array_parts, refuse_tags
-from clusterkit.wire.dataclass_fields import summary
+from clusterkit.wire.codec import SCALARS, SECRET, Codec, Tagged, array_parts, refuse_tags
+from clusterkit.wire.dataclass_fields import MESSAGE_MARK, summary
 from clusterkit.wire.field_checks import Mismatch, shown, unadorned
 
 Convert = Callable[[Any], Any]
@@ -42,21 +42,21 @@ class ValueCodec(Codec):
     packs = True
 
     def __init__(self, kind: type, tag: str, pack: Convert, unpack: Convert) -> None:
-        self._kind = kind
+        self.kind = kind
         self.tag = tag
         self._pack = pack
         self._unpack = unpack
 
     def pack(self, value: Any) -> Any:
         """Turn an object into its tagged plain value."""
-        if not isinstance(value, self._kind):
-            return value
+        if not isinstance(value, self.kind):
+            return unless_redefined(value, self.kind)
         try:
             return Tagged(self.tag, self._pack(value))
         except Mismatch:
             raise
         except Exception as error:
-            raise Mismatch(f"this {self._kind.__qualname__} cannot be sent: {summary(error)}") from error
+            raise Mismatch(f"this {self.kind.__qualname__} cannot be sent: {summary(error)}") from error
 
     def unpack(self, value: Any) -> Any:
         """Turn the plain value back into the object."""
@@ -68,7 +68,7 @@ class ValueCodec(Codec):
         except Mismatch:
             raise
         except Exception as error:
-            raise Mismatch(f"not a valid {self._kind.__qualname__}: {summary(error)}") from error
+            raise Mismatch(f"not a valid {self.kind.__qualname__}: {summary(error)}") from error
 
     def matches(self, value: Any) -> bool:
         """Return whether the value has this tag."""
@@ -118,7 +118,8 @@ class EnumCodec(Codec):
     unpacks = True
 
     def __init__(self, kind: type[Enum], plain: type) -> None:
-        self._plain = plain
+        self.kind = kind
+        self.plain = plain
         self._members = {unadorned(member, plain): member for member in kind}
 
     def unpack(self, value: Any) -> Any:
@@ -127,7 +128,7 @@ class EnumCodec(Codec):
 
     def matches(self, value: Any) -> bool:
         """Return whether a member has this value."""
-        return type(value) is self._plain and value in self._members
+        return type(value) is self.plain and value in self._members
 
 
 class FlagCodec(Codec):
@@ -136,18 +137,18 @@ class FlagCodec(Codec):
     unpacks = True
 
     def __init__(self, kind: type[Flag]) -> None:
-        self._kind = kind
+        self.kind = kind
 
     def unpack(self, value: Any) -> Any:
         """Turn a number into flags. A number that is invalid for the class stays a number."""
-        return self._kind(value) if self.matches(value) else super().unpack(value)
+        return self.kind(value) if self.matches(value) else super().unpack(value)
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a number that is valid for the class."""
         if type(value) is not int:
             return False
         try:
-            self._kind(value)
+            self.kind(value)
         except ValueError:
             return False
         return True
@@ -169,6 +170,21 @@ def _value_of(member: Any) -> Any:
 def home_of(kind: type) -> str:
     """Return the name by which a class is sent."""
     return f"{shared_name(kind.__module__)}.{kind.__qualname__}"
+
+
+def unless_redefined(value: Any, kind: type) -> Any:
+    """Return a value of another class than ``kind``. Raises `Mismatch` if that is another definition of ``kind``."""
+    own = type(value)
+    if own.__name__ == kind.__name__ and home_of(own) == home_of(kind) and not _is_sent_anyway(value):
+        raise Mismatch(
+            f"{home_of(kind)} was redefined, and this object and the annotation belong to different definitions:"
+            " run the code with that annotation again, or reload its module, and create the object again"
+        )
+    return value
+
+
+def _is_sent_anyway(value: Any) -> bool:
+    return isinstance(value, (*SCALARS, dict, list, tuple)) or MESSAGE_MARK in vars(type(value))
 
 
 def _find_member(kind: type[Enum], name: Any) -> Enum:
@@ -194,7 +210,7 @@ class ArrayCodec(ValueCodec):
 
     def unpack(self, value: Any) -> Any:
         """Build the array or the number."""
-        return self._kind(value) if self._is_float and type(value) is float else super().unpack(value)
+        return self.kind(value) if self._is_float and type(value) is float else super().unpack(value)
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is an array, or a float for a float64."""

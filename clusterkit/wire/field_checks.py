@@ -69,7 +69,7 @@ def shown(text: str) -> str:
     return repr(text if len(text) <= _MAX_SHOWN else f"{text[: _MAX_SHOWN - 1]}...")
 
 
-def compile_check(annotation: Any, is_message: Callable[[type], bool], depth_left: int = _MAX_DEPTH) -> Check:
+def compile_check(annotation: Any, is_message: Callable[[type], bool]) -> Check:
     """Return the check for an annotation; raises `TypeError` if values cannot be checked against it.
 
     ``is_message`` returns whether the objects of a class can be sent.
@@ -78,17 +78,25 @@ def compile_check(annotation: Any, is_message: Callable[[type], bool], depth_lef
     >>> check([1, None])
     (1, None)
     """
+    return _compile(annotation, is_message, _MAX_DEPTH, {})
+
+
+def _compile(annotation: Any, is_message: Callable[[type], bool], depth_left: int, aliases: dict[Any, Check]) -> Check:
     if not depth_left:
         raise TypeError("the annotation is nested too deep; does an alias contain itself?")
 
     def inner(part: Any) -> Check:
-        return compile_check(part, is_message, depth_left - 1)
+        return _compile(part, is_message, depth_left - 1, aliases)
 
+    if type(annotation).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
+        if annotation not in aliases:  # once, however many paths lead to it
+            aliases[annotation] = inner(annotation.__value__)
+        return aliases[annotation]
     if (wrapped := _wrapped(annotation)) is not annotation:
         return inner(wrapped)
     origin = get_origin(annotation)
     if origin in _BARE and not hasattr(annotation, "__args__"):  # List, Tuple, Dict of typing
-        return inner(_BARE[origin])
+        return inner(origin)
     if origin in _MAKERS:
         return _MAKERS[origin](get_args(annotation), inner)
     if annotation is None or isinstance(annotation, type):
@@ -97,15 +105,13 @@ def compile_check(annotation: Any, is_message: Callable[[type], bool], depth_lef
 
 
 def _wrapped(annotation: Any) -> Any:
-    """Unwrap Annotated, Final, a NewType or a named alias. Any other annotation is returned unchanged."""
+    """Unwrap Annotated, Final or a NewType. Any other annotation is returned unchanged."""
     if get_origin(annotation) in {Annotated, Final}:
         return get_args(annotation)[0]
     if get_origin(annotation) is DottedVersionVectorSet:  # its values are not checked
         return DottedVersionVectorSet
     if isinstance(annotation, NewType):
         return annotation.__supertype__
-    if type(annotation).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
-        return annotation.__value__
     return annotation
 
 
@@ -130,7 +136,7 @@ def _class_check(kind: type, is_message: Callable[[type], bool], inner: Compile)
         return _anything
     if kind in _ADMITTED:
         return _plain_check(kind)
-    if kind in _BARE:
+    if kind in _BARE and not (kind is dict and is_message(kind)):  # in a message, a bare dict has str keys
         return inner(_BARE[kind])
     if issubclass(kind, Enum) and issubclass(kind, int | str) and not issubclass(kind, Flag):
         return _enum_check(kind)

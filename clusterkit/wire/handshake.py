@@ -10,7 +10,7 @@ is the number of bytes to read next, and ``next_deadline`` is the time for a `Ha
 Until a MAC has been verified, only fixed-size fields and ``len`` are read. Comparisons take constant time, and every
 accepted cookie is tried.
 
-See docs/reference/wire.md, "Handshake" and "State machines".
+See docs/contributing/wire.md, "Handshake" and "State machines".
 """
 
 import hmac

@@ -20,7 +20,7 @@ message. Fields that equal their default are sent, because two versions may have
 type parameters (``Page[int]``), because nothing on the wire says what the parameter was.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import make_dataclass
 from typing import Any, TypeVar, get_type_hints, overload
 
@@ -83,6 +83,11 @@ def find_type(name: str) -> "MessageType":
             f"unknown message type {shown(name)}; is its module imported, and its class marked with @message?"
         )
     return _types[name]
+
+
+def marked_types() -> Mapping[str, "MessageType"]:
+    """Return the marked classes by their names."""
+    return _types
 
 
 def type_of(value: object) -> "MessageType | None":

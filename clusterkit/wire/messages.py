@@ -30,7 +30,7 @@
 The headers of a CALL or CAST precede it as ``[7, 0, "clusterkit.headers " + JSON]``. Earlier releases take that for a
 CANCEL to an unknown actor, and ignore it.
 
-See docs/reference/wire.md, "Messages".
+See docs/contributing/wire.md, "Messages".
 """
 
 import json

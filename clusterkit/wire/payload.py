@@ -33,7 +33,7 @@ from clusterkit.wire.payload_checks import (
     SEQUENCES,
     STR_ONLY,
     blame,
-    check_value,
+    check_payload,
     is_plain,
     misfit,
     unsupported,
@@ -175,11 +175,11 @@ def _is_flat(value: Any) -> bool:
 def convert(value: Any, root: str, codec: LazyCodec | None) -> Any:
     """Convert and check a value by its annotations. Scalars and flat sequences of them are never converted."""
     if codec is None or type(value) is bytes or _is_flat(value):
-        check_value(value, root, 1)
+        check_payload(value, root, codec)
         return value
     if not codec.packs:
         try:
-            check_value(value, root, 1)
+            check_payload(value, root, None)
         except UnsupportedPayload:  # for example a numpy number where the annotation says int
             pass
         else:
@@ -190,7 +190,7 @@ def convert(value: Any, root: str, codec: LazyCodec | None) -> Any:
         raise misfit(error, root) from error
     except RecursionError:  # an object contains itself
         raise unsupported(f"{root}: nested deeper than {MAX_DEPTH}", root) from None
-    check_value(value, root, 1)
+    check_payload(value, root, codec)
     return value
 
 
@@ -229,8 +229,31 @@ def _refuse(tagged: Tagged) -> Any:
     raise Mismatch(f"got a value of type {shown(tagged.tag)}, which no annotation names")
 
 
-def _keep(tagged: Tagged) -> Tagged:
-    return tagged
+class _Keeper:
+    """Leaves tagged values for a codec."""
+
+    __slots__ = ("has_tags", "is_argument")
+
+    def __init__(self, *, is_argument: bool) -> None:
+        self.has_tags = False
+        self.is_argument = is_argument
+
+    def __call__(self, tagged: Tagged) -> Tagged:
+        self.has_tags, tagged.is_argument = True, self.is_argument
+        return tagged
+
+
+class _Refuser(_Keeper):
+    """For the fields of a message that have no tagged values themselves, but may hold messages that do."""
+
+    __slots__ = ()
+
+    def __call__(self, tagged: Tagged) -> Any:
+        return _refuse(tagged)
+
+
+_IN_ARGUMENTS = _Keeper(is_argument=True), _Refuser(is_argument=True)
+_ELSEWHERE = _Keeper(is_argument=False), _Refuser(is_argument=False)
 
 
 def _plain(tagged: Tagged) -> Any:
@@ -262,31 +285,21 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
 
 
 def _converted(value: Any, root: str, codec: LazyCodec | None, *, is_flat: bool) -> Any:
-    tags: list[str] = []
+    opener = None
     if not is_flat:
+        opener = None if codec is None or codec.is_untyped else _Keeper(is_argument=not codec.is_result)
         try:
-            value = _open(value, MAX_DEPTH, _refuse if codec is None else _opener(codec, tags))
+            value = _open(value, MAX_DEPTH, opener or (_refuse if codec is None else _plain))
         except PayloadError as error:
             error.put_under(root)
             raise
-    if codec is None or not (tags or codec.unpacks):
+    if codec is None or not ((opener and opener.has_tags) or codec.unpacks):
         return value
     try:
         return codec.inner.unpack(value)
     except Mismatch as error:
-        raise PayloadError(error.reason, root + error.path) from error
-
-
-def _opener(codec: LazyCodec, tags: list[str]) -> Open:
-    """Return the handler for tagged values. It makes them plain if untyped, and otherwise lists them in ``tags``."""
-    if codec.is_untyped:
-        return _plain
-
-    def keep(tagged: Tagged) -> Tagged:
-        tags.append(tagged.tag)
-        return tagged
-
-    return keep
+        why = codec.explain(root + error.path)
+        raise PayloadError(f"{error.reason}: {why}" if why else error.reason, root + error.path) from error
 
 
 def decode_without_messages(data: bytes) -> Any:
@@ -331,7 +344,7 @@ def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
             _open_parts(value, value.items(), depth_left - 1, open_tagged)
     elif kind is _Packed:
         if value.code == MESSAGE_EXT:
-            return _build(value, depth_left - 1)
+            return _build(value, depth_left - 1, open_tagged)
         return _build_tagged(_unpack_inside(value), depth_left - 1, open_tagged)
     elif kind is _Content:
         return _build_tagged(value.value, depth_left - 1, open_tagged)
@@ -349,14 +362,15 @@ def _open_parts(value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, o
         raise
 
 
-def _build(packed: _Packed, depth_left: int) -> Any:
+def _build(packed: _Packed, depth_left: int, outer: Open) -> Any:
     """Build a message, whose fields may have ``depth_left`` levels."""
     name, fields = _unpack_message(packed)
+    keep, refuse = _IN_ARGUMENTS if getattr(outer, "is_argument", False) else _ELSEWHERE
     try:
         kind = find_type(name)
         kind.sift(fields)
         for field, value in fields.items():
-            fields[field] = _open_field(field, value, depth_left, _keep if field in kind.typed else _refuse)
+            fields[field] = _open_field(field, value, depth_left, keep if field in kind.typed else refuse)
         return kind.build(kind.untagged(fields))
     except Mismatch as error:
         raise PayloadError(error.reason, error.path) from error

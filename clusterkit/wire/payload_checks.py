@@ -1,5 +1,6 @@
 """The sender's checks of a payload. They reject whatever the receiver would, with the path of the wrong part."""
 
+from collections.abc import Awaitable
 from datetime import UTC, datetime
 from typing import Any
 
@@ -7,9 +8,11 @@ import msgpack
 
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.codec import Tagged
+from clusterkit.wire.dataclass_fields import is_init_var
 from clusterkit.wire.field_checks import Mismatch
 from clusterkit.wire.message_types import MessageType, type_of
 from clusterkit.wire.segments import NARROW
+from clusterkit.wire.signatures import LazyCodec
 
 MAX_DEPTH = 64
 MAX_WIDTH = 65_536
@@ -20,7 +23,7 @@ _LEAVES = (str, bytes, bytearray, memoryview, int, float)
 
 
 def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
-    """Return whether a value is only valid lists, tuples and dicts of scalars. Like `check_value`, but builds no paths.
+    """Return whether a value is only valid lists, tuples and dicts of scalars. Like `_check_value`, but builds no paths.
 
     Also returns False if a narrow container holds `bytes` longer than ``limit``.
     """
@@ -40,8 +43,26 @@ def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
     return True
 
 
-def check_value(value: Any, path: str, depth: int) -> None:
-    """Raise `UnsupportedPayload` for a value that the receiver would refuse. Flat containers are checked at C speed."""
+class _NeedsTypeError(Exception):
+    """A value could be sent only if its type were known. ``advice`` holds anywhere, and ``with_types`` where annotations count."""
+
+    def __init__(self, path: str, problem: str, advice: str, with_types: str) -> None:
+        self.path, self.problem, self.advice, self.with_types = path, problem, advice, with_types
+
+
+def check_payload(value: Any, root: str, codec: LazyCodec | None) -> None:
+    """Raise `UnsupportedPayload` for a value that the receiver would refuse, with advice that fits its ``codec``."""
+    try:
+        _check_value(value, root, 1)
+    except _NeedsTypeError as error:
+        advice = error.advice
+        if codec is not None and codec.follows_annotations:
+            advice = f": {why}" if (why := codec.explain(error.path)) else advice + error.with_types
+        raise unsupported(f"{error.path}: {error.problem}{advice}", error.path) from None
+
+
+def _check_value(value: Any, path: str, depth: int) -> None:
+    """Check a part of a payload for `check_payload`. Flat containers are checked at C speed."""
     if type(value) in SCALARS:
         return
     if isinstance(value, dict):
@@ -50,7 +71,7 @@ def check_value(value: Any, path: str, depth: int) -> None:
         _check_width(value, path, depth)
         if not SCALARS.issuperset(map(type, value)):
             for index, item in enumerate(value):
-                check_value(item, f"{path}[{index}]", depth + 1)
+                _check_value(item, f"{path}[{index}]", depth + 1)
     elif isinstance(value, datetime):
         _check_datetime(value, path)
     elif type(value) is Tagged:
@@ -66,14 +87,16 @@ def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
     if not STR_ONLY.issuperset(map(type, value)):
         for key in value:
             if not isinstance(key, str):
-                raise unsupported(
-                    f"{path}: the key {key!r} is of type {type(key).__name__}; keys must be str,"
-                    " unless the handler's annotation names their type, for example dict[int, str]",
+                raise _NeedsTypeError(
                     path,
+                    f"the key {key!r} is of type {type(key).__name__}",
+                    "; keys must be str",
+                    ", unless the annotation names their type, for example dict[int, str]",
                 )
     if not SCALARS.issuperset(map(type, value.values())):
         for key, item in value.items():
-            check_value(item, f"{path}[{key!r}]", depth + 1)
+            if type(item) not in SCALARS:
+                _check_value(item, f"{path}[{key!r}]", depth + 1)
 
 
 def _check_tagged(value: Tagged, path: str, depth: int) -> None:
@@ -82,21 +105,22 @@ def _check_tagged(value: Tagged, path: str, depth: int) -> None:
         keys, values = value.value
         _check_width(keys, path, depth + 2)
         for key, item in zip(keys, values, strict=True):
-            check_value(key, f"{path}: the key {key!r}", depth + 3)
-            check_value(item, f"{path}[{key!r}]", depth + 3)
+            _check_value(key, f"{path}: the key {key!r}", depth + 3)
+            _check_value(item, f"{path}[{key!r}]", depth + 3)
     elif type(value.value) is dict:  # of an object: its fields
         _check_width(value.value, path, depth + 1)
         for name, item in value.value.items():
-            check_value(item, f"{path}.{name}", depth + 2)
-    else:
-        check_value(value.value, path, depth + 1)
+            if type(item) not in SCALARS:
+                _check_value(item, f"{path}.{name}", depth + 2)
+    elif type(value.value) not in SCALARS:
+        _check_value(value.value, path, depth + 1)
 
 
 def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
     _check_width((), path, depth)
     fields, unconverted = _read(value, kind, path)
     for name, field in fields.items():
-        check_value(field, f"{path}.{name}", depth + 1)
+        _check_value(field, f"{path}.{name}", depth + 1)
     try:
         kind.check(unconverted)
     except Mismatch as error:
@@ -122,16 +146,23 @@ def _check_leaf(value: Any, path: str) -> None:
         raise unsupported(f"{path}: the memoryview is not contiguous; send bytes(view)", path)
     if not isinstance(value, _LEAVES):
         name = f"{type(value).__module__}.{type(value).__qualname__}"
-        raise unsupported(
-            f"{path}: {name} cannot be sent here: convert it to plain values, mark the class with @message,"
-            " or annotate the handler with exactly this type (and add it with register_type if necessary)",
+        if isinstance(value, Awaitable):
+            raise unsupported(f"{path}: {name} cannot be sent: is an `await` missing?", path)
+        for field in filter(is_init_var, getattr(type(value), "__dataclass_fields__", {}).values()):
+            problem = f"{name} cannot be sent, because its objects do not keep the InitVar {field.name}"
+            remedy = "make that an ordinary field, or add the class with register_type, and name it in the annotation"
+            raise unsupported(f"{path}: {problem}: {remedy}", path)
+        raise _NeedsTypeError(
             path,
+            f"{name} cannot be sent here",
+            ": convert it to plain values, or mark the class with @message if it is your own",
+            ", or name exactly this type in the annotation (and add it with register_type if necessary)",
         )
 
 
 def _check_datetime(value: datetime, path: str) -> None:
     if value.tzinfo is None:
-        raise unsupported(f"{path}: {value!r} has no time zone; add one, or annotate it as datetime", path)
+        raise _NeedsTypeError(path, f"{value!r} has no time zone", "; add one", ", or annotate it as datetime")
     try:
         value.astimezone(UTC)
     except Exception as error:  # a tzinfo may be a user's code

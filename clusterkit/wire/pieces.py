@@ -4,7 +4,7 @@ The envelope is the message with an empty bin in place of each payload. Because 
 withdrawn and reported like any other message. No handler can run before it is written.
 
 A receiver assembles one message per peer at a time, and reserves memory for a segment when its first piece arrives
-(docs/reference/wire.md, "Large messages").
+(docs/contributing/wire.md, "Large messages").
 """
 
 from collections.abc import Callable, Iterator, Sequence

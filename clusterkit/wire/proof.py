@@ -8,7 +8,7 @@
     AUTH_R  R->I  u16 len | 04 | version | status | boot u64 | lp(ring) | lp(name) | mac[32]
 
 ``boot`` is the sender's incarnation. Keys are derived from the cookie with HKDF (RFC 5869), and depend on both nonces
-and all earlier messages. See docs/reference/wire.md, "Handshake". `clusterkit.wire.handshake` defines the order of the
+and all earlier messages. See docs/contributing/wire.md, "Handshake". `clusterkit.wire.handshake` defines the order of the
 messages, and `clusterkit.wire.admission` the rules by which a listener accepts a caller.
 """
 
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from clusterkit.core.identity import NAME
+from clusterkit.core.redaction import SecretBytes, hides_variables
 from clusterkit.errors import ConfigError, ProtocolError
 from clusterkit.wire.cookies import MIN_COOKIE, Keys, forms
 
@@ -84,6 +85,7 @@ class RecordKeys:
 # -- keys ---------------------------------------------------------------------------
 
 
+@hides_variables
 def prepare_cookies(cookies: str | bytes | Sequence[str | bytes]) -> tuple[bytes, ...]:
     """Validate cookies and return their HKDF keys. A node dials with the first cookie and accepts all of them.
 
@@ -114,7 +116,7 @@ def _cookie_bytes(cookie: str | bytes) -> bytes:
 
 
 def _extract(cookie: bytes) -> bytes:
-    return hmac.digest(b"clusterkit/1 cookie", cookie, "sha256")
+    return SecretBytes(hmac.digest(b"clusterkit/1 cookie", cookie, "sha256"))
 
 
 def expand(key: bytes, label: bytes, transcript: bytes) -> tuple[bytes, bytes]:

@@ -8,7 +8,7 @@
 The tag is a MAC over the whole record and its sequence number, which is not sent. Each direction of each connection has
 its own key. So the tag is wrong if a record was lost, repeated, reordered, or reflected back to its sender.
 
-Rules (docs/reference/wire.md, "Records"): ``len`` is checked before more is read, and the tag before the payload is
+Rules (docs/contributing/wire.md, "Records"): ``len`` is checked before more is read, and the tag before the payload is
 parsed. Parts fill the payload exactly. After an error nothing more is read.
 
 The tag is HMAC-SHA-256. Keyed BLAKE2b is faster for small records, but slower for large ones on processors with SHA

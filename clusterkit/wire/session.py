@@ -6,7 +6,7 @@ new connection RESUME says which messages to resend. A message is either *queued
 withdrawn and no handler can have run) or *written* (the peer may have it).
 
 There is one queue per `Lane`, and they are emptied in that order. A full outbox accepts nothing more and evicts
-nothing. Only the elements of DATA are numbered. See docs/reference/wire.md, "Sessions".
+nothing. Only the elements of DATA are numbered. See docs/contributing/wire.md, "Sessions".
 
 Sessions have no maximum age, which would lose messages at an unpredictable moment. The limits on messages, bytes and
 sessions bound the memory instead. The receiver does not filter duplicates by number: counting already rules them out,

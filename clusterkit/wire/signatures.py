@@ -5,21 +5,29 @@ and the actor does the reverse. Codecs are built on first use, when all names in
 """
 
 import inspect
+import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
-from clusterkit.wire.annotations import codec_of, codecs_in, hints_of, names_in
+from clusterkit.wire.annotations import codec_of, codecs_in, hints_of, names_in, unresolved_in
 from clusterkit.wire.codec import PLAIN, Codec, all_parts
 from clusterkit.wire.codec_containers import ListCodec, OptionsCodec, TypedDictCodec
 
 
 class LazyCodec:
-    """The codec of a handler's arguments or result, made at first use."""
+    """The codec of a handler's arguments or result, made at first use.
 
-    __slots__ = ("_inner", "_make", "_packs", "is_plain", "is_result")
+    If it comes from a function, ``unresolved(path)`` describes the annotation of a value if that could not be resolved.
+    """
 
-    def __init__(self, make: Callable[[], Codec], *, is_result: bool = False) -> None:
+    __slots__ = ("_inner", "_make", "_packs", "_unresolved", "is_plain", "is_result")
+
+    def __init__(
+        self, make: Callable[[], Codec], *, is_result: bool = False, unresolved: Callable[[str], str] | None = None
+    ) -> None:
         self._make = make
+        self._unresolved = unresolved
         self._inner: Codec | None = None
         self._packs = False
         self.is_plain = False  # the codec is built and leaves plain values unchanged; every message reads this
@@ -50,18 +58,36 @@ class LazyCodec:
         """Whether this is a result without an annotation: tagged values arrive as plain ones."""
         return self.is_result and self.inner is PLAIN
 
+    @property
+    def follows_annotations(self) -> bool:
+        """Whether an annotation could give a type to its values. One cannot for a store, a topic or a call by name."""
+        return self._unresolved is not None or self.inner is not PLAIN
+
+    def explain(self, path: str) -> str:
+        """Return which annotation on the way to a value has no effect, and what to do; empty if there is none."""
+        found = "" if self._unresolved is None else self._unresolved(path)
+        fields = {*re.findall(r"\w+", path)[1:]}
+        for part in () if found else all_parts(self.inner):
+            if isinstance(kind := getattr(part, "kind", None), type):
+                unresolved = unresolved_in(kind, names_in(kind))
+                found = found or next((text for name, text in unresolved.items() if name in fields), "")
+        return found and (
+            f"{found} cannot be resolved, because it has a name that its module does not define at run time: import that"
+            " name outside `if TYPE_CHECKING:` and outside any function"
+        )
+
 
 class Signature:
     """The codecs of one handler: of positional arguments, of keyword arguments, and of the result."""
 
     __slots__ = ("_codecs", "_make", "arguments", "named", "result")
 
-    def __init__(self, make: Callable[[], "Codecs"]) -> None:
+    def __init__(self, make: Callable[[], "Codecs"], unresolved: Callable[[str], str] | None = None) -> None:
         self._make = make
         self._codecs: Codecs | None = None
-        self.arguments = LazyCodec(lambda: self._made()[0])
-        self.named = LazyCodec(lambda: self._made()[1])
-        self.result = LazyCodec(lambda: self._made()[2], is_result=True)
+        self.arguments = LazyCodec(lambda: self._made()[0], unresolved=unresolved)
+        self.named = LazyCodec(lambda: self._made()[1], unresolved=unresolved)
+        self.result = LazyCodec(lambda: self._made()[2], is_result=True, unresolved=unresolved)
 
     def _made(self) -> "Codecs":
         if self._codecs is None:
@@ -99,12 +125,14 @@ class ArgumentsCodec(ListCodec):
 
 def signature_of(function: Any) -> Signature:
     """Return the signature of a function, without regard to its class."""
-    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of)))
+    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of)), partial(_unresolved, function, {}, 1))
 
 
 def function_signature(function: Any) -> Signature:
     """Return the signature of a plain function, which has no ``self``."""
-    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of), first=0))
+    return Signature(
+        lambda: _arrange(function, _codecs(function, {}, codec_of), first=0), partial(_unresolved, function, {}, 0)
+    )
 
 
 def method_signature(cls: type, attribute: str) -> Signature:
@@ -113,12 +141,37 @@ def method_signature(cls: type, attribute: str) -> Signature:
     def make() -> Codecs:
         codecs: dict[str, Codec] = {}
         known = codecs_in(cls)
-        for base in reversed(cls.__mro__):
-            if (function := vars(base).get(attribute)) is not None:
-                codecs |= _codecs(function, names_in(base), known.get(base, codec_of))
+        for base, function in reversed(_versions(cls, attribute)):
+            codecs |= _codecs(function, names_in(base), known.get(base, codec_of))
         return _arrange(getattr(cls, attribute), codecs)
 
-    return Signature(make)
+    def unresolved(path: str) -> str:
+        versions = ((function, names_in(base)) for base, function in _versions(cls, attribute))
+        return next(filter(None, (_unresolved(*version, 1, path) for version in versions)), "")
+
+    return Signature(make, unresolved)
+
+
+def _versions(cls: type, attribute: str) -> list[tuple[type, Any]]:
+    """Return a method and those that it overrides, with their classes. Other attributes of that name are left out."""
+    found = ((base, vars(base)[attribute]) for base in cls.__mro__ if attribute in vars(base))
+    return [(base, function) for base, function in found if hasattr(inspect.unwrap(function), "__code__")]
+
+
+def _unresolved(function: Any, names: dict[str, Any], first: int, path: str) -> str:
+    """Describe the annotation for a path such as ``args[0].id``, if it could not be resolved."""
+    code = inspect.unwrap(function).__code__
+    parameters, end = code.co_varnames, code.co_argcount + code.co_kwonlyargcount
+    has_rest, name = bool(code.co_flags & inspect.CO_VARARGS), "return"
+    if match := re.match(r"args\[(\d+)", path):
+        index = first + int(match[1])
+        name = parameters[index] if index < code.co_argcount else parameters[end] if has_rest else ""
+    elif match := re.match(r"kwargs\['(\w+)", path):
+        options = parameters[end + has_rest] if code.co_flags & inspect.CO_VARKEYWORDS else ""
+        name = match[1] if match[1] in parameters[:end] else options
+    elif path.startswith(("args", "kwargs")):
+        return ""
+    return unresolved_in(function, names | _names_of(function)).get(name, "")
 
 
 def _codecs(function: Any, names: dict[str, Any], codec: Callable[[Any], Codec]) -> dict[str, Codec]:

@@ -1,6 +1,6 @@
 """A process that runs `Membership` on a message-level network, standing in for a node without real links.
 
-It proves its name and boot at each contact and admits callers as docs/reference/wire.md specifies. It dials seeds until
+It proves its name and boot at each contact and admits callers as docs/contributing/wire.md specifies. It dials seeds until
 one accepts it, keeps the contacts that the ring asks for, takes a new boot when the ring requires it, and stops. Its
 host in the network is named after its address.
 """

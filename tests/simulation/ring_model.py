@@ -16,7 +16,7 @@ violations, as sentences that begin with:
 - ``rest``: after one exchange between each pair all states are equal, and each running member is listed with its own
   boot and address and is not accused.
 
-There is one exception, which the record tracks exactly: an event that a retirement (rule R9 of docs/reference/wire.md)
+There is one exception, which the record tracks exactly: an event that a retirement (rule R9 of docs/contributing/wire.md)
 covers, although its writer did not know the event, may be present or absent.
 """
 

@@ -55,7 +55,9 @@ MISTAKES = (
 class Installer:
     """The run for one seed. ``kind`` is "disk" or "memory", and ``expected`` is `Config.expected_machines` or 0."""
 
-    def __init__(self, root: Path, kind: str | None = None, expected: int | None = None, mistakes=MISTAKES) -> None:
+    def __init__(
+        self, root: Path, kind: str | None = None, expected: int | None = None, mistakes=MISTAKES, voters=()
+    ) -> None:
         self.chance = chance = rng("operator")
         self.kind = kind or chance.choice(("disk", "disk", "memory"))
         self.expected = chance.choice((0, 3)) if expected is None else expected
@@ -66,6 +68,7 @@ class Installer:
             watchdog=None,
             auto_remove_after=chance.choice((None, AUTO_REMOVE)),
             expected_machines=self.expected or None,
+            voters=voters,
         )
         self.removes_automatically = config.auto_remove_after is not None
         self.sim = Machines(root if self.kind == "disk" else None, config, chance.choice((0.0005, 0.005, 0.02)))
@@ -231,7 +234,7 @@ class Installer:
     async def _write_everywhere(self) -> bool:
         """Let each member write to each key. A write may conflict with a client's, or still wait for a dead member."""
         for machine, key in product(self.members, KEYS):
-            for _ in range(ATTEMPTS):
+            for _ in range(ATTEMPTS * max(1, len(self.members) // 3)):  # each member's client competes
                 if await self.sim.run(machine, self.sim.ledger.add(machine, self.sim[machine].store("carts"), key)):
                     break
             else:

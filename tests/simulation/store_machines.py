@@ -8,7 +8,7 @@ import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
@@ -35,6 +35,7 @@ class Settings:
     ring: str = RING
     cookie: str = COOKIE
     has_client: bool = True
+    leave_on_close: bool = True
 
 
 class Machines(SimCluster):
@@ -45,13 +46,14 @@ class Machines(SimCluster):
 
     def __init__(self, root: Path | None, config: Config, latency: float) -> None:
         super().__init__((), config=config, conditions=Conditions(latency, latency))
+        self._config = config  # with its voters, for which `SimCluster` has a substitute
         self.root = root
         self.ledger = Ledger()
         self.settings: dict[str, Settings] = {}
         self.errors: dict[str, ClusterError] = {}
         """Why the latest process on a machine could not open its node, or could not join."""
         self.losses: list[StoreDataLoss] = []
-        self._staying: set[str] = set()  # the machines whose nodes close without leaving the ring
+        self._leaves: dict[str, bool | None] = {}  # the argument with which the node of a machine is closed
         self._files: defaultdict[Machine | None, list[StateFile | Database]] = defaultdict(list)
 
     def is_running(self, machine: str) -> bool:
@@ -69,13 +71,15 @@ class Machines(SimCluster):
             self.errors[machine] = error
 
     async def end(self, machine: str, how: str) -> None:
-        """End a process, if there is one. ``how`` is "leave", "close", "kill" or "crash"."""
+        """End a process, if there is one. ``how`` is "leave", "close", "kill" or "crash".
+
+        It may also be "signal", which closes the node as its `Config.leave_on_close` says.
+        """
         if not self.is_running(machine):
             return
-        if how in ("leave", "close"):
-            self._staying.update([machine] if how == "close" else [])
+        if how in ("leave", "close", "signal"):
+            self._leaves[machine] = None if how == "signal" else how == "leave"
             await self.stop(machine)
-            self._staying.discard(machine)
             return
         files = self._files.pop(self._lives[machine].machine, [])
         self.crash(machine, reset=how == "kill")
@@ -87,7 +91,7 @@ class Machines(SimCluster):
         node = Node(
             f"{settings.name}@{self.address(machine)}",
             cookie=settings.cookie,
-            config=self._config,
+            config=replace(self._config, leave_on_close=settings.leave_on_close),
             network=life.network,
             state_dir=self.root and self.root / machine,
             environ={},
@@ -102,7 +106,7 @@ class Machines(SimCluster):
             await life.leaving.wait()
             for task in tasks:
                 task.cancel()
-            await node.aclose(leave=machine not in self._staying)
+            await node.aclose(leave=self._leaves.pop(machine, True))
 
     async def _join(self, machine: str, node: Node, settings: Settings) -> None:
         alone = rng(f"join {machine}").random() < 0.8
@@ -142,6 +146,13 @@ class Machines(SimCluster):
         """Remove the directory of a machine, or a copy of one."""
         if self.root is not None and (self.root / directory).exists():
             shutil.rmtree(self.root / directory)
+
+    def restore(self, source: str, target: str, pattern: str) -> None:
+        """Replace some files of a stopped machine by those of a copy."""
+        for path in (self.root / target).glob(pattern):
+            path.unlink()
+        for path in (self.root / source).glob(pattern):
+            shutil.copy2(path, self.root / target)
 
     def copy(self, source: str, target: str, pattern: str = "*") -> None:
         """Replace a directory by some files of another. For a running machine, this is an atomic snapshot."""

@@ -265,7 +265,8 @@ def unfinished(sim: SimCluster) -> Iterator[str]:
             continue
         leader = leading[0].leaders[part]
         wanted = leading[0].machine.context.wanted(part, leader.replica.sets)
-        if leader.replica.sets != (wanted,) or not all(map(leader.has_config, wanted)):
+        present = [voter for voter in wanted if not leading[0].view.is_away(voter)]
+        if leader.replica.sets != (wanted,) or not all(map(leader.has_config, present)):
             yield f"{part} has the voters {leader.replica.sets} and followers {[*leader.acknowledged]}, not {wanted}"
         if strays := [member.me for member in members if part in member.machine.duties and member.me not in wanted]:
             yield f"{part} has not released {strays}"

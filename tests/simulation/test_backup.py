@@ -110,7 +110,6 @@ async def check_restored(cluster, archive):
     assert RUNG == [("ada", "call back")]
 
 
-@pytest.mark.slow
 def test_everything_is_restored_in_another_cluster():
     archive = run(fill)
     run(lambda cluster: check_restored(cluster, archive))
@@ -132,7 +131,6 @@ def test_forgetting_a_job_keeps_the_tokens_of_its_name_high():
     run(scenario)
 
 
-@pytest.mark.slow
 def test_many_keys_are_exported_once_while_they_are_written(monkeypatch, tmp_path):
     monkeypatch.setattr(pages, "PAGE_KEYS", 20)
     monkeypatch.setattr(source, "_MAX_BYTES", 4_000)

@@ -142,7 +142,6 @@ async def test_actors_by_key_need_no_class_on_the_connected_member():
             shop.actors(Cart).owner("ada")
 
 
-@pytest.mark.slow
 async def test_more_requests_and_larger_replies_than_fit_at_once_wait():
     async with shop_with_client("a") as (sim, shop):
         await sim["a"].start(Till(), name="till")
@@ -320,7 +319,6 @@ async def test_a_client_that_is_cut_off_loses_its_lock_before_another_gets_it():
         assert order == ["lost", "next"]
 
 
-@pytest.mark.slow
 async def test_clients_hand_over_a_lock_without_waiting_for_the_next_poll():
     async with actor_ring(Cart) as sim:
 

@@ -138,7 +138,6 @@ async def test_a_partition_that_is_being_created_is_not_shown_as_unavailable():
         await writing
 
 
-@pytest.mark.slow
 async def test_the_charts_follow_calls_and_errors_through_a_restart():
     async with SimCluster(3, app=main) as sim, tab_on(NodeConnection(sim["a"])) as tab:
         carts = sim["a"].actors(Cart)

@@ -2,12 +2,13 @@
 
 import asyncio
 from contextlib import AsyncExitStack
-from itertools import permutations
+from itertools import cycle, permutations
 
 import pytest
 
 from clusterkit import AuthFailed, Config, Node, NoQuorum
 from clusterkit.testing import Conditions, World, simulate
+from clusterkit.transport.links import Links
 from tests.support.nodes import COOKIE, eventually
 
 
@@ -104,7 +105,6 @@ def test_a_node_that_is_no_seed_waits_although_its_seeds_refuse():
     run(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("answer", "cause"), [([], "no seeds"), (OSError("registry is down"), "registry is down")])
 def test_empty_or_failing_discovery_is_asked_again(answer, cause):
     answers = [answer]
@@ -210,11 +210,154 @@ def test_expected_machines_applies_only_to_the_creation_of_the_store():
     run(story)
 
 
-def test_expecting_one_machine_forces_a_first_start():
+def test_expecting_one_machine_forces_a_first_start(caplog):
     async def story(machines):
         machines.world.partition(["a"], ["b", "c"])
         node = await machines.start("a", "bc", expected_machines=1)
         assert await node.store("starts").increment("all") == 1
+        [warning] = [message for message in caplog.messages if "expected_machines" in message]
+        assert machines.address("b") in warning
+
+    run(story)
+
+
+def test_expecting_one_machine_is_no_cause_for_a_warning_if_the_seeds_agree(caplog):
+    async def story(machines):
+        node = await machines.start("a", "abc", expected_machines=1)
+        assert await node.store("starts").increment("all") == 1
+        assert "expected_machines" not in caplog.text
+
+    run(story)
+
+
+def test_added_machines_wait_for_stopped_seeds_if_more_machines_are_expected():
+    async def story(machines):
+        added = [await machines.start(name, "abcdef", expected_machines=4) for name in "def"]
+        await assert_waits(added[0], "3 of the 4")
+
+    run(story)
+
+
+@pytest.mark.parametrize(("seeds", "is_doubtful"), [("abcdef", True), ("bcdef", False)])
+def test_expected_machines_that_are_no_majority_of_the_seeds_create_the_store_with_a_warning(
+    seeds, is_doubtful, caplog
+):
+    async def story(machines):
+        nodes = [await machines.start(name, seeds, expected_machines=3) for name in "def"]
+        assert await nodes[0].store("starts").increment("all") == 1
+        assert ("raise expected_machines" in caplog.text) == is_doubtful
+
+    run(story)
+
+
+def test_added_machines_behind_a_firewall_wait_although_they_are_as_many_as_expected():
+    async def story(machines):
+        await machines.shop()
+        machines.world.partition([*"abc"], [*"def"])
+        added = [await machines.start(name, "abcdef", expected_machines=3) for name in "def"]
+        await assert_waits(added[0], "clusterkit store create")
+        machines.world.heal()
+        await assert_has_stock(added[0])
+
+    run(story)
+
+
+@pytest.mark.parametrize("expected", [None, 1, 2])
+def test_added_machines_with_another_cookie_wait_although_they_are_a_majority_of_the_seeds(expected):
+    async def story(machines):
+        old = await machines.start("a", "a")
+        await old.store("stock").put("pears", 7)
+        added = [await machines.open(name, cookie="the cookie of staging", expected_machines=expected) for name in "bc"]
+        await asyncio.gather(*(node.ring.join("shop", machines.seeds("abc"), alone=True) for node in added))
+        await assert_waits(added[0], "refuse its cookie")
+        with pytest.raises(NoQuorum, match="refuse its cookie"):
+            await added[0].store.backend.create(1.0)
+        for node in added:
+            node.set_cookies(COOKIE)
+        await assert_has_stock(added[0])
+
+    run(story)
+
+
+def test_a_seed_that_appears_with_another_cookie_blocks_only_the_store():
+    async def story(machines):
+        node, _ = [await machines.start(name, "abc") for name in "ab"]
+        await asyncio.sleep(15)
+        stranger = await machines.start("c", "", cookie="the cookie of staging")
+        await asyncio.sleep(3)
+        assert node.ready
+        assert not node.ring.isolation
+        with pytest.raises(NoQuorum, match="refuse its cookie"):
+            await node.store("stock").put("pears", 7)
+        assert not node.ready
+        await stranger.aclose()
+        await eventually(lambda: node.ready, timeout=60)
+
+    run(story)
+
+
+@pytest.mark.parametrize("asked", [0, 1])
+@pytest.mark.parametrize("expected", [None, 2, 4])
+def test_an_operator_forces_only_one_first_start(expected, asked, caplog):
+    async def story(machines):
+        machines.world.partition(["a", "b"], ["c", "d"])
+        nodes = [await machines.start(name, "abcd", expected_machines=expected) for name in "ab"]
+        await assert_waits(nodes[asked], "clusterkit store create")
+        assert await nodes[asked].store.backend.create(4.0)
+        assert "an operator has asked" in caplog.text
+        await nodes[1 - asked].store("stock").put("pears", 7)
+        assert not await nodes[asked].store.backend.create(4.0)
+        late = await machines.start("c", "abcd", expected_machines=expected)
+        await assert_waits(late, "clusterkit store create")
+        machines.world.heal()
+        await assert_has_stock(late)
+
+    run(story)
+
+
+def balance(machines, monkeypatch, choose):
+    """Return an address that passes each connection to the machine that ``choose`` returns for the caller's name."""
+    dial = Links.dial
+
+    def balanced(links, host, port, *arguments):
+        return dial(links, machines.world.network(choose(links.me.name)).host if port == 80 else host, 7000, *arguments)
+
+    monkeypatch.setattr(Links, "dial", balanced)
+    return ["10.9.9.9:80"]
+
+
+def test_a_balanced_seed_that_leads_back_to_the_node_is_no_evidence_at_first(monkeypatch):
+    async def story(machines):
+        await machines.shop()
+        turns = iter("d" * 10)
+        await assert_has_stock(await machines.start("d", balance(machines, monkeypatch, lambda _: next(turns, "a"))))
+
+    run(story)
+
+
+def test_a_balanced_seed_that_also_leads_to_a_silent_machine_is_no_evidence(monkeypatch):
+    async def story(machines):
+        machines.world.partition(["a"], ["b"])
+        turns = cycle("aaab")
+        await assert_waits(await machines.start("a", balance(machines, monkeypatch, lambda _: next(turns))), "10.9.9.9")
+
+    run(story)
+
+
+def test_a_seed_that_leads_only_to_the_node_lets_it_start_and_is_still_dialled(monkeypatch):
+    async def story(machines):
+        targets = {name: name for name in "abc"}
+        seeds = balance(machines, monkeypatch, targets.get)
+        a = await machines.open("a")
+        await a.ring.join("shop", seeds)
+        await a.store("stock").put("pears", 7)
+        assert a.stats()["refused"] == 0
+        for other in "bc":  # even after it has led to a member
+            node = await machines.start(other, "")
+            targets["a"] = other
+            await asyncio.sleep(35)
+            assert other in a.ring
+            await assert_has_stock(node)
 
     run(story)
 
@@ -250,7 +393,6 @@ def test_a_ring_from_the_variables_may_be_joined_again_or_overridden():
     run(story)
 
 
-@pytest.mark.slow
 def test_a_cookie_that_is_corrected_later_lets_the_node_join():
     async def story(machines):
         await machines.shop()

@@ -9,7 +9,6 @@ from clusterkit.store import updates
 from clusterkit.testing import SimCluster
 
 
-@pytest.mark.slow
 @pytest.mark.simulation(seed=1)
 async def test_a_contended_limit_loses_no_slot_and_no_outcome(monkeypatch):
     @job(cluster_concurrency=6, rate_limit=(100, 1))

@@ -6,10 +6,12 @@ from contextlib import suppress
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.jobs import transitions
-from clusterkit.jobs.family import NEVER, Families
-from clusterkit.jobs.records import CANCELLED, RUNNING, JobRecord
-from clusterkit.jobs.table import JobTable
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.records import CANCELLED, RUNNING, JobRecord
+from clusterkit.jobs.storage import waking
+from clusterkit.jobs.storage.family import NEVER, Families
+from clusterkit.jobs.storage.table import JobTable
+from clusterkit.jobs.storage.waking import Waking
 from clusterkit.runtime import rng, wall_time
 from clusterkit.testing import SimCluster, simulate
 
@@ -85,16 +87,15 @@ async def test_no_wake_up_is_lost():
     assert await unwoken_parents() == []
 
 
-@pytest.mark.slow
 def test_the_checker_finds_a_parent_that_does_not_recheck_its_child(monkeypatch):
-    is_unfinished, seen = Families._is_unfinished, {}
+    is_unfinished, seen = Waking.is_unfinished, {}
 
     async def look_once(families, child):
         if (families, child) not in seen:
             seen[families, child] = await is_unfinished(families, child)
         return seen[families, child]
 
-    monkeypatch.setattr(Families, "_is_unfinished", look_once)
+    monkeypatch.setattr(Waking, "is_unfinished", look_once)
     assert any(simulate(unwoken_parents, seed=seed) for seed in range(5))
 
 
@@ -112,12 +113,11 @@ async def test_a_cancellation_that_is_interrupted_still_reaches_all_descendants(
         assert {(await table.read(job_id)).record.state for job_id in jobs} == {CANCELLED}
 
 
-@pytest.mark.slow
 @pytest.mark.simulation(seed=1)
 @pytest.mark.parametrize("order", [1, -1])
 async def test_children_that_end_one_by_one_are_not_listed_each_time(order, monkeypatch):
-    listings, children = [], Families.children
-    monkeypatch.setattr(Families, "children", lambda *args: listings.append(args) or children(*args))
+    listings, children = [], waking.children_of
+    monkeypatch.setattr(waking, "children_of", lambda *args: listings.append(args) or children(*args))
     async with SimCluster(1) as sim:
         table = JobTable(sim["a"].store("jobs"))
         ids, dispatchers = [f"p.g.{index:03}" for index in range(300)], [Families(table)]
@@ -128,4 +128,4 @@ async def test_children_that_end_one_by_one_are_not_listed_each_time(order, monk
             assert (await table.read("p")).record.due == NEVER
             await change_and_settle(table, dispatchers, child, succeed, 0)
         assert (await table.read("p")).record.due < NEVER
-        assert len(listings) < 20
+        assert 0 < len(listings) < 20

@@ -11,7 +11,7 @@ from enum import Enum
 import pytest
 
 from clusterkit import ConfigError, JobFailed, current_job, job
-from clusterkit.jobs.definition import job_type
+from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.runtime import now
 from clusterkit.store.client import pages
 from clusterkit.store.client.feed import Feed
@@ -86,7 +86,7 @@ async def test_a_paused_name_waits_and_a_flood_starves_nobody():
 
     async with SimCluster(2) as sim:
         jobs = sim["a"].jobs
-        sim["b"].jobs.work(flood, urgent, concurrency=1)
+        sim["b"].jobs.work(flood, urgent, concurrency=1, order="turns")
         assert (await jobs.pause(flood), await jobs.pause("flood")) == (True, False)
         handles = await jobs.enqueue_many(flood, [()] * 20)
         await (await jobs.enqueue(urgent)).result()

@@ -7,11 +7,11 @@ import logging
 
 import pytest
 
-from clusterkit.jobs import transitions
-from clusterkit.jobs.backlog import Backlog
-from clusterkit.jobs.family import Families
-from clusterkit.jobs.lease import ClusterLimit
-from clusterkit.jobs.step_store import StepStore
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.storage.family import Families
+from clusterkit.jobs.working.lease import ClusterLimit
+from clusterkit.jobs.working.step_store import StepStore
 from clusterkit.testing import simulate
 from tests.simulation.job_operator import JobOperator, a_day_with_jobs
 from tests.support.marks import long
@@ -58,8 +58,8 @@ def stored_steps_are_not_found(monkeypatch):
     find = StepStore.find
 
     async def forget(store, name):
-        step = await find(store, name)
-        return None if name.endswith("charge") else step
+        step, is_stopping = await find(store, name)
+        return None if name.endswith("charge") else step, is_stopping
 
     monkeypatch.setattr(StepStore, "find", forget)
     return "ran again"

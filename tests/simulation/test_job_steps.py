@@ -14,7 +14,7 @@ from uuid import UUID, uuid4
 import pytest
 
 from clusterkit import ConfigError, JobCancelled, JobFailed, UnknownJob, UsageError, current_job, hooks, job
-from clusterkit.jobs.family import Families
+from clusterkit.jobs.storage.family import Families
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -234,7 +234,6 @@ async def test_waiting_cannot_be_swallowed_and_runs_no_step_in_finally(caught):
         assert events == [True, False, "cleaned"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["gather", "return_exceptions", "TaskGroup"])
 async def test_branches_wait_together_and_running_steps_finish_first(how):
     starts = Counter()
@@ -370,7 +369,6 @@ async def tree(depth: int) -> int:
     return 1
 
 
-@pytest.mark.slow
 async def test_cancelling_reaches_grandchildren_and_retry_brings_them_back():
     async with working(tree) as (jobs, _):
         handle = await jobs.enqueue(tree, 3)
@@ -399,7 +397,6 @@ async def test_cancelling_while_children_are_being_added():
         assert set(await states(jobs, nap)) == {"cancelled"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", ["done", "cancelled", "purged"])
 async def test_steps_and_children_end_with_their_job_and_a_reused_id_starts_empty(end):
     async with working(tree) as (jobs, sim):

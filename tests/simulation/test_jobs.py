@@ -13,7 +13,7 @@ from clusterkit import ClusterError, ConfigError, JobCancelled, JobFailed, Unkno
 from clusterkit.admin.health import job_problems
 from clusterkit.admin.jobs import answer_jobs, measure_jobs
 from clusterkit.cli.commands import jobs as command
-from clusterkit.jobs.records import JOB, JobRecord, load
+from clusterkit.jobs.model.records import JOB, JobRecord, load
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.testing.machine import here
@@ -100,7 +100,6 @@ async def test_failed_timed_out_and_cancelled_jobs_can_be_managed_by_admin_reque
         assert (await answer_jobs(node, "cancel", {}))["changed"] == 1
 
 
-@pytest.mark.slow
 @pytest.mark.half_long
 @pytest.mark.simulation(seeds=2)
 @pytest.mark.parametrize(("fault", "attempt"), [("kill", 2), ("pause", 2), ("stop", 1)])

@@ -39,7 +39,6 @@ class Queue:
         return ahead
 
 
-@pytest.mark.slow
 @simulation
 async def test_a_crash_uses_no_attempt_of_jobs_that_were_claimed_ahead():
     queue = Queue()

@@ -67,21 +67,18 @@ async def delays_after_a_crash(sim, victim, observer, listings, wait):
     return [await timers[key].read() - due for key in keys]
 
 
-@pytest.mark.slow
 async def test_one_member_lists_for_all_after_a_crash(listings):
     async with large_ring() as (sim, lister, victim, observer):
         assert max(await delays_after_a_crash(sim, victim, observer, listings, wait=10)) < 1
         assert listings in ([lister], [lister, lister])
 
 
-@pytest.mark.slow
 async def test_another_member_lists_when_the_lister_has_crashed(listings):
     async with large_ring() as (sim, lister, _, observer):
         assert max(await delays_after_a_crash(sim, lister, observer, listings, wait=10)) < 1
         assert len(set(listings)) == 1
 
 
-@pytest.mark.slow
 async def test_members_list_alone_if_the_lister_has_an_earlier_release(listings, monkeypatch):
     monkeypatch.delitem(ClassHolder.__handlers__, "keys_with_alarms")
     async with large_ring() as (sim, _, victim, observer):
@@ -89,7 +86,6 @@ async def test_members_list_alone_if_the_lister_has_an_earlier_release(listings,
         assert set(listings) == set(MEMBERS) - {victim}
 
 
-@pytest.mark.slow
 async def test_members_list_alone_if_the_lister_keeps_failing(listings, monkeypatch):
     async def fail(*_):
         raise NoQuorum("this member is cut off from the store")
@@ -117,7 +113,6 @@ async def test_a_listing_that_fails_does_not_count_as_empty(listings, monkeypatc
         assert await holder.proxy.keys_with_alarms(places) is None
 
 
-@pytest.mark.slow
 async def test_a_member_warns_once_if_it_cannot_list_for_a_minute(monkeypatch, caplog):
     def fail(_):
         raise NoQuorum("this member is cut off from the store")
@@ -135,7 +130,6 @@ async def test_a_member_warns_once_if_it_cannot_list_for_a_minute(monkeypatch, c
         assert [record.levelname for record in warnings()] == ["WARNING"] * 2
 
 
-@pytest.mark.slow
 async def test_a_request_is_not_answered_from_a_listing_that_began_before_it(listings, monkeypatch):
     keys_with_alarms = SnapshotStore.keys_with_alarms
 

@@ -63,7 +63,6 @@ async def test_alarms_wake_an_actor_that_has_ended() -> None:
         assert await stored(sim, "alarms") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "leave"])
 async def test_a_repeating_alarm_follows_its_key_there_and_back(how: str) -> None:
     async with actor_ring(Sleeper, "abcd", idle_timeout=1) as sim:

@@ -110,7 +110,6 @@ async def test_no_answered_change_is_lost() -> None:
     assert len(ledger.answered) > 2 * len(ledger.errors)
 
 
-@pytest.mark.slow
 @pytest.mark.half_long
 @pytest.mark.simulation(seeds=2)
 async def test_joining_members_cause_no_caller_errors() -> None:
@@ -135,7 +134,6 @@ def is_found(word: str, faults: Sequence[str]) -> bool:
     return any(violation.startswith(word) for violations in runs for violation in violations)
 
 
-@pytest.mark.slow
 def test_the_checker_finds_replies_that_leave_before_the_save(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Activation, "commit", lambda self: [self.state.save()])
     monkeypatch.setattr(KeyHandover, "wait_for", lambda *_: asyncio.sleep(0))
@@ -157,7 +155,6 @@ def test_version_checks_alone_prevent_lost_changes_when_a_key_runs_twice(monkeyp
     assert is_found("lost", ["join", "join"])
 
 
-@pytest.mark.slow
 def test_the_checker_finds_reordered_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Route, "wait", lambda *_: asyncio.sleep(0))
     assert is_found("out of order", ["join", "join"])

@@ -87,7 +87,6 @@ async def test_a_confirmation_from_an_earlier_epoch_is_not_used(monkeypatch):
         assert await carts[key].add("pear") == 1
 
 
-@pytest.mark.slow
 async def test_no_handler_runs_if_the_sender_and_the_owner_are_no_quorum():
     async with actor_ring(Cart, "abcde") as sim:
         carts, key = await granted(sim, "a")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from clusterkit import ClusterError, ConfigError, GenServer, NoQuorum, NotSaved, UsageError, call, job
-from clusterkit.jobs.table import JobTable
+from clusterkit.jobs.storage.table import JobTable
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster, isolated
 from tests.support.carts import key_owned_by
@@ -88,7 +88,6 @@ async def test_mistakes_are_raised_in_the_handler():
             await sim["a"].actors(Order)["x"].pay()
 
 
-@pytest.mark.slow
 @simulation
 @pytest.mark.parametrize("then", ["", "delete"])
 async def test_a_request_outlives_an_outage_and_its_member(then, monkeypatch):

@@ -49,7 +49,6 @@ async def test_a_moving_actor_can_call_another_one_that_moves_too() -> None:
         assert await giving == 2
 
 
-@pytest.mark.slow
 async def test_casts_and_calls_keep_their_order_through_a_rolling_restart() -> None:
     async def restart() -> None:
         for name in "abc":
@@ -77,7 +76,6 @@ async def test_a_call_sent_to_the_wrong_owner_is_redirected(monkeypatch: pytest.
         assert await carts[key].where() == "b"
 
 
-@pytest.mark.slow
 async def test_a_key_answers_at_once_after_each_of_its_members_was_killed_and_replaced() -> None:
     async with actor_ring(Cart, "abcz") as sim:
         carts = sim["z"].actors(Cart)

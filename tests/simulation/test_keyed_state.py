@@ -371,10 +371,13 @@ async def test_a_killed_actor_begins_no_further_write() -> None:
 
 
 async def test_a_field_that_loses_its_type_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    class Visits(Counter[str]):
+        pass
+
     class Counting(Cart):
         def __init__(self) -> None:
-            self.visits = Counter[str]()
+            self.visits = Visits()
 
     async with actor_ring(Counting, "a") as sim:
         assert await sim["a"].actors(Counting)["ada"].add("pear") == 1
-    assert "Counting.visits will be loaded as a plain value: annotate it in the class as Counter" in caplog.text
+    assert f"Counting.visits is of type {Visits.__qualname__}, and will be loaded as dict" in caplog.text

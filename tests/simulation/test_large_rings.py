@@ -49,7 +49,6 @@ async def start_together(sim, count):
     await asyncio.gather(*(sim.start(f"m{number}", seeds=[sim.names[0]]) for number in range(count - 1)))
 
 
-@pytest.mark.slow
 async def test_a_new_member_can_call_all_others_before_it_has_dialled_them():
     async def app(node: Node):
         await node.start(Echo(), name="echo")
@@ -62,7 +61,6 @@ async def test_a_new_member_can_call_all_others_before_it_has_dialled_them():
         assert answers == list(sim.names)
 
 
-@pytest.mark.slow
 async def test_members_that_connect_later_get_all_changes_of_a_new_member_without_a_pull(monkeypatch):
     monkeypatch.setattr(PullSchedule, "spend", lambda *_: False)  # as in a large ring that has used up its budget
     async with SimCluster(10, conditions=Conditions(0.05, 0.05)) as sim:
@@ -75,7 +73,9 @@ async def test_members_that_connect_later_get_all_changes_of_a_new_member_withou
 
 
 @pytest.mark.slow
-async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring():
+async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring(monkeypatch):
+    monkeypatch.setattr("clusterkit.topics.topics._LEARN", 0.001)  # or the join would wait until the dials are done
+
     async def app(node: Node):
         node.actors(Cart)
         node.topic("news")
@@ -194,7 +194,6 @@ async def test_a_large_ring_batches_view_updates_but_handles_a_crash_at_once(mon
         refresh.close()
 
 
-@pytest.mark.slow
 async def test_the_status_waits_for_no_member_during_a_mere_election():
     async with SimCluster(5, conditions=Conditions(0.02, 0.02)) as sim:
         store = sim["a"].store("names")

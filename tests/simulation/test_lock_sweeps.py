@@ -80,7 +80,6 @@ def faults(seed):
     return history(seed)[0]
 
 
-@pytest.mark.slow
 def test_registers_stay_linearizable_while_they_are_deleted() -> None:
     found, floors = zip(*map(history, range(3)), strict=True)
     assert not any(found)

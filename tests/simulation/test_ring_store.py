@@ -61,7 +61,6 @@ def test_store_rules_hold_for_a_fixed_seed(scenario: Scenario) -> None:
     assert broken_under(scenario, range(1, 2)) == {}
 
 
-@pytest.mark.slow
 def test_store_rules_hold_when_a_follower_overflows_its_replication_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "MAX_UNSENT", 10)
     assert broken_under(members_that_fail, [1]) == {}
@@ -126,7 +125,6 @@ async def test_a_member_does_not_take_over_partitions_that_have_a_leader() -> No
         assert all(member_of(sim, leader).leaders[part] is led for part, (leader, led) in leds.items())
 
 
-@pytest.mark.slow
 @pytest.mark.simulation(seed=1)
 async def test_a_partition_gets_a_new_leader_if_its_leader_steps_down_while_handing_over() -> None:
     async with SimCluster("abcd", config=CONFIG) as sim:
@@ -181,7 +179,6 @@ def member_of(sim: SimCluster, name: str) -> StoreMember:
     return sim[name].store.backend.service.member
 
 
-@pytest.mark.slow
 def test_a_member_that_handed_over_its_replicas_does_not_vote_for_stale_ones() -> None:
     """A member is cut off while others take over, and then finds a former holder of the replicas."""
     assert simulate(copies_that_moved, seed=5) == [2] * len(MANY)

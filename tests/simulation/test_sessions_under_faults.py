@@ -44,7 +44,6 @@ def broken(scenario: Scenario, seed: int) -> list[str]:
 # -- connections break, incarnations live ------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.simulation
 async def test_nothing_is_lost_duplicated_or_reordered_when_connections_break() -> None:
     assert verdict(await sessions_under_faults()) == []
@@ -64,7 +63,6 @@ def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> Non
 # -- incarnations come and go ------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.simulation
 async def test_nodes_restart_and_every_message_is_accounted_for() -> None:
     assert verdict_on_restarts(await restarts_under_faults()) == []
@@ -118,7 +116,8 @@ def acknowledged_before_it_is_delivered(monkeypatch: pytest.MonkeyPatch) -> None
 
         def receive(messages: list[Any]) -> None:
             batches.append(messages)
-            self._loop.call_later(0.005, hand_over)
+            timer = self._loop.call_later(0.005, hand_over)
+            self.ended.add_done_callback(lambda _: timer.cancel())
 
         begin(self, *args, deliver=receive, **kwargs)
 

@@ -117,6 +117,20 @@ async def test_a_crashed_node_does_not_finish_its_running_handler() -> None:
         assert await total(sim["a"], "b") == 0
 
 
+@pytest.mark.parametrize("has_crashed", [True, False])
+async def test_only_a_crash_ends_the_tasks_that_the_program_has_started_on_a_node(has_crashed: bool) -> None:
+    tasks: list[asyncio.Task[None]] = []
+
+    async def app(_node: Node) -> None:
+        tasks.append(asyncio.create_task(asyncio.sleep(1_000)))
+
+    async with SimCluster(1, app=app) as sim:
+        if has_crashed:
+            sim.crash("a")
+    assert [task.cancelled() for task in tasks] == [has_crashed]
+    tasks[0].cancel()
+
+
 async def test_a_paused_node_answers_late() -> None:
     async with SimCluster(2, app=counters) as sim:
         sim.pause("b")

@@ -64,7 +64,6 @@ async def test_a_key_that_has_recovered_is_reported_as_harmless(node, idle):
     assert all(problem.harmless for problem in row.problems(0, Thresholds()))
 
 
-@pytest.mark.slow
 async def test_only_a_named_actor_stays_a_fault_however_many_keys_crash(node):
     row = Crashes(node)
     await (await node.start(Clerk(), name="clerk")).cast(Clerk.fail)

@@ -24,7 +24,6 @@ async def image(ring, *targets):
     clone(ring, "a", *targets)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("together", [False, True], ids=["in turn", "together"])
 async def test_clones_of_one_image_share_one_store(tmp_path, together):
     async with machines_in(tmp_path) as ring:

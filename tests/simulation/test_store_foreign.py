@@ -83,7 +83,6 @@ async def meet(ring):
     await asyncio.sleep(8)
 
 
-@pytest.mark.slow
 async def test_a_merge_fails_the_status_until_it_is_acknowledged(tmp_path, caplog):
     async with machines_in(tmp_path) as ring:
         await two_rings(ring)
@@ -101,7 +100,6 @@ async def test_a_merge_fails_the_status_until_it_is_acknowledged(tmp_path, caplo
         assert await ring.causes("a") == set()
 
 
-@pytest.mark.slow
 async def test_a_merge_with_an_empty_store_is_no_error(tmp_path, caplog):
     async with machines_in(tmp_path) as ring:
         await two_rings(ring)
@@ -126,7 +124,6 @@ async def test_a_merge_keeps_large_values_as_siblings(tmp_path, size):
         assert [key async for key, _ in ring["y"].store("carts").items()] == ["ada"]
 
 
-@pytest.mark.slow
 async def test_a_sibling_that_no_message_can_carry_is_kept_under_a_key_of_its_own(tmp_path):
     async with machines_in(tmp_path, message_limit=1 << 16) as ring:
         conflicts = []
@@ -158,7 +155,6 @@ async def test_a_mistyped_ring_id_erases_nothing(tmp_path, name, how):
         assert (await ring.read(name), ring.replica(name)) == ({"old"}, replica)
 
 
-@pytest.mark.slow
 async def test_a_ring_id_that_is_mistyped_on_all_members_loses_no_write(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abc")

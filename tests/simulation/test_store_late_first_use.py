@@ -13,7 +13,6 @@ pytestmark = pytest.mark.simulation(seeds=1)
 CONFIG = Config(call_timeout=3.0, watchdog=None)
 
 
-@pytest.mark.slow
 async def test_a_first_write_during_a_split_fails_after_the_usual_timeout(monkeypatch):
     monkeypatch.setattr(placement, "SMALL_RING", 4)  # so that five members are a large ring
     async with SimCluster(["a", "b", "c", "d", "e"], config=CONFIG) as sim:

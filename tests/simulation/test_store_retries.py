@@ -88,7 +88,6 @@ async def test_every_operation_waits_for_the_quorum_to_return():
         assert (await store.item("conditional")).version == version
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["put", "update"])
 async def test_the_retries_are_limited_and_belong_to_one_store_object(kind):
     async with busy_key() as (sim, key):

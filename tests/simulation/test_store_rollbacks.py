@@ -50,7 +50,6 @@ async def test_a_rolled_back_member_does_not_vote_once_a_peer_detects_the_rollba
         assert (status.can_stop, status.losses, ring.events) == (True, (), [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.1, 5])
 async def test_a_member_that_is_rolled_back_under_load_acknowledges_nothing(tmp_path, pause):
     async with machines_in(tmp_path) as ring:
@@ -67,7 +66,6 @@ async def test_a_member_that_is_rolled_back_under_load_acknowledges_nothing(tmp_
         assert ring.events == []
 
 
-@pytest.mark.slow
 @snapshots
 async def test_a_rollback_is_detected_through_what_a_peer_learned_from_a_third_member(tmp_path, is_running):
     async with machines_in(tmp_path) as ring:
@@ -80,7 +78,6 @@ async def test_a_rollback_is_detected_through_what_a_peer_learned_from_a_third_m
             await ring.read("c")
 
 
-@pytest.mark.slow
 @pytest.mark.half_long
 @snapshots
 @endings
@@ -105,7 +102,6 @@ async def test_a_rollback_that_is_discovered_afterwards_is_a_loss(tmp_path, how,
         assert await ring.causes("a") == set()
 
 
-@pytest.mark.slow
 async def test_two_members_that_were_rolled_back_do_not_outvote_the_third(tmp_path):
     async with machines_in(tmp_path) as ring:
         await ring.form("abc")
@@ -122,7 +118,6 @@ async def test_two_members_that_were_rolled_back_do_not_outvote_the_third(tmp_pa
         assert await ring.causes("a") == {"quorum"}
 
 
-@pytest.mark.slow
 @snapshots
 async def test_all_directories_are_restored_from_one_moment(tmp_path, is_running):
     async with machines_in(tmp_path) as ring:
@@ -142,7 +137,6 @@ async def test_all_directories_are_restored_from_one_moment(tmp_path, is_running
         assert (await ring.read("b"), await ring.causes("b")) == ({"old"}, set())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("names", ["ab", "abc", pytest.param("abcde", marks=pytest.mark.long)])
 async def test_all_directories_are_restored_from_different_moments(tmp_path, names):
     async with machines_in(tmp_path) as ring:

@@ -35,7 +35,6 @@ async def read(sim, name, keys=KEYS):
     return await sim.run(name, every())
 
 
-@pytest.mark.slow
 async def test_a_script_never_takes_the_data_from_the_only_disk():
     with disks_for("a"):
         async with SimCluster("ab") as sim:
@@ -123,7 +122,6 @@ async def test_a_replica_catches_up_while_its_only_key_is_rewritten_without_a_pa
         assert (status.can_stop, status.under_replicated) == (True, 0)
 
 
-@pytest.mark.slow
 async def test_replicas_go_to_different_zones_and_the_status_says_so():
     async with SimCluster(()) as sim:
         for name, zone in zip("abcdef", "xxyyzz", strict=True):

@@ -33,7 +33,6 @@ async def mirror_of(node):
         following.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.half_long
 @pytest.mark.parametrize("command", ["recover", "remove"])
 @pytest.mark.parametrize("is_written", [False, True], ids=["idle", "written"])
@@ -85,7 +84,6 @@ async def test_a_watch_follows_directories_that_are_restored_while_it_runs(tmp_p
             assert values == dict.fromkeys(KEYS, "old")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 4])
 async def test_watches_and_listings_work_across_a_broken_link(size):
     keys = [f"key {number}" for number in range(20)]

@@ -36,7 +36,6 @@ def key_on(sim, store, name):
     return next(key for key in MANY if sim["a"].ring.range(store.ring_key(key), 1)[0].name == name)
 
 
-@pytest.mark.slow
 async def test_opening_a_watch_of_one_key_takes_one_request(requests):
     async with SimCluster(5) as sim:
         store = sim["a"].store("carts")

@@ -13,7 +13,8 @@ from clusterkit import sync
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.locks import ClientLocks
 from clusterkit.client.stores import ClientStores
-from clusterkit.jobs import handle, member, queue
+from clusterkit.jobs import member
+from clusterkit.jobs.producing import handle, queue
 from clusterkit.locks.locks import Locks
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.stores import Stores
@@ -56,11 +57,13 @@ PAIRS = [
     (clusterkit.Ref, sync.Ref, names("address address_for name node")),
     (clusterkit.Actors, sync.Actors, set()),
     (queue.JobQueue, sync.JobQueue, {"ask_index"}),
-    (member.Jobs, sync.Jobs, names("ask_index declare drain lingering measure")),
-    (handle.JobHandle, sync.JobHandle, {"id"}),  # each instance has it
+    (member.Jobs, sync.Jobs, names("ask_index count_expired declare drain lingering measure")),
+    (handle.JobHandle, sync.JobHandle, {"id", "is_duplicate"}),  # each instance has them
 ]
 # Parameters that are left out.
 LEFT_OUT = {
+    (sync.Node, "once"): {"thread"},  # the job runs in the calling thread
+    (sync.Client, "once"): {"thread"},
     (sync.Node, "start"): {"link"},  # an actor that fails could not interrupt the calling thread
     (ClusterClient, "actors"): set(ActorSettings.__annotations__),  # the members run the actors
 }

@@ -10,5 +10,5 @@ def test_the_charts_and_the_readme_show_the_ratios_of_the_page():
 
 
 def test_every_table_belongs_to_one_benchmark():
-    pages = "".join(path.read_text(encoding="utf-8") for path in (report.PAGE, report.SCALE_PAGE))
+    pages = "".join(path.read_text(encoding="utf-8") for path in (report.PAGE, report.SCALE_PAGE, report.METHODS_PAGE))
     assert sorted(name for name, _ in report.SECTION.findall(pages)) == sorted(BENCHMARKS)

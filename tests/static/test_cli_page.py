@@ -1,17 +1,17 @@
-"""docs/operations/command-line.md lists every current command, and shows example commands with their output."""
+"""The manual lists every current command, and shows example commands with their output."""
 
 import re
 
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.table import TABLE
-from docs.scripts.make_cli_page import PAGE, REFERENCE, blocks_of, reference
+from docs.scripts.make_cli_page import COMMANDS, PAGE, REFERENCE, blocks_of, reference
 
 TEXT = PAGE.read_text()
 AGAIN = "make the page again: python -m docs.scripts.make_cli_page"
 
 
 def test_the_table_of_commands_is_up_to_date() -> None:
-    assert REFERENCE.findall(TEXT) == [reference()], AGAIN
+    assert REFERENCE.findall(COMMANDS.read_text()) == [reference()], AGAIN
 
 
 def test_the_table_has_every_command() -> None:
@@ -35,4 +35,4 @@ def test_the_page_has_no_local_paths_escape_codes_or_tracebacks() -> None:
 
 
 def test_every_exit_code_is_explained() -> None:
-    assert re.findall(r"^\| (\d+) \|", TEXT, re.MULTILINE) == [str(int(code)) for code in ExitCode]
+    assert re.findall(r"^\| (\d+) \|", COMMANDS.read_text(), re.MULTILINE) == [str(int(code)) for code in ExitCode]

@@ -16,8 +16,11 @@ MODULES = sorted(module.name for module in pkgutil.walk_packages(clusterkit.__pa
 def test_the_doctests_of_each_module_pass(name: str) -> None:
     if name == "clusterkit.__main__":
         return
-    if name.endswith(".task_backend") and importlib.util.find_spec("django.tasks") is None:
-        assert ">>>" not in Path(importlib.util.find_spec(name).origin).read_text()  # it imports only with Django 6
+    needs_django_6 = (
+        name.endswith((".task_backend", ".unique_tasks")) and importlib.util.find_spec("django.tasks") is None
+    )
+    if needs_django_6 or name.endswith(".outbox.models"):  # a model can be imported only in a project
+        assert ">>>" not in Path(importlib.util.find_spec(name).origin).read_text()
         return
     module = importlib.import_module(name)
     if ">>>" in Path(module.__file__).read_text():  # searching a module for examples takes longer than running them

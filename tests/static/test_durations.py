@@ -7,7 +7,7 @@ from typing import Unpack, get_args, get_origin, is_typeddict
 
 from clusterkit.client.locks import ClientLocks
 from clusterkit.jobs.member import Jobs
-from clusterkit.jobs.steps import Steps
+from clusterkit.jobs.running.steps import Steps
 from clusterkit.keyed.classes import ActorClasses
 from clusterkit.locks.locks import Locks
 from clusterkit.store.stores import Stores

@@ -1,5 +1,6 @@
 """What `import clusterkit` gives, and what it costs."""
 
+import ast
 import re
 import shutil
 import subprocess
@@ -30,6 +31,16 @@ def test_programs_get_the_names_that_type_checkers_see(path):
         _ = package.nonsense
 
 
+@pytest.mark.parametrize("path", LAZY, ids=lambda path: path.parent.name)
+def test_no_import_is_exported_by_accident_or_under_another_name(path):
+    allowed = {"lazy_exports", "FormerPaths"}
+    for statement in ast.walk(ast.parse(path.read_text())):
+        if isinstance(statement, ast.ImportFrom) and (statement.level or statement.module.startswith("clusterkit")):
+            assert not statement.level, "a relative import is not exported"
+            for alias in statement.names:
+                assert alias.asname == (None if alias.name in allowed else alias.name)
+
+
 def test_a_feature_exports_the_same_objects_as_the_top_level():
     assert (Lock, Topic) == (clusterkit.Lock, clusterkit.Topic)
 
@@ -43,7 +54,7 @@ def test_a_star_import_works_without_extras():
 
 def test_exports_work_in_a_bundle_without_source_files(tmp_path):
     bundle = tmp_path / "clusterkit"
-    for name in ("hashring", "core"):
+    for name in ("hashring", "core", "importing"):
         shutil.copytree(PACKAGE / name, bundle / name, ignore=shutil.ignore_patterns("__pycache__"))
     for path in PACKAGE.glob("*.py"):
         shutil.copy(path, bundle)

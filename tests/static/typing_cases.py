@@ -285,6 +285,8 @@ def plain_job() -> None:
     assert_type(run.step("double", double, 1), int)
     assert_type(run.call("spell", spell, 1), str)
     assert_type(run.map("spell all", spell, [1]), list[str])
+    assert_type(run.wait("approval", bool, timeout=60), bool)
+    assert_type(run.with_(timeout=60).call("spell", spell, 1), str)
     run.step("double", double, "1")  # type: ignore[call-overload]  # pyright: ignore  # wrong argument to a step
 
 

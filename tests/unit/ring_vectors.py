@@ -1,4 +1,4 @@
-"""The ring messages shown in docs/reference/wire.md, made by the real state machines with simple boots and times."""
+"""The ring messages shown in docs/contributing/wire.md, made by the real state machines with simple boots and times."""
 
 import textwrap
 from functools import cache

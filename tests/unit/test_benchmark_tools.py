@@ -103,21 +103,36 @@ def test_runs_agree_only_if_every_ratio_is_in_both_and_within_the_tolerance():
     assert not ratios.compare("", "")[1]
 
 
-def test_the_readme_shows_the_fastest_rival_whether_it_wins_or_loses(monkeypatch):
+def test_the_chart_shows_the_fastest_rival_whether_it_wins_or_loses(monkeypatch):
     put, get = (headlines.Headline(name, "store", name) for name in ("put", "get"))
-    monkeypatch.setattr(headlines, "CAPABILITIES", {"Store": [put, get], "Gets": [get]})
+    monkeypatch.setattr(headlines, "CAPABILITIES", {"Store": [put, get]})
     page = output(**{"put, against Redis": 2.0, "put, against pipelined Redis": 0.25, "put twice": 0.1, "get": 2.34})
+    assert headlines.results_in(page) == {"Store": [("put", "pipelined Redis", 0.25), ("get", "etcd", 2.34)]}
+
+
+def test_the_readme_shows_both_figures_and_the_configuration_of_the_rival(monkeypatch):
+    monkeypatch.setattr(headlines, "README_ROWS", [headlines.ReadmeRow("Puts", "store", "put", "etcd, synced")])
+    page = "<!-- store -->\n| put twice | 1 | 2 | 3 |\n| put | 4.50 ms | 6,700 | 8 |\n<!-- end -->\n"
     readme = "| a |\n\n## Speed\n\nWords.\n\n| old |\n|---|\n| 9 |\n\n## Limits\n\n| b |\n"
-    assert headlines.readme_with(readme, headlines.results_in(page)).splitlines() == [
+    assert headlines.readme_with(readme, page).splitlines() == [
         *("| a |", "", "## Speed", "", "Words.", ""),
-        "| | measured | fastest rival | clusterkit's speed |",
-        "|---|---|---|--:|",
-        f"| Store | put; get | pipelined Redis; etcd | 0.25{TIMES}; 2.3{TIMES} |",
-        f"| Gets | get | etcd | 2.3{TIMES} |",
+        "| | clusterkit | rival | the rival's configuration |",
+        "|---|--:|--:|---|",
+        "| Puts | 4.50 ms | 6,700 | etcd, synced |",
         *("", "## Limits", "", "| b |"),
     ]
     with pytest.raises(ValueError, match="Speed"):
-        headlines.readme_with("## Speed\n\n## Limits\n\n| b |\n", {})
+        headlines.readme_with("## Speed\n\n## Limits\n\n| b |\n", page)
+    with pytest.raises(ValueError, match="README_ROWS"):
+        headlines.readme_with(readme, output(get=1.0))
+
+
+def test_a_page_describes_the_machine_once(page):
+    page.write_text(f"Last measured on an abacus.\n{PAGE}")
+    for name in ("one", "two"):
+        report.publish(name, "| 1 |", Namespace(write=True))
+    assert "abacus" not in page.read_text()
+    assert page.read_text().count(report.machine()) == 1
 
 
 def test_a_capability_is_left_out_only_if_its_table_was_never_measured(monkeypatch):
@@ -133,7 +148,7 @@ def test_a_table_is_written_to_the_page_that_has_its_markers(page):
     assert page.read_text() == PAGE
 
 
-def test_a_busy_machine_causes_one_warning_and_is_named_above_the_table(samples, capsys):
+def test_a_busy_machine_causes_one_warning_and_is_named_with_the_table(samples, capsys):
     samples.append(140)
     report.parser(None).parse_args([])
     assert "140 %" in capsys.readouterr().err

@@ -6,7 +6,7 @@ from msgpack import FormatError
 import clusterkit
 from clusterkit.client.stores import as_no_quorum
 from clusterkit.errors import ConfigError, NodeDown, NoQuorum
-from clusterkit.jobs.cron import following
+from clusterkit.jobs.model.cron import following
 from clusterkit.testing.ports import hold_port
 from clusterkit.wire.payload import PayloadError, decode
 

@@ -1,24 +1,26 @@
-"""The exception tree in the docstring of `clusterkit.errors` matches the classes, and errors carry their attributes."""
+"""The exception tree in docs/reference/errors.md matches the classes, and errors carry their attributes."""
 
 import builtins
 import inspect
 import re
+from pathlib import Path
 
 import pytest
 
 from clusterkit import errors
 from clusterkit.errors import CallError, ClusterError, NodeDown, OldIncarnation, RemoteError, UnsupportedPayload
 
+PAGE = Path(__file__).parents[2] / "docs/reference/errors.md"
 LINE = re.compile(r"(?P<indent>[│├└─ ]*)(?P<name>[A-Z]\w+)(?: \((?P<second>\w+)\))?(?:\s{2,}(?P<why>\S.*))?")
 
 
 def drawn() -> dict[str, tuple[str, ...]]:
-    """The names of the bases of each class, as the docstring draws them."""
-    tree = (errors.__doc__ or "").split("::\n\n", 1)[1].split("\n\n", 1)[0]
+    """The names of the bases of each class, as the page draws them."""
+    tree = PAGE.read_text("utf-8").split("```text\n", 1)[1].split("\n```", 1)[0]
     bases: dict[str, tuple[str, ...]] = {}
     path: list[str] = []
     for line in tree.splitlines():
-        found = LINE.fullmatch(line.removeprefix("    "))
+        found = LINE.fullmatch(line)
         assert found, line
         depth = len(found["indent"]) // 3
         path[depth:] = [found["name"]]
@@ -30,7 +32,7 @@ def drawn() -> dict[str, tuple[str, ...]]:
 CLASSES = {name: kind for name, kind in vars(errors).items() if inspect.isclass(kind) and issubclass(kind, Exception)}
 
 
-def test_docstring_tree_matches_the_class_hierarchy() -> None:
+def test_the_documented_tree_matches_the_class_hierarchy() -> None:
     assert drawn() == {name: tuple(base.__name__ for base in kind.__bases__) for name, kind in CLASSES.items()}
 
 

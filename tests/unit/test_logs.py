@@ -8,7 +8,7 @@ import pytest
 
 import clusterkit.node
 from clusterkit.cli.run.node import _OneLine, say
-from clusterkit.logs import LOGGERS, MULTILINE
+from clusterkit.system.logs import LOGGERS, MULTILINE
 
 EVIL = "x\x1b[31m\r\nFORGED\u2028\x85\n\nFORGED"
 logger = logging.getLogger("clusterkit.cache")
@@ -21,7 +21,7 @@ def lines_of(caplog):
 
 
 def test_every_logger_of_the_package_is_protected():
-    sources = "".join(path.read_text() for path in Path(clusterkit.node.__file__).parent.rglob("*.py"))
+    sources = "".join(path.read_text() for path in Path(clusterkit.__file__).parent.rglob("*.py"))
     assert set(re.findall(r'getLogger\("clusterkit\.?([\w.]*)"\)', sources)) <= set(LOGGERS)
     assert "getLogger(__name__)" not in sources
 

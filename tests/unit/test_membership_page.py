@@ -19,14 +19,14 @@ from clusterkit.wire.record import RecordWriter
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/membership.md").read_text(encoding="utf-8")
-WIRE = (ROOT / "docs/reference/wire.md").read_text(encoding="utf-8")
+WIRE = (ROOT / "docs/contributing/wire.md").read_text(encoding="utf-8")
 MERGING = " ".join(WIRE.partition("### 7.10 ")[2].partition("\n## ")[0].split())
 NOW = 1_767_225_600.0
 
 
-def rows(heading: str, which: int = 0) -> list[list[str]]:
+def rows(heading: str, which: int = 0, page: str = PAGE) -> list[list[str]]:
     """Return the cells of a table in the section with this heading, without the header row."""
-    [section] = re.findall(rf"^#+ {re.escape(heading)}\n(.*?)(?=^#|\Z)", PAGE, re.MULTILINE | re.DOTALL)
+    [section] = re.findall(rf"^#+ {re.escape(heading)}\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL)
     tables = re.findall(r"^\|[^\n]*\n\|[-:| ]+\n((?:\|[^\n]*\n?)+)", section, re.MULTILINE)
     return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in tables[which].splitlines()]
 
@@ -66,7 +66,8 @@ def size(message: RingMessage) -> int:
 
 
 def test_documented_message_sizes_match_the_code() -> None:
-    told = {cells[1].strip("| ") for cells in rows("Sizes and costs")}
+    page = (ROOT / "docs/contributing/design/formation.md").read_text(encoding="utf-8")
+    told = {cells[1].strip("| ") for cells in rows("Sizes and costs", page=page)}
     me, joined = ring_of(128)
     digests, number = (me.ring_digest, me.claims_digest), me.me.boot + 7
     accusation = Accusation("node-003", me.claim("node-003"), "node-000")

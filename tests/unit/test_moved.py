@@ -6,7 +6,10 @@ from importlib import import_module
 
 import pytest
 
-from clusterkit.moved import MOVED, former_arguments
+from clusterkit import FailJob
+from clusterkit.importing.moved import MOVED, former_arguments
+from clusterkit.kernel.exceptions import pack_exception
+from clusterkit.wire.payload import decode
 
 PRINTED = (  # by docs and examples
     "core.hash_ring",
@@ -75,3 +78,13 @@ def test_former_argument_name_is_accepted_but_not_together_with_the_new_name() -
     assert on("up") == ("up", "none")
     with pytest.raises(TypeError, match="twice"):
         on("up", callback="f", **former)
+
+
+def test_a_moved_exception_travels_under_the_name_that_earlier_releases_know() -> None:
+    assert decode(pack_exception(FailJob("declined"), 1000))["home"] == "clusterkit.jobs.control:FailJob"
+    program = """
+from clusterkit import FailJob
+from clusterkit.kernel.error_classes import find_class
+assert find_class("clusterkit.jobs.control:FailJob") is FailJob
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

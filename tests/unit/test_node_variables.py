@@ -173,3 +173,9 @@ async def test_test_clusters_ignore_the_variables_of_a_developer(monkeypatch, tm
     async with LocalCluster(2) as local, ProcessCluster(1), isolated(GenServer()):
         assert all(node.ring.id != "real" for node in local.running)
     assert not (tmp_path / "state").exists()
+
+
+@pytest.mark.parametrize(("database", "warnings"), [(None, 1), ("", 0), ("sqlite:///shop.db", 0)])
+def test_an_empty_database_variable_gets_a_warning_unless_the_program_has_chosen(database, warnings, caplog):
+    resolve_settings("shop", database=database, environ=environ(DATABASE=" "))
+    assert sum("CLUSTERKIT_DATABASE is empty" in message for message in caplog.messages) == warnings

@@ -1,4 +1,4 @@
-"""The events, keys, stall causes, actor fields and metrics in docs/operations/telemetry.md match the code."""
+"""The events, keys, stall causes, actor fields and metrics in the manual match the code."""
 
 import re
 from dataclasses import fields
@@ -12,7 +12,9 @@ from clusterkit.kernel.events import DEAD_LETTER_CODES, ActorStopped
 from clusterkit.kernel.telemetry import EVENTS, Shape
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/operations/telemetry.md").read_text(encoding="utf-8")
+PAGE = "".join(
+    (ROOT / "docs" / page).read_text(encoding="utf-8") for page in ("operations/telemetry.md", "reference/metrics.md")
+)
 
 
 def rows(head: str) -> list[list[str]]:

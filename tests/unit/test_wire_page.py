@@ -1,4 +1,4 @@
-"""docs/reference/wire.md matches the code: every hex string is regenerated and every table is compared.
+"""docs/contributing/wire.md matches the code: every hex string is regenerated and every table is compared.
 
 ``PYTHONPATH=. python tests/unit/test_wire_page.py`` prints the generated blocks, for pasting into the page.
 """

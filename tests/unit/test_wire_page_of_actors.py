@@ -1,4 +1,4 @@
-"""Sections 6.4 to 6.8 of docs/reference/wire.md: a member written from the page alone talks to a node with actors."""
+"""Sections 6.4 to 6.8 of docs/contributing/wire.md: a member written from the page alone talks to a node with actors."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""Sections 7 and 12 of docs/reference/wire.md match the code, and the example member works with a real node."""
+"""Sections 7 and 12 of docs/contributing/wire.md match the code, and the example member works with a real node."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""docs/reference/wire.md, as the tests read it: its text, its tables, and the client that is written from it."""
+"""docs/contributing/wire.md, as the tests read it: its text, its tables, and the client that is written from it."""
 
 import re
 import runpy
@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/reference/wire.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/contributing/wire.md").read_text(encoding="utf-8")
 CLIENT = ROOT / "examples" / "call_without_clusterkit.py"
 
 

@@ -19,13 +19,13 @@ The order of precedence is the command line, the environment, the context, and t
 import os
 import stat
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.toml_text import parse_toml
 
 _HEADER = "# Written by `clusterkit context`; comments are not kept.\n"

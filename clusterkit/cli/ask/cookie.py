@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
+from clusterkit.core.redaction import SecretBytes
 from clusterkit.errors import ConfigError
 from clusterkit.runtime import entropy
 from clusterkit.transport.secret_files import cookie_files, has_cookies, read_cookie
@@ -39,7 +40,7 @@ class Cookies:
 def find_cookies(files: Sequence[str], environ: Mapping[str, str]) -> Cookies:
     """Look in ``--cookie-file``, CLUSTERKIT_COOKIE and CLUSTERKIT_COOKIE_FILE, in that order. No file is read."""
     if not files and (given := environ.get("CLUSTERKIT_COOKIE")):
-        return Cookies(value=os.fsencode(given))
+        return Cookies(value=SecretBytes(os.fsencode(given)))
     files = files or cookie_files(environ)
     if not files:
         raise _refused("no cookie was given", f"set CLUSTERKIT_COOKIE, or give --cookie-file FILE; {_KEYGEN}")

@@ -2,10 +2,10 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from enum import IntEnum
 from importlib import import_module
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import (
     AlreadyInRing,
     AuthFailed,

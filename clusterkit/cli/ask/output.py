@@ -8,13 +8,13 @@ import math
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from typing import Any
 
 import click
 
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Format
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.text import is_visible, one_line
 
 _MAX_SHOWN = 200  # characters of a value shown within a line

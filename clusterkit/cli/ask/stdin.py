@@ -4,11 +4,11 @@ import io
 import json
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import cache
 from typing import Any, TextIO
 
 from clusterkit.cli.ask.failure import usage
+from clusterkit.core.contexts import contextmanager
 
 _MAX_SIZE = 1 << 20  # characters; the most that fits into a message
 

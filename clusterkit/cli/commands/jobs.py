@@ -1,9 +1,10 @@
-"""``clusterkit jobs``: run a worker; count, list, show and change background jobs; and list cron schedules."""
+"""``clusterkit jobs``: run a worker; count, list, show, change and answer background jobs."""
 
 import shlex
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,17 +15,30 @@ from clusterkit.cli.ask.output import print_answer, progress_bar, short_json, wa
 from clusterkit.cli.ask.session import answer, target_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, format_time, span, table
+from clusterkit.cli.commands.actors import read_json
+from clusterkit.cli.commands.job_schedules import schedule, schedules, unschedule
+from clusterkit.cli.commands.job_schedules import show_schedules as show_schedules  # noqa: PLC0414 - its path in 0.3.0
 from clusterkit.cli.commands.start import LAST_OPTIONS, NODE_OPTIONS, RING_OR_GROUP_OPTIONS, plan_of, with_options
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
-from clusterkit.errors import RemoteError, UnknownJob
+from clusterkit.errors import JobEnded, RemoteError, UnknownJob
+from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.request import NodeSession
 
 Fields = Mapping[str, Any]
-_STATES = ("scheduled", "waiting", "running", "done", "failed", "cancelled")
+_STATES = ("scheduled", "waiting", "running", "done", "failed", "cancelled", "expired")
 _CHANGES = {"retry": ("failed",), "cancel": _STATES[:3], "purge": _STATES[3:]}  # the states that each command changes
+_REQUESTS = {  # that may serve a command, the most recent one first
+    **dict.fromkeys(("list", "show", "retry"), ("job_waits", "job_queue", "jobs")),
+    **dict.fromkeys(("pause", "resume"), ("job_queue",)),
+    "send": ("job_waits",),
+}
+_REFUSALS = {
+    "UnknownJob": ("not-found", "`clusterkit jobs list` lists the jobs"),
+    "JobEnded": ("conflict", "only a job that has not ended can take a value"),
+}
 _RETRIES = 3  # of one batch
 _REFRESH = 0.5  # seconds between two frames of --follow
 _BAR = 20  # characters
@@ -39,19 +53,24 @@ _all = click.option("--all", "everything", is_flag=True, help="All jobs to which
 async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
     """Ask a member of this release. If there is none, ask an earlier one, which changes all jobs in one request."""
     given = {option: value for option, value in options.items() if value is not None}
+    *preferred, last = _REQUESTS.get(command, ("job_queue", "jobs"))
     try:
-        try:
-            found: dict[str, Any] = await session.call_newer("job_queue", command, given)
-        except Failure:
-            if command in ("pause", "resume"):
-                raise
-            found = await session.call_newer("jobs", command, given)
-    except (UnknownJob, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
-        if isinstance(error, RemoteError) and error.type_name != "UnknownJob":
+        for request in preferred:
+            with suppress(Failure):
+                return dict(await session.call_newer(request, command, given))
+        return dict(await session.call_newer(last, command, given))
+    except (UnknownJob, JobEnded, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
+        kind, text = (
+            (error.type_name, error.text) if isinstance(error, RemoteError) else (type(error).__name__, str(error))
+        )
+        if (kind, command) == ("TypeError", "send"):
+            raise usage(
+                text, "give a JSON value of that type; a program can send other types with handle.send"
+            ) from error
+        if kind not in _REFUSALS:
             raise
-        text = error.text if isinstance(error, RemoteError) else str(error)
-        raise Failure(ExitCode.REFUSED, "not-found", text, "`clusterkit jobs list` lists the jobs") from error
-    return found
+        code, hint = _REFUSALS[kind]
+        raise Failure(ExitCode.REFUSED, code, text, hint) from error
 
 
 @click.group(cls=SuggestingGroup, invoke_without_command=True)
@@ -90,14 +109,18 @@ def _follow(settings: Settings) -> None:
         threading.Event().wait(_REFRESH)
 
 
+def _worker_option(option: Option) -> Callable[[Any], Any]:
+    more: dict[str, Any] = {"is_flag": True} if option.is_flag else {"multiple": option.repeats}
+    if option.choices:
+        more["type"] = click.Choice(option.choices, case_sensitive=False)
+    if option.number is not None:
+        more |= {"type": click.IntRange(1), "default": option.number, "show_default": True}
+    return click.option(*option.flags, metavar=option.metavar, help=option.help, **more)
+
+
 @jobs.command()
 @click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
-@click.option(
-    "--concurrency", type=click.IntRange(1), default=10, show_default=True, metavar="N", help="Jobs to run at a time."
-)
-@click.option("--only", "--name", multiple=True, metavar="JOB", help="Run only this job and its schedules; repeatable.")
-@click.option("--burst", is_flag=True, help="Exit when the queue is empty.")
-@click.option("--reload", is_flag=True, help="Restart when a source file changes, for development.")
+@with_options(*map(_worker_option, WORKER_OPTIONS))
 @seconds_option(
     "--job-drain-timeout",
     type=Duration(0, min_open=True),
@@ -116,7 +139,7 @@ def work(settings: Settings, /, modules: tuple[str, ...], **options: Any) -> Non
 
     if settings.in_session:
         raise usage("a worker cannot run inside the prompt", "run `clusterkit jobs work` in a terminal of its own")
-    own = {name: options.pop(name) for name in ("concurrency", "only", "burst", "reload")}
+    own = {option.name: options.pop(option.name) for option in WORKER_OPTIONS}
     run_jobs(plan_of(settings, options), modules, **own)
 
 
@@ -135,8 +158,41 @@ def list_(settings: Settings, name: str | None, state: str | None, limit: int, a
 @click.argument("job_id", metavar="ID")
 @click.pass_obj
 def show(settings: Settings, job_id: str) -> None:
-    """Show a job with its arguments, and its result or traceback."""
+    """Show a job with its arguments, its steps, what it waits for, and its result or traceback."""
     answer(settings, lambda session: _ask(session, "show", id=job_id), show_job)
+
+
+@jobs.command(context_settings={"ignore_unknown_options": True})  # -5 is a value
+@click.argument("job_id", metavar="ID")
+@click.argument("name")
+@click.argument("value", metavar="[JSON|-]", required=False)
+@click.option(
+    "--id", "value_id", metavar="TEXT", help="Identifies the value, so that repeating the command sends it once."
+)
+@click.pass_obj
+def send(settings: Settings, job_id: str, name: str, value: str | None, value_id: str | None) -> None:
+    """Send a JSON value to a job's run.wait(NAME). Use - to read it from stdin; without one it is null.
+
+    The value is kept if the job does not wait for it yet.
+    """
+    from clusterkit.runtime import entropy
+
+    sent, value_id = read_json(value), entropy(8).hex() if value_id is None else value_id
+
+    def shown(data: Fields) -> str:
+        if not data["changed"]:
+            return one_line(f"nothing to send: job {job_id} has a value with this --id already")
+        others = "" if name in data["awaited_values"] else " or ".join(map(repr, data["awaited_values"]))
+        return one_line(f"sent {name!r} to job {job_id}" + (f", but so far it waits for {others}" if others else ""))
+
+    try:
+        answer(
+            settings, lambda session: _ask(session, "send", id=job_id, name=name, value=sent, value_id=value_id), shown
+        )
+    except Failure as failure:
+        if failure.exit_code in (ExitCode.TIMEOUT, ExitCode.UNREACHABLE):
+            failure.hint += f"; to repeat the command without sending twice, give it --id {shlex.quote(value_id)}"
+        raise
 
 
 def _changing(command: str, done: str, needs: str, text: str) -> None:
@@ -160,7 +216,12 @@ def _changing(command: str, done: str, needs: str, text: str) -> None:
             return found
 
         def shown(data: Fields) -> str:
-            return f"{done} {counted(data['changed'], 'job')}"
+            text = f"{done} {counted(data['changed'], 'job')}"
+            if skipped := data.get("skipped"):
+                text += (
+                    f"; skipped {counted(skipped, 'job')} whose failure a parent has handled, which only its ID retries"
+                )
+            return text
 
         if job_id is not None:
             answer(settings, request, shown)
@@ -176,10 +237,10 @@ def _change_all(settings: Settings, command: str, done: str, name: str | None, s
     def request(command: str, **options: Any) -> Any:
         return ask(target_of(settings), lambda session: _ask(session, command, **options))
 
-    found, changed, failures = {"next": ""}, 0, 0
+    found, changed, skipped, failures = {"next": ""}, 0, 0, 0
     with progress_bar(command, "jobs") as progress:
         rows = [row for row in request("counts")["jobs"] if name in (None, row["name"])] if progress else []
-        total = sum(row[kind] for row in rows for kind in _CHANGES[command] if state in (None, kind))
+        total = sum(row.get(kind, 0) for row in rows for kind in _CHANGES[command] if state in (None, kind))
         while found.get("next") is not None:
             try:
                 found = request(command, name=name, state=state, after=found["next"])
@@ -190,17 +251,20 @@ def _change_all(settings: Settings, command: str, done: str, name: str | None, s
                 if changed or failure.exit_code is ExitCode.TIMEOUT:
                     failure.hint = f"at least {counted(changed, 'job')} {done}; run the command again to continue"
                 raise
-            changed, failures = changed + int(found["changed"]), 0
+            changed, skipped, failures = changed + int(found["changed"]), skipped + int(found.get("skipped", 0)), 0
             if progress:
-                progress(changed, max(changed, total))
-    return {"at": found["at"], "changed": changed}
+                progress(changed + skipped, max(changed + skipped, total))
+    return {"at": found["at"], "changed": changed} | ({"skipped": skipped} if skipped else {})
 
 
 _changing(
-    "retry", "retried", "failed and cancelled jobs", "Enqueue a failed or cancelled job again, or all failed jobs."
+    "retry",
+    "retried",
+    "failed, cancelled and expired jobs",
+    "Enqueue a failed, cancelled or expired job again, or all failed jobs.\n\nAmong many, it skips a child whose failure its parent has handled.",
 )
 _changing("cancel", "cancelled", "jobs that have not ended", "Cancel jobs that have not ended.")
-_changing("purge", "purged", "jobs that have ended", "Delete jobs that are done, failed or cancelled.")
+_changing("purge", "purged", "jobs that have ended", "Delete jobs that are done, failed, cancelled or expired.")
 
 
 def _switching(command: str, done: str, text: str) -> None:
@@ -226,34 +290,42 @@ _switching("pause", "paused", "Start no more jobs with this name. Running ones f
 _switching("resume", "resumed", "Start the jobs of a paused name again.")
 
 
-@jobs.command()
-@click.pass_obj
-def schedules(settings: Settings) -> None:
-    """List the cron schedules and their next runs."""
-    answer(settings, lambda session: _ask(session, "schedules"), show_schedules)
+for _command in (schedules, schedule, unschedule):
+    jobs.add_command(_command)
 
 
 # -- showing
 
 
 def show_counts(data: Fields) -> str:
-    """Format a line for each job name."""
+    """Format a line for each job name. The column of expired jobs is there only if there are any."""
+    states = _STATES if any(row.get("expired") for row in data["jobs"]) else _STATES[:-1]
+    has_queues = any(row.get("queues") for row in data["jobs"])
     rows = [
         (
             row["name"],
-            *(row[state] for state in _STATES),
+            *(row[state] for state in states),
             span(row["oldest_age"]) if row["oldest_id"] else "-",
             ": ".join(filter(None, [", ".join(row["workers"]) or "none", _obstacle(row)])),
+            *[_queues(row)] * has_queues,
         )
         for row in data["jobs"]
     ]
-    return table(("JOB", *map(str.upper, _STATES), "OLDEST", "WORKERS"), rows) if rows else "there are no jobs"
+    head = "JOB", *map(str.upper, states), "OLDEST", "WORKERS", *["QUEUES"] * has_queues
+    return table(head, rows) if rows else "there are no jobs"
+
+
+def _queues(row: Fields) -> str:
+    """Name the queues of some jobs, with the number that waits in each."""
+    return ", ".join(f"{queue} ({waiting})" if waiting else queue for queue, waiting in row["queues"].items()) or "-"
 
 
 def _obstacle(row: Fields) -> str:
     """Say why jobs of a name do not start, if they do not. An earlier release knows only the second reason."""
     if row.get("paused"):
         return "paused"
+    if row.get("unserved"):
+        return f"waiting for a worker of the queue {' and '.join(row['unserved'])}"
     if row["waiting"] and not row["workers"]:
         return "waiting for a worker"
     return f"{row['unfit']} waiting for a worker that the arguments fit" if row.get("unfit") else ""
@@ -263,14 +335,15 @@ def show_bars(data: Fields) -> str:
     """Format a bar for each job name, and below it one for each of its running jobs."""
     rows = []
     for row in data["jobs"]:
-        ended = row["done"] + row["failed"] + row["cancelled"]
+        ended = row["done"] + row["failed"] + row["cancelled"] + row.get("expired", 0)
         total = ended + row["waiting"] + row["running"]
         note = _obstacle(row) or f"{row['failed']} failed"
         rows.append((row["name"], _bar(ended, total), f"{ended}/{total}", note))
         for job in data["running"]:
             if job["name"] == row["name"]:
                 progress = job["progress"] or {"done": 0, "total": None}
-                rows.append((f"- {job['id']}", _bar(progress["done"], progress["total"]), job["worker"], _note(job)))
+                label = f"- {job['id']} {job.get('task') or ''}".rstrip()
+                rows.append((label, _bar(progress["done"], progress["total"]), job["worker"], _note(job)))
     return table(("JOB", "PROGRESS", "", ""), rows) if rows else "there are no jobs"
 
 
@@ -288,15 +361,19 @@ def _note(job: Fields) -> str:
 
 
 def show_list(data: Fields) -> str:
-    """Format a line for each job."""
+    """Format a line for each job. If some run Django tasks or have queues, a column names those."""
+    has_queues = any(job.get("queue") for job in data["jobs"])
+    has_tasks = any(job.get("task") for job in data["jobs"])
     rows = [
         (
             job["id"],
             job["name"],
+            *[job.get("queue") or "-"] * has_queues,
             job["state"],
             job["attempts"],
             span(max(0.0, data["at"] - job["enqueued_at"])),
             job["worker"] or "-",
+            *[job.get("task") or "-"] * has_tasks,
             _note(job),
         )
         for job in data["jobs"]
@@ -304,19 +381,23 @@ def show_list(data: Fields) -> str:
     if not rows:
         return "there are no such jobs"
     more = f"\nand more: continue with --after {shlex.quote(without_controls(rows[-1][0]))}" if data["more"] else ""
-    return table(("ID", "JOB", "STATE", "ATTEMPTS", "AGE", "WORKER", "NOTE"), rows) + more
+    head = "ID", "JOB", *["QUEUE"] * has_queues, "STATE", "ATTEMPTS", "AGE", "WORKER", *["TASK"] * has_tasks, "NOTE"
+    return table(head, rows) + more
 
 
 def show_job(data: Fields) -> str:
     """Format the fields of a job that are set, its steps, and its traceback."""
     job, lines = dict(data["job"]), []
-    traceback = job.pop("traceback") or ""
+    traceback, awaited = job.pop("traceback") or "", job.pop("awaited_values", ())
     for field, value in job.items():
         if value not in (None, [], {}):
             text = (
                 format_time(value) if field.endswith("_at") else value if isinstance(value, str) else short_json(value)
             )
             lines.append(f"{field:<12} {one_line(text)}")
+    for name in awaited:
+        words = [*(["--"] if "-" in (job["id"][0], name[0]) else []), job["id"], name]
+        lines.append(f"{'answer with':<12} clusterkit jobs send {without_controls(shlex.join(words))} JSON")
     if data.get("steps"):
         lines += ["", table(("STEP", "KIND", "AT", ""), [row for step in data["steps"] for row in _step_rows(step)])]
         lines += ["earlier steps are not shown"] if data["more"] else []
@@ -325,21 +406,20 @@ def show_job(data: Fields) -> str:
 
 def _step_rows(step: Fields) -> list[tuple[str, ...]]:
     """Return a row for a step, and one for each of the children that came with it."""
-    counts = ", ".join(f"{number} {state}" for state, number in step["counts"].items()) or "no children"
-    note = f"until {format_time(step['until'])}" if step["until"] else short_json(step["result"])
-    first = step["name"], step["kind"], format_time(step["at"]), f"{step['job']}: {counts}" if step["job"] else note
+    first = step["name"], step["kind"], format_time(step["at"]), _outcome(step)
     return [first, *((f"- {child}", "child", "", state) for child, state in step["children"].items())]
 
 
-def show_schedules(data: Fields) -> str:
-    """Format a line for each schedule."""
-    rows = [
-        (
-            *(row[field] for field in ("name", "job", "expression", "timezone")),
-            format_time(row["next_at"]),
-            ", ".join(row["members"]) or "none: it does not run",
-        )
-        for row in data["schedules"]
-    ]
-    head = ("SCHEDULE", "JOB", "CRON", "ZONE", "NEXT RUN", "DECLARED BY")
-    return table(head, rows) if rows else "there are no schedules"
+def _outcome(step: Fields) -> str:
+    """Say how a step has ended, or what it waits for."""
+    notes = []
+    if step["job"]:
+        counts = ", ".join(f"{number} {state}" for state, number in step["counts"].items())
+        notes.append(f"{step['job']}: {counts or 'no children'}")
+    if step.get("error"):
+        notes.append(one_line(step["error"]))
+    elif step["kind"] == "step" or step.get("has_result"):
+        notes.append(short_json(step["result"]))
+    elif step["until"]:
+        notes.append(f"until {format_time(step['until'])}")
+    return "; ".join(notes) or "no value yet"

@@ -6,7 +6,6 @@ options and of the fields of `Config`, and an unknown name is an error.
 
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,7 +17,9 @@ from clusterkit.cli.ask.duration import Duration, seconds_option
 from clusterkit.cli.ask.failure import check_packages, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tls import find_tls
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import check_name
+from clusterkit.core.redaction import SecretText
 from clusterkit.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -134,6 +135,7 @@ MEMBER_OPTIONS = (
     click.option(
         "--database",
         envvar="CLUSTERKIT_DATABASE",
+        callback=lambda _context, _option, url: url and SecretText(url),
         metavar="URL",
         help="Keep stores, actors and locks in this database: sqlite:///FILE or postgresql://USER@HOST/NAME.",
     ),
@@ -330,7 +332,7 @@ def _tls_file(settings: Settings, name: str, given: str | None) -> str | None:
 )
 @click.pass_obj
 def start(settings: Settings, /, app: str | None, **options: Any) -> int:
-    """Run a node until Ctrl-C or SIGTERM, then leave the ring.
+    """Run a node until Ctrl-C or SIGTERM, then leave the ring unless leave-on-close is false.
 
     NAME@HOST:PORT is the node's name and the address that other nodes connect to. Port 0 chooses a free one. With
     --group instead, the node joins that group as Node("NAME") does in a program.

@@ -203,14 +203,17 @@ def import_stores(settings: Settings, /, file: str, keep_existing: bool, copies:
 @store.command()
 @click.option("--schema", default="", metavar="NAME", help="An existing schema.  [default: the first of the path]")
 @click.option("--grant", default="", metavar="ROLE", help="Let this role use the tables.")
-def ddl(schema: str, grant: str) -> None:
+@click.option("--outbox", is_flag=True, help="Add the table for jobs in the application's transactions.")
+def ddl(schema: str, grant: str, outbox: bool) -> None:
     """Print the SQL that creates the tables in PostgreSQL, for an application that may not create them.
 
     It needs no node and no database. Run the output in one transaction, or put it into a migration.
     """
-    from clusterkit.store.sql import postgres_tables
+    from clusterkit.store.sql import outbox_table, postgres_tables
 
     click.echo(postgres_tables.ddl(schema, grant))
+    if outbox:
+        click.echo(outbox_table.outbox_ddl(schema, grant))
 
 
 # -- checking the replicas, and giving up members that will not return
@@ -250,6 +253,20 @@ def show_status(data: Mapping[str, Any]) -> str:
             else "the loss of one machine could make keys unavailable"
         )
     return "\n".join(lines)
+
+
+@store.command()
+@click.pass_obj
+def create(settings: Settings, /) -> None:
+    """Create the store of a new cluster, although some of its machines are missing.
+
+    Use this only for the first start. If a machine that the node cannot reach has a store already, there will be two.
+    """
+    answer(settings, lambda session: session.call("store", "create"), _show_creation)
+
+
+def _show_creation(result: Mapping[str, Any]) -> str:
+    return "created the store" if result["created"] else "the store exists already: nothing was changed"
 
 
 @store.command()

@@ -22,7 +22,7 @@ from clusterkit.cli.demo.cluster import DemoCluster
 from clusterkit.cli.demo.play import Play
 from clusterkit.cli.demo.process import Broken
 from clusterkit.cli.demo.show import Show
-from clusterkit.moved import former_arguments
+from clusterkit.importing.moved import former_arguments
 from clusterkit.runtime import Tasks
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

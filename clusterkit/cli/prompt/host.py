@@ -150,7 +150,8 @@ class HostedNode:
     async def _open(self, address: str | None, port: int = PORT) -> Node:
         """Start a node outside any ring."""
         for choice in addresses(address or self._name, platform.node(), port):
-            environ = {"CLUSTERKIT_DATABASE": os.environ.get("CLUSTERKIT_DATABASE", "")}  # not its ring or directory
+            # The database of the environment applies, but not its ring or directory.
+            environ = {name: value for name, value in os.environ.items() if name == "CLUSTERKIT_DATABASE"}
             node = Node(choice, cookie=self._cookies, tls=self._tls, config=_CONFIG, environ=environ)
             try:
                 return await node.__aenter__()

@@ -14,7 +14,7 @@ import signal
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +37,7 @@ from clusterkit.cli.ask.stdin import read_line
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
 from clusterkit.cli.prompt.host import PORT, RING, BackgroundLoop, HostedNode
 from clusterkit.cli.prompt.words import BUILT_IN, split
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import check_name
 from clusterkit.core.text import one_line
 

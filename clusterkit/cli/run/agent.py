@@ -16,7 +16,7 @@ from clusterkit.core.text import one_line
 from clusterkit.core.toml_text import parse_toml
 from clusterkit.errors import ClusterError, NameConflict, StateError
 from clusterkit.runtime import Tasks
-from clusterkit.signals import wait_for_signal
+from clusterkit.system.signals import wait_for_signal
 from clusterkit.transport.tls import TLS
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ because browsers do not keep cookies apart by port.
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing
 from hmac import compare_digest
 from typing import Any
 
@@ -19,6 +19,7 @@ from clusterkit.cli.ask.request import Target, ask
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Format, Settings
 from clusterkit.cli.run.http import HttpServer
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.identity import format_host_port, is_wildcard
 from clusterkit.dashboard.access import Access
 from clusterkit.dashboard.cluster import StatusSettings
@@ -26,7 +27,7 @@ from clusterkit.dashboard.connection import Dialer, RemoteConnection
 from clusterkit.dashboard.server import HEADERS, Dashboard
 from clusterkit.errors import NodeDown
 from clusterkit.runtime import Tasks, entropy
-from clusterkit.signals import wait_for_signal
+from clusterkit.system.signals import wait_for_signal
 
 _TOKEN_SIZE = 16  # bytes
 _FIND_MEMBERS = 5.0  # seconds between two readings of the members while no tab is open

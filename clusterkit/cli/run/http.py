@@ -20,8 +20,8 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ListenError
-from clusterkit.forks import keep_from_children
 from clusterkit.runtime import Tasks, now, uninterrupted, wait_for_event
+from clusterkit.system.forks import keep_from_children
 from clusterkit.transport.capacity import Occupancy, connection_limit, throttled_logger
 from clusterkit.transport.tcp import TcpListener, TcpStream, listen
 

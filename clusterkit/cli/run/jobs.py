@@ -2,24 +2,21 @@
 
 import logging
 import signal
-import threading
-import traceback
 from collections.abc import Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 from clusterkit.cli.ask.failure import Failure, of_start, usage
-from clusterkit.cli.ask.output import print_failure
 from clusterkit.cli.run.node import StartPlan, check_dialable, import_module, join, make_node, say, serve_metrics
 from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.node import Node
+from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.shared import SharedNode
-from clusterkit.sync.worker import Sources, jobs_in, restart, run_worker
-
-_POLL = 0.3  # seconds between two looks at the source files
+from clusterkit.sync.worker import jobs_in, run_worker
 
 
-def run_jobs(plan: StartPlan, modules: Sequence[str], **options: Any) -> None:
+def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options: Any) -> None:
     """Run a worker until it stops. ``options`` are those of `run_worker`. Raises `Failure`."""
 
     async def prepare(node: Node) -> None:
@@ -31,31 +28,28 @@ def run_jobs(plan: StartPlan, modules: Sequence[str], **options: Any) -> None:
         check_dialable(plan.address)
     if plan.cookies and plan.cookies.files:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the node reloads the files when they change
+    reloader = under_reloader() if reload else None
     try:
-        shared = SharedNode(plan.address, make=partial(make_node, plan, plan.cookies.read() if plan.cookies else []))
-        jobs = [job for module in modules for job in _jobs_of(module, reload=options["reload"])]
-        logging.basicConfig(format="%(levelname)s %(name)s: %(message)s")  # unless a module has set up logging
-        run_worker(shared, jobs, say=say, prepare=prepare, **options)
+        with reloader or nullcontext():
+            cookies = plan.cookies.read() if plan.cookies else []
+            shared = SharedNode(plan.address, make=partial(make_node, plan, cookies))
+            jobs = [job for module in modules for job in _jobs_of(module, reloader)]
+            logging.basicConfig(format="%(levelname)s %(name)s: %(message)s")  # unless a module has set up logging
+            run_worker(shared, jobs, say=say, prepare=prepare, reloader=reloader, **options)
     except ConfigError as error:
         raise usage(str(error), "`clusterkit jobs work --help` shows the usage") from error
     except ClusterError as error:
         raise of_start(error) from error
 
 
-def _jobs_of(name: str, *, reload: bool) -> list[Any]:
-    """Import the jobs of a module. With ``reload``, an error in it is printed, and the command restarts after an edit."""
+def _jobs_of(name: str, reloader: Reloader | None) -> list[Any]:
+    """Import the jobs of a module. After an error in it, the ``reloader`` waits for an edit."""
     try:
         module = import_module(name.removeprefix("./").removesuffix(".py").strip("/").replace("/", "."))
     except Failure as failure:
-        error = failure.__cause__
-        if not reload or error is None:
-            raise
-        files = [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
-        sources = Sources([*files, str(getattr(error, "filename", ""))])
-        print_failure(failure.message, "the worker starts when the file is saved again")
-        while not sources.look():
-            threading.Event().wait(_POLL)
-        restart()
+        if reloader is not None and failure.__cause__ is not None:
+            reloader.broken(failure.__cause__)
+        raise
     if not (jobs := jobs_in([module])):
         raise usage(f"module {name} has no jobs", f"decorate a function in {module.__file__ or name} with @job")
     return jobs

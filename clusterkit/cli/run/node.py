@@ -13,7 +13,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
@@ -23,6 +23,7 @@ from clusterkit.cli.ask.cookie import Cookies
 from clusterkit.cli.ask.failure import ExitCode, Failure, check_packages, starting, usage
 from clusterkit.cli.ask.words import read_listen
 from clusterkit.config import Config
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NodeId, format_host_port, is_wildcard
 from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, JoinTimeout
@@ -31,7 +32,7 @@ from clusterkit.gossip.members import Member, State
 from clusterkit.node import Node
 from clusterkit.runtime import Daemon, Tasks, now
 from clusterkit.settings.fields import FIELDS
-from clusterkit.signals import end_at_next_signal
+from clusterkit.system.signals import end_at_next_signal
 from clusterkit.transport.tls import TLS
 
 logger = logging.getLogger("clusterkit.cli")

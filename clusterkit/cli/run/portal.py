@@ -7,7 +7,7 @@ yields the line to print once it is serving. All servers close before the store 
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
@@ -16,13 +16,14 @@ from zlib import crc32
 from clusterkit.cli.ask.failure import starting
 from clusterkit.cli.ask.words import read_listen
 from clusterkit.cli.run.node import StartPlan, run_main, run_node, say
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.identity import is_loopback, parse_host_port
 from clusterkit.node import Node
 from clusterkit.runtime import Tasks
-from clusterkit.signals import wait_for_signal
 from clusterkit.store.local import LocalStore
 from clusterkit.store.sql.url import find_url
 from clusterkit.store.store import Store
+from clusterkit.system.signals import wait_for_signal
 from clusterkit.transport.tls import TLS
 
 Server: TypeAlias = Callable[[LocalStore | Store], AbstractAsyncContextManager[str]]

@@ -1,10 +1,10 @@
 """``clusterkit portal --http``: a `Transfer` on the keys of the Portal, and its HTTP server."""
 
 from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
 
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.cli.run.portal import Server
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.identity import format_host_port, is_loopback
 from clusterkit.portal.keys import AnyStore, StoreKeys
 from clusterkit.portal.scheduler.transfer import Transfer

@@ -11,7 +11,7 @@ import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing
 from datetime import datetime
 from functools import partial
 from typing import Any
@@ -31,6 +31,7 @@ from clusterkit.cli.ask.session import answer, client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.top.frame import Frame, Snapshot, make_frame, next_sort
 from clusterkit.cli.top.screen import draw
+from clusterkit.core.contexts import contextmanager
 from clusterkit.runtime import Tasks, now
 
 _ENDS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]

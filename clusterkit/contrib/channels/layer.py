@@ -15,6 +15,7 @@ from clusterkit.contrib.broadcast import MAX_MESSAGE
 from clusterkit.contrib.channels.exchange import Exchange, Options, process_of
 from clusterkit.contrib.django_process import django_access
 from clusterkit.core.checks import Duration, check_count, check_seconds
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.runtime import entropy
 from clusterkit.sync import loop
@@ -34,6 +35,7 @@ class ChannelLayer(BaseChannelLayer):
     ChannelFull = exceptions.ChannelFull
     MessageTooLarge = exceptions.MessageTooLarge
 
+    @hides_variables
     def __init__(
         self,
         group: str = "",

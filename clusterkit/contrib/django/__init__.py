@@ -1,6 +1,6 @@
 """Back ends for Django's cache and for its Tasks framework, and the application that goes into ``INSTALLED_APPS``.
 
-Read `cache` and `task_backend` first. The management command ``clusterkit_worker`` runs tasks and jobs.
+Read `cache`, `task_backend` and `project` first. The management command ``clusterkit_worker`` runs tasks and jobs.
 """
 
 from importlib import import_module
@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from clusterkit.contrib.django import checks as checks
 from clusterkit.contrib.django.cache import Cache
+from clusterkit.contrib.django.project import get_node
 
 if TYPE_CHECKING:
     from clusterkit.contrib.django.task_backend import TaskBackend as TaskBackend
 
-__all__ = ["Cache"]
+__all__ = ["Cache", "get_node"]
 
 
 def __getattr__(name: str) -> Any:

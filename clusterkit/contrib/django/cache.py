@@ -9,39 +9,45 @@ import glob
 import logging
 import re
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
 from fnmatch import fnmatchcase
 from functools import partial
 from math import inf
 from types import SimpleNamespace
-from typing import Any, Self
+from typing import Any, Self, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 from django.core.exceptions import SynchronousOnlyOperation
 
 from clusterkit.contrib import pieces
-from clusterkit.contrib.access import StoreAccess
+from clusterkit.contrib.access import StoreAccess, Work
 from clusterkit.contrib.django import values
+from clusterkit.contrib.django.outages import Outages
 from clusterkit.contrib.django.values import Note, Packed
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.contrib.pieces import delete_all, store_key
 from clusterkit.core.checks import Duration, check_seconds, to_seconds
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError, Conflict, LockLost, LockTimeout, UsageError
-from clusterkit.forks import give_up_in_children, notice_fork
 from clusterkit.runtime import entropy, machine_time, rng, wall_time
 from clusterkit.store.limits import unpack
 from clusterkit.store.store import Store
 from clusterkit.sync import loop
 from clusterkit.sync.django_settings import configured_backends
+from clusterkit.system.forks import give_up_in_children, notice_fork
+
+T = TypeVar("T")
 
 logger = logging.getLogger("clusterkit.contrib")
 
 _STORE = "django.cache"
 _IGNORED = ("MAX_ENTRIES", "CULL_FREQUENCY")  # Django's own options; the limit here is `max_size`
+_TOLERANT = "IGNORE_EXCEPTIONS"
 _COLLECT_INTERVAL = 10.0  # seconds
 _STEP = 0.1  # the share of the limit that a process writes between two evictions, and that an eviction leaves free
 _OVERHEAD = 64  # bytes that an entry counts in addition to its key and value
@@ -64,6 +70,7 @@ class Upkeep:
         if max_size is not None and (type(max_size) is not int or max_size <= 0):
             raise ConfigError(f"max_size is {max_size!r:.80}: it must be a positive number of bytes, or None")
         self.store, self.max_size = store, max_size
+        self.outages = Outages(store)
         self._step = inf if max_size is None else max_size * _STEP
         self.give_up()
         give_up_in_children(self)
@@ -217,18 +224,47 @@ class CacheLock:
 class Cache(BaseCache):
     """A cache that all processes of a group share. ``LOCATION`` is the group.
 
-    ``OPTIONS`` may have ``store``, the name of the store ("django.cache"), ``max_size`` in bytes, ``fsync``, ``role``, and
-    the settings of a `Node`.
+    ``OPTIONS`` may have ``store``, the name of the store ("django.cache"), ``max_size`` in bytes, ``fsync``, ``role``,
+    ``IGNORE_EXCEPTIONS``, and the settings of a `Node`. With ``IGNORE_EXCEPTIONS``, `get` returns its default during an
+    outage, `get_many` an empty dict, and the other methods None, as in django-redis. A `lock` still raises.
     """
 
+    @hides_variables
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         if not location or not isinstance(location, str) or "://" in location:
             raise ConfigError("the LOCATION of a clusterkit cache is the name of a group, such as 'shop'")
         options = {name: value for name, value in params.get("OPTIONS", {}).items() if name not in _IGNORED}
+        if (is_tolerant := options.pop(_TOLERANT, None)) not in (None, False, True):
+            raise ConfigError(f"{_TOLERANT} is {is_tolerant!r:.80}: it must be True or False")
         self._upkeep = _upkeep_of(location, options)
+        self._outages = self._upkeep.outages if is_tolerant else None
         self._store = self._upkeep.store
         self._access, self._run, self._arun = self._store.access, self._store.run, self._store.arun
+
+    def _try(self, function: Callable[..., T], *args: Any, fallback: Any = None) -> T:
+        """Call a function that uses the store. With ``IGNORE_EXCEPTIONS``, return ``fallback`` during an outage."""
+        if self._outages is None:
+            return function(*args)
+        return cast("T", self._outages.call(partial(function, *args), fallback))
+
+    def _do(self, work: Work[T]) -> T:
+        return self._try(partial(self._run, work))
+
+    async def _ado(self, work: Work[Any]) -> Any:
+        return await (
+            self._arun(work) if self._outages is None else self._outages.acall(partial(self._arun, work), None)
+        )
+
+    def _write(self, work: Work[Any], size: int, done: Any = None) -> Any:
+        """Do work that writes ``size`` bytes unless it returns False. ``done`` stands for a result of None."""
+
+        def write() -> Any:
+            if (result := self._run(work)) is not False:
+                self._upkeep.wrote(size)
+            return done if result is None else result
+
+        return self._try(write)
 
     def _read(self, keys: Collection[str]) -> dict[str, Packed]:
         """Return the packed values of the keys that exist.
@@ -272,67 +308,92 @@ class Cache(BaseCache):
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """Return the value of a key, or ``default``."""
         name = self._key(key, version)
-        return values.unpack(self._read([name]).get(name), default)
+        return values.unpack(self._try(self._read, [name], fallback={}).get(name), default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """Return the values of those keys that exist."""
         names = {self._key(key, version): key for key in keys}
-        found = self._read(names)
+        found = self._try(self._read, names, fallback={})
         return {key: values.unpack(found[name]) for name, key in names.items() if name in found}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         """Return whether a key exists."""
-        return bool(self._read([self._key(key, version)]))
+        name = self._key(key, version)
+        return self._try(lambda: bool(self._read([name])))
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        """Write a value."""
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> Any:
+        """Write a value: with ``nx`` only if the key is missing, and with ``xx`` only if it exists.
+
+        With one of these it returns whether the value was written, and otherwise None.
+        """
+        if nx and xx:
+            raise ConfigError("nx=True and xx=True exclude each other")
         name, packed = self._entry(key, value, version)
-        self._run(partial(values.put, name, packed, self.get_backend_timeout(timeout)))
-        self._upkeep.wrote(size_of(name, packed))
+        write: Callable[..., Any] = values.add if nx else values.replace if xx else values.put
+        return self._write(partial(write, name, packed, self.get_backend_timeout(timeout)), size_of(name, packed))
 
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Write several values. Returns an empty list, because a failure raises."""
+        """Write several values. Returns an empty list, because a failure raises unless it is ignored."""
         entries = dict(self._entry(key, value, version) for key, value in data.items())
-        self._run(partial(values.put_many, entries, self.get_backend_timeout(timeout)))
-        self._upkeep.wrote(sum(map(size_of, entries, entries.values())))
-        return []
+        work = partial(values.put_many, entries, self.get_backend_timeout(timeout))
+        return cast("list[Any]", self._write(work, sum(map(size_of, entries, entries.values())), done=[]))
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Write a value unless the key exists, atomically. Return whether it was written."""
         name, packed = self._entry(key, value, version)
-        if is_added := self._run(partial(values.add, name, packed, self.get_backend_timeout(timeout))):
-            self._upkeep.wrote(size_of(name, packed))
-        return is_added
+        work = partial(values.add, name, packed, self.get_backend_timeout(timeout))
+        return cast("bool", self._write(work, size_of(name, packed)))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Give a key a new timeout. Return whether it exists."""
-        return self._run(partial(values.touch, self._key(key, version), self.get_backend_timeout(timeout)))
+        return self._do(partial(values.touch, self._key(key, version), self.get_backend_timeout(timeout)))
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Add to a number atomically, and keep its timeout. Raises `ValueError` for a missing key."""
-        return values.unpack(self._run(partial(values.incr, *self._key_and_note(key, version), delta)))
+        return values.unpack(self._do(partial(values.incr, *self._key_and_note(key, version), delta)))
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """Delete a key. Return whether it existed; of concurrent callers only one gets True."""
-        return self._run(partial(values.delete, self._key(key, version)))
+        return self._do(partial(values.delete, self._key(key, version)))
 
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        """Delete several keys."""
-        self._run(partial(values.delete_many, [self._key(key, version) for key in keys]))
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
+        """Delete several keys, and return how many of them existed."""
+        return self._do(partial(values.delete_many, list(dict.fromkeys(self._key(key, version) for key in keys))))
 
     def clear(self) -> None:
         """Delete all keys of the store, whatever their ``KEY_PREFIX``."""
-        self._run(delete_all)
+        self._do(delete_all)
+
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        """Move a value to another version, and return that. Raises `ValueError` for a missing key."""
+        if self._outages is None:
+            return super().incr_version(key, delta, version)
+        strict = copy(self)  # a failed read must not look like a missing key, nor a failed write lead to the deletion
+        strict._outages = None  # noqa: SLF001 - this class
+        return self._try(strict.incr_version, key, delta, version)
 
     # -- the methods of django-redis
 
     def ttl(self, key: Any, version: int | None = None) -> int | None:
         """Return the seconds that a key has left: 0 if it is missing, and None if it does not expire."""
         name = self._key(key, version)
-        item = self._run(lambda store: store.item(name))
-        return 0 if not item.exists else None if item.ttl is None else round(item.ttl)
+
+        async def ttl(store: Store) -> int | None:
+            item = await store.item(name)
+            return 0 if not item.exists else None if item.ttl is None else round(item.ttl)
+
+        return self._do(ttl)
 
     def expire(self, key: Any, timeout: Any, version: int | None = None) -> bool:
         """Do what `touch` does. ``timeout`` may be a `timedelta`."""
@@ -340,15 +401,20 @@ class Cache(BaseCache):
 
     def persist(self, key: Any, version: int | None = None) -> bool:
         """Remove the timeout of a key. Return whether it had one."""
-        return self.ttl(key, version) is not None and self.touch(key, None, version)
+        name = self._key(key, version)
+
+        async def persist(store: Store) -> bool:
+            return (await store.item(name)).ttl is not None and await values.touch(name, None, store)
+
+        return self._do(persist)
 
     def keys(self, search: str, version: int | None = None) -> list[str]:
         """Return the keys that match a pattern of Redis, such as ``"user:*"``."""
-        return list(self._find(search, version, None).values())
+        return self._try(lambda: list(self._find(search, version, None).values()))
 
     def iter_keys(self, search: str, itersize: int | None = None, version: int | None = None) -> Iterator[str]:  # noqa: ARG002
         """Iterate over what `keys` returns."""
-        yield from self.keys(search, version)
+        yield from self.keys(search, version) or ()
 
     def delete_pattern(
         self,
@@ -358,7 +424,7 @@ class Cache(BaseCache):
         itersize: int | None = None,  # noqa: ARG002
     ) -> int:
         """Delete the keys that match a pattern, and return their number. ``prefix`` replaces ``KEY_PREFIX``."""
-        return self._run(partial(values.delete_many, list(self._find(pattern, version, prefix))))
+        return self._try(lambda: self._run(partial(values.delete_many, list(self._find(pattern, version, prefix)))))
 
     def _find(self, pattern: str, version: int | None, prefix: str | None) -> dict[str, str]:
         """Return the matching keys, by their keys in the store."""
@@ -397,11 +463,11 @@ class Cache(BaseCache):
         return CacheLock(self._store, self._key(key, version), timeout, sleep, blocking, blocking_timeout, thread_local)
 
     # Django runs the other async methods through the blocking ones. Its own versions of the following would go key by key,
-    # or not be atomic.
+    # not be atomic, or lack the options of django-redis.
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """Return what `get` does."""
-        packed = await self._arun(partial(values.get, self._key(key, version)))
+        packed = await self._ado(partial(values.get, self._key(key, version)))
         try:
             return values.unpack(packed, default)
         except SynchronousOnlyOperation:  # unpickling has queried the database
@@ -411,6 +477,20 @@ class Cache(BaseCache):
         """Return what `get_many` does."""
         return await sync_to_async(self.get_many)(keys, version)
 
+    async def aset(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        xx: bool = False,
+    ) -> Any:
+        """Do what `set` does."""
+        conditions = {"nx": nx, "xx": xx} if nx or xx else {}  # the `set` of a subclass may not take them
+        return await sync_to_async(self.set)(key, value, timeout, version, **conditions)
+
     async def aset_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
@@ -419,8 +499,12 @@ class Cache(BaseCache):
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Do what `incr` does."""
-        return values.unpack(await self._arun(partial(values.incr, *self._key_and_note(key, version), delta)))
+        return values.unpack(await self._ado(partial(values.incr, *self._key_and_note(key, version), delta)))
 
-    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
         """Do what `delete_many` does."""
-        await sync_to_async(self.delete_many)(keys, version)
+        return await sync_to_async(self.delete_many)(keys, version)
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        """Do what `incr_version` does."""
+        return await sync_to_async(self.incr_version)(key, delta, version)

@@ -1,16 +1,24 @@
-"""The system check for sessions that would not survive a restart."""
+"""The system checks: sessions that would not survive a restart, relative paths, and the setting ``CLUSTERKIT``."""
 
 import logging
 import os
+import re
+from pathlib import Path
 from typing import Any
 
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
-from clusterkit.sync.django_settings import configured_backends
+from clusterkit.contrib.django.project import EXAMPLE
+from clusterkit.jobs.model.queues import is_queue_name
+from clusterkit.sync.django_settings import configured_backends, project_settings
+from clusterkit.sync.groups import Settings
 
 logger = logging.getLogger("clusterkit.contrib")
+
+_RELATIVE_URL = re.compile(r"sqlite3?(?:\+\w+)?:///(?!/|%2F|:memory:)(.+)", re.IGNORECASE)
+_OWN_KEYS = ("group", "modules", "all_jobs", "queues")
 
 
 def check_sessions(**_: Any) -> list[Any]:
@@ -24,14 +32,65 @@ def check_sessions(**_: Any) -> list[Any]:
         if backend.group == cache.get("LOCATION"):
             stored |= {name: backend.options[name] for name in stored if backend.options.get(name) is not None}
     problem = "Sessions are kept only in the workers' memory, so a restart or --max-requests logs everybody out."
-    hint = (
-        f"Add a 'database' to the OPTIONS of the cache {settings.SESSION_CACHE_ALIAS!r}, such as 'sqlite:///cache.db'."
-    )
+    example = 'f"sqlite:///{BASE_DIR}/cache.db"'
+    hint = f"Add a 'database' to the OPTIONS of the cache {settings.SESSION_CACHE_ALIAS!r}, such as {example}."
     return [] if any(stored.values()) else [checks.Warning(problem, hint, id="clusterkit.W001")]
 
 
+def check_paths(**_: Any) -> list[Any]:
+    """Warn about a database or a state directory whose place depends on the working directory."""
+    paths: dict[tuple[str, str], str] = {}  # the way to write it, by the setting and its value
+    given = [backend.options for backend in configured_backends() if backend.path.startswith("clusterkit.")]
+    for options in given:
+        if isinstance(url := options.get("database"), str) and (match := _RELATIVE_URL.fullmatch(url.strip())):
+            paths["database", url] = f'f"sqlite:///{{BASE_DIR}}/{match[1]}"'
+        folder = options.get("state_dir")
+        if isinstance(folder, str | os.PathLike) and folder and not Path(folder).is_absolute():
+            paths["state_dir", os.fspath(folder)] = f'BASE_DIR / "{folder}"'
+    return [
+        checks.Warning(
+            f"clusterkit's {name} {value!r} is a relative path. When cron or a script runs manage.py from another folder,"
+            " it opens other storage, and the jobs that it enqueues never run.",
+            f"Write {better}, or the absolute path at which the data is now.",
+            id="clusterkit.W002",
+        )
+        for (name, value), better in paths.items()
+    ]
+
+
+def problems_of_setting(*, only_invalid: bool = False) -> list[str]:
+    """Describe what is wrong with the setting ``CLUSTERKIT``. ``only_invalid`` leaves out what is merely not used."""
+    given, problems = project_settings(), []
+    if not isinstance(given.get("all_jobs", False), bool):
+        problems.append("CLUSTERKIT['all_jobs'] must be True or False")
+    modules = given.get("modules", [])
+    if not isinstance(modules, list | tuple) or not all(isinstance(name, str) and name for name in modules):
+        problems.append("CLUSTERKIT['modules'] must be a list of the names of modules, such as ['shop.mail']")
+    queues = given.get("queues", [])
+    if not isinstance(queues, list | tuple) or not all(map(is_queue_name, queues)):
+        problems.append("CLUSTERKIT['queues'] must be a list of the names of queues, such as ['urgent']")
+    if only_invalid:
+        return problems
+    if any(backend.options is given for backend in list(configured_backends())[1:]):
+        return problems  # it also serves as the options of a back end, which checks them
+    known = [*_OWN_KEYS, *Settings.__annotations__]
+    problems += [f"CLUSTERKIT[{key!r}] is not used: it takes {', '.join(known)}" for key in given if key not in known]
+    is_forgotten = not given and not any(backend.path.startswith("clusterkit.") for backend in configured_backends())
+    if is_forgotten and hasattr(settings, "CLUSTERKIT"):
+        problems.append(f"CLUSTERKIT is not used, because it names no group: write {EXAMPLE}")
+    return problems
+
+
+def check_setting(**_: Any) -> list[Any]:
+    """Warn about mistakes in the setting ``CLUSTERKIT``."""
+    return [checks.Warning(f"{problem}.", id="clusterkit.W003") for problem in problems_of_setting()]
+
+
 checks.register(check_sessions, checks.Tags.caches)
-if apps.ready and "clusterkit.W001" not in settings.SILENCED_SYSTEM_CHECKS:
-    # The package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one.
-    for _warning in check_sessions():
-        logger.warning("%s", _warning)
+if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one
+    for _warning in (*check_sessions(), *check_paths(), *check_setting()):
+        if not _warning.is_silenced():
+            logger.warning("%s", _warning)
+else:
+    checks.register(check_paths)
+    checks.register(check_setting)

@@ -12,13 +12,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import cached_property
+from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from typing import Any, NamedTuple
 from zlib import crc32
 
 from asgiref.sync import async_to_sync
 from django.conf import settings
+from django.core import checks
+from django.tasks import task_backends
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
@@ -28,20 +30,33 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from clusterkit.actors.parameters import signature_of
+from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.foreign_errors import module_of, name_of, trace_of
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
-from clusterkit.jobs.context import current_job, storable
-from clusterkit.jobs.control import FailJob, RetryJob
-from clusterkit.jobs.definition import JobOptions, JobType, job, job_type
-from clusterkit.jobs.info import JobInfo
+from clusterkit.jobs.declaring.control import FailJob, RetryJob
+from clusterkit.jobs.declaring.definition import (
+    JobOptions,
+    JobType,
+    check_interruptible,
+    check_soft_timeout,
+    job,
+    job_type,
+)
+from clusterkit.jobs.declaring.importable import FINDER
+from clusterkit.jobs.model.info import JobInfo, describe_job
+from clusterkit.jobs.running.context import current_job, storable
+from clusterkit.jobs.running.invocation import soft_limit_of
+from clusterkit.jobs.transactions import django as outbox
+from clusterkit.jobs.transactions.sending import Request, decide, may_depend, send_blocking
 from clusterkit.sync.shared import Settings
 from clusterkit.sync.source import Cluster
 
 _STORE = "django.tasks"
-_JOB_OPTIONS = sorted(signature_of(job).parameters.keys() - {"function", "name", "priority"})
+_JOB_OPTIONS = sorted(signature_of(job).parameters.keys() - {"function", "name", "priority", "queue"})
 _DEFAULTS = {"retries": 0, "keep_result": 86_400.0}  # Django's own back ends do not retry
 _STATUSES = {"scheduled": "READY", "waiting": "READY", "running": "RUNNING", "done": "SUCCESSFUL"}
+_DROPPED = {"cancelled": "clusterkit.errors.JobCancelled", "expired": "clusterkit.errors.JobExpired"}
 _MAX_TRACEBACK = 20_000  # characters
 _PAUSE = 2.0  # seconds before a task that could not begin is offered again
 _tasks: dict[str, Callable[..., Any]] = {}  # the functions of the tasks that this process has imported
@@ -57,6 +72,10 @@ class _Attempt(NamedTuple):
 
 class _QueueType(JobType):
     """The job of a queue. A task that this worker lacks, or whose parameters differ, waits for another worker."""
+
+    def __init__(self, options: JobOptions, function: Callable[..., Any]) -> None:
+        super().__init__(options, function)
+        self.soft_timeout = 0.0  # `_call` applies it, to the task alone
 
     @cached_property
     def fingerprint(self) -> str:
@@ -90,7 +109,8 @@ class TaskBackend(BaseTaskBackend):
         if not self.options.get("group") or isinstance(params.get("QUEUES"), str):
             raise ConfigError(f'TASKS[{alias!r}] needs "OPTIONS": {{"group": "shop"}}, and any "QUEUES" as a list')
         options = _DEFAULTS | self.options
-        self._job_options = {name: options.pop(name) for name in _JOB_OPTIONS if name in options}
+        self._unique = Uniqueness.take_from(options)
+        self._job_options: dict[str, Any] = {name: options.pop(name) for name in _JOB_OPTIONS if name in options}
         self.group: str = options.pop("group")
         self._access = shared_access(self.group, options)
         self._prefix = f"django:{alias}:"
@@ -99,6 +119,12 @@ class TaskBackend(BaseTaskBackend):
     def validate_task(self, task: Task) -> None:
         """Check a task, as Django does when it is defined, and remember it."""
         super().validate_task(task)
+        self._unique.check(task)
+        if self._job_options.get("soft_timeout") is not None:
+            try:
+                check_interruptible(task.func, job_type(self.job_of("default")).options)
+            except ConfigError as error:
+                raise InvalidTask(f"TASKS[{self.alias!r}]: {error}") from error
         _tasks[task.module_path] = task.func
 
     def job_of(self, queue: str) -> Callable[..., str]:
@@ -109,8 +135,12 @@ class TaskBackend(BaseTaskBackend):
             def run_task(path: str, args: str, kwargs: str, run_after: float) -> str:  # noqa: ARG001 - see `_result`
                 return self._run(options)
 
-            options = job_type(job(name=key[0], **self._job_options)(run_task)).options
+            given: dict[str, Any] = {**self._job_options, "soft_timeout": None}
+            options = job_type(job(name=key[0], **given)(run_task)).options
+            soft_timeout = check_soft_timeout(self._job_options.get("soft_timeout"), options.timeout)
+            options = options._replace(soft_timeout=soft_timeout)  # an async task needs no process for it
             vars(run_task)["__clusterkit_job__"] = _QueueType(options, run_task)
+            vars(run_task)[FINDER] = partial(_job_of, self.alias, queue)
             _jobs.setdefault(key, run_task)
         return _jobs[key]
 
@@ -125,14 +155,52 @@ class TaskBackend(BaseTaskBackend):
             at = timezone.make_aware(at, timezone.get_default_timezone())
         call = task.module_path, json.dumps(args), json.dumps(kwargs), at.timestamp() if at else 0.0
         function, enqueued_at = self.job_of(task.queue_name), timezone.now()
-        handle = self._access.run(lambda to: to.jobs.enqueue(function, *call, at=at, priority=int(task.priority)))
+        options: dict[str, Any] = {"at": at, "priority": int(task.priority)}
+        if self._unique.by:
+            job_type(function).check(call, {})
+            options |= self._unique.options_for(task, call[1], call[2])
+        options = decide(kind := job_type(function), options, self.alias)
+        if may_depend(kind, options):
+            ready = partial(self._ready, task, enqueued_at=enqueued_at, args=args, kwargs=kwargs)
+            return self._enqueue_with_commit(Request(kind, [(call, {})], options), ready)
+        handle = self._access.run(lambda to: to.jobs.submit(function, call, **options))
         result = self._ready(task, handle.id, enqueued_at, args, kwargs)
-        task_enqueued.send(type(self), task_result=result)
-        return result
+        if handle.is_duplicate:
+            with suppress(TaskResultDoesNotExist):
+                result = self.get_result(handle.id)
+        else:
+            task_enqueued.send(type(self), task_result=result)
+        return self._unique.marked(result, is_duplicate=handle.is_duplicate)
+
+    def _enqueue_with_commit(self, request: Request, ready: Callable[[str], TaskResult]) -> TaskResult:
+        """Enqueue a task that depends on this thread's transaction. The signal follows the commit."""
+
+        def committed(ids: list[str]) -> None:
+            task_enqueued.send(type(self), task_result=ready(ids[0]))
+
+        [job_id] = send_blocking(
+            lambda work: self._access.run(lambda to: work(to.jobs._sender)),  # noqa: SLF001 - hidden from programs
+            request,
+            committed,
+        )
+        return self._unique.marked(ready(job_id), is_duplicate=False)
+
+    def check(self, **_: Any) -> list[Any]:
+        """Report what would make each ``enqueue`` in a transaction fail."""
+        option = self._job_options.get("enqueue_in_transaction")
+        problem = outbox.problem_with(option) if option else ""
+        return [checks.Error(f"TASKS[{self.alias!r}]: {problem}.", id="clusterkit.E001")] if problem else []
 
     def get_result(self, result_id: str) -> TaskResult:
         """Return the current state of a task. Raises `TaskResultDoesNotExist` for an unknown or expired id."""
+        if self._job_options.get("enqueue_in_transaction"):
+            with suppress(TaskResultDoesNotExist):
+                return self._stored_result(result_id)
+            if (record := outbox.find(str(result_id))) is not None and record.name.startswith(self._prefix):
+                return self._result(describe_job(str(result_id), record, record.enqueued), [])
+        return self._stored_result(result_id)  # again, because a worker may have moved it between the two looks
 
+    def _stored_result(self, result_id: str) -> TaskResult:
         async def read(cluster: Cluster) -> tuple[JobInfo, list[_Attempt]]:
             with suppress(ConfigError, UnknownJob):
                 if (info := await cluster.jobs.handle(str(result_id)).info()).name.startswith(self._prefix):
@@ -151,8 +219,8 @@ class TaskBackend(BaseTaskBackend):
         queue = info.name.removeprefix(self._prefix)
         task = _find(path).using(priority=info.priority, queue_name=queue, run_after=_at(run_after), backend=self.alias)
         errors = [TaskError(exception_class_path=kind, traceback=trace) for _, _, kind, trace in attempts if kind]
-        if info.state == "cancelled":
-            errors.append(TaskError(exception_class_path="clusterkit.errors.JobCancelled", traceback=""))
+        if info.state in _DROPPED:
+            errors.append(TaskError(exception_class_path=_DROPPED[info.state], traceback=""))
         result = replace(
             self._ready(task, info.id, _at(info.enqueued_at.timestamp()), json.loads(args), json.loads(kwargs)),
             status=TaskResultStatus(_STATUSES.get(info.state, "FAILED")),
@@ -189,7 +257,7 @@ class TaskBackend(BaseTaskBackend):
         try:
             result = self._result(info, attempts)
             task_started.send(type(self), task_result=result)
-            value = json.dumps(normalize_json(_call(result, options.timeout)))
+            value = json.dumps(normalize_json(_call(result, options)))
         except (Exception, SystemExit, KeyboardInterrupt) as error:  # not a cancellation, or the wait of a step
             if not run.is_cancelled and (not isinstance(error, RetryJob) or error.use_attempt):
                 kind, trace = f"{module_of(error)}.{name_of(error)}", storable(trace_of(error), _MAX_TRACEBACK)
@@ -204,6 +272,10 @@ class TaskBackend(BaseTaskBackend):
         return value
 
 
+def _job_of(alias: str, queue: str) -> Any:
+    return task_backends[alias].job_of(queue)
+
+
 def _find(path: str) -> Task:
     try:
         task = import_string(path)
@@ -214,13 +286,15 @@ def _find(path: str) -> Task:
     return task
 
 
-def _call(result: TaskResult, timeout: float | None) -> Any:
+def _call(result: TaskResult, options: JobOptions) -> Any:
     """Call a task in this thread. An async one gets its own event loop, and its queries come back to this thread."""
     task = result.task
     args = [TaskContext(task_result=result), *result.args] if task.takes_context else result.args
+    call = partial(task.func, *args, **result.kwargs)
+    limit = soft_limit_of(current_job(), options.soft_timeout) if options.soft_timeout else None
     if iscoroutinefunction(task.func):
-        return async_to_sync(asyncio.wait_for)(task.func(*args, **result.kwargs), timeout)
-    return task.func(*args, **result.kwargs)
+        return async_to_sync(asyncio.wait_for)(call() if limit is None else limit.wait(call()), options.timeout)
+    return call() if limit is None else limit.call(call)
 
 
 def _attempts(info: JobInfo, notes: list[list[Any]]) -> list[_Attempt]:

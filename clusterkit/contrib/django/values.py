@@ -123,6 +123,17 @@ async def add(key: str, packed: Packed, ttl: float | None, store: Store) -> bool
     return False
 
 
+async def replace(key: str, packed: Packed, ttl: float | None, store: Store) -> bool:
+    """Write a value only if the key has one, and return whether it had."""
+    if ttl == 0:
+        return await delete(key, store)
+    while (item := await store.item(key)).exists and await _whole(key, item.value, store) is not None:
+        with suppress(Conflict):
+            await put(key, packed, ttl, store, item.version)
+            return True
+    return False
+
+
 async def touch(key: str, ttl: float | None, store: Store) -> bool:
     """Give a value a new ttl, and return whether it exists."""
     if ttl == 0:

@@ -9,6 +9,14 @@ const CHANGES = {
   cancel: { label: "Cancel", verb: "Cancel job", effect: "A running attempt is interrupted.", harsh: true },
   pause: { label: "Pause", verb: "Pause jobs", effect: "Running jobs finish, and the others wait.", harsh: true },
   resume: { label: "Resume", verb: "Resume jobs", effect: "The waiting jobs start again." },
+  "pause-schedule": { label: "Pause", verb: "Pause schedule", effect: "It enqueues no more jobs.", harsh: true },
+  "resume-schedule": { label: "Resume", verb: "Resume schedule", effect: "It begins again, without the missed runs." },
+  "remove-schedule": {
+    label: "Remove",
+    verb: "Remove schedule",
+    effect: "It is deleted with its arguments. The jobs that it has enqueued stay.",
+    harsh: true,
+  },
   free: {
     label: "Free",
     verb: "Free lock",

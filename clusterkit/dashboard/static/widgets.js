@@ -83,7 +83,7 @@ export function finder(label, view, params, field, value) {
 }
 
 /** Links to other pages of a list; each is [text, link or nothing]. */
-function pager(summary, ...steps) {
+export function pager(summary, ...steps) {
   if (!steps.some(([, target]) => target)) return null;
   const step = ([text, target]) => h("a.button", { href: target || null, class: !target && "disabled" }, text);
   return h("nav.pager", { "aria-label": "Pages" }, muted(summary), steps.map(step));

@@ -70,12 +70,14 @@ class FailureDetector:
         safeguards: LivenessSafeguards | None = None,
         stall_of: Callable[[str], float] = lambda _: 0.0,
         ring_size: Callable[[], int] = lambda: 0,
+        on_beat: Callable[[float], float] = float,
     ) -> None:
         self.next_deadline: float | None = None
         self._me = me
         self._beliefs = beliefs
         self._rng = rng
         self._stall_of = stall_of  # the seconds for which a member has said that it may be silent
+        self._on_beat = on_beat  # may shorten the time until the next probe, so that it shares a wake-up
         self._timers = timers or Timers()
         self._guards = safeguards or LivenessSafeguards()
         self._lag = LoopLag(self._timers, self._guards)
@@ -154,7 +156,7 @@ class FailureDetector:
         if self._lag.may_judge(now):
             effects += self._judge(now)
         if self._members and now >= self._next_probe:
-            self._next_probe = now + self._timers.probe_interval * self._scale(now)
+            self._next_probe = now + self._on_beat(self._timers.probe_interval * self._scale(now))
             target = self._members.next(self._is_worth_a_probe)
             effects += [] if target is None else self._probe(target, now)
         return effects

@@ -1,6 +1,6 @@
 """The events that a replica knows, and each actor's last event about each name.
 
-The terms are those of docs/reference/wire.md, "Ring messages": the counts of actors; the floor of each name,
+The terms are those of docs/contributing/wire.md, "Ring messages": the counts of actors; the floor of each name,
 a boot below which all events count as known; the log, an index for deltas
 and contexts; and the frontier up to which removal records were forgotten.
 

@@ -1,6 +1,6 @@
 """The members as one replica stores them: entries with their siblings, fences, and claims.
 
-The terms are those of docs/reference/wire.md, "Ring messages". A name is *visible* while it has an
+The terms are those of docs/contributing/wire.md, "Ring messages". A name is *visible* while it has an
 entry. A fence is the highest removed boot of a name: entries with that boot or a lower one are deleted wherever they
 appear. It is kept until the horizon replaces it. A claim counts only if its boot is
 not older than the boot of the entry.

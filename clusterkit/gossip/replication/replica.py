@@ -3,7 +3,7 @@
 An observed-remove map (Bieniusa et al., 2012) with one vector clock for the whole map and
 exact deltas (Almeida et al., 2018). A replica incorporates a change once it has all changes
 that it depends on; a delta if it has the base clock of the delta; a full state at any time. Rules R1,
-R3, R4, R6, R8, R10 and R14 of docs/reference/wire.md, "Merging states".
+R3, R4, R6, R8, R10 and R14 of docs/contributing/wire.md, "Merging states".
 
 The rule of every join: an entry stays if both sides have it, or if the other side's clock does
 not cover it. An entry whose dot is covered but missing on the other side was replaced there.

@@ -1,6 +1,6 @@
 """The replicated state of the ring: reading and writing at one member.
 
-The rules R1 to R14 are in docs/reference/wire.md, "Merging states"; comments here name the rule that
+The rules R1 to R14 are in docs/contributing/wire.md, "Merging states"; comments here name the rule that
 they follow. tests/simulation/ring_model.py lists the invariants. `clusterkit.gossip.replication.replica` joins
 this state with the states of other members.
 

@@ -35,15 +35,15 @@ from typing import Any
 
 import psutil
 
-from clusterkit import keeper
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.errors import StateError
-from clusterkit.forks import keep_from_children
 from clusterkit.portal.scheduler import guard
 from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
 from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
+from clusterkit.system import keeper
+from clusterkit.system.forks import keep_from_children
 
 LOG_SIZE = 10 << 20  # bytes of a log, and the same again for its older part
 MAX_LOGS = 200  # log files that are kept for workers that are no longer running

@@ -1,4 +1,4 @@
-"""The file of a backup: a path, or the caller's binary file object. docs/operations/backup.md describes format 1.
+"""The file of a backup: a path, or the caller's binary file object. docs/contributing/design/store.md has format 1.
 
 An archive is a line with the format, and then blocks. Each block has a digest that also covers everything before it, and the
 last block says that it is the last. So a changed, missing, repeated or truncated block is found.
@@ -15,7 +15,7 @@ import shutil
 import tempfile
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from hashlib import sha256
 from math import isfinite
 from pathlib import Path
@@ -23,6 +23,7 @@ from typing import IO, Any, Literal, NamedTuple, TypeAlias, TypeVar, cast
 
 import msgpack
 
+from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.sqlite import sync_directory
 from clusterkit.errors import ArchiveError, ConfigError
 from clusterkit.store.limits import check_key

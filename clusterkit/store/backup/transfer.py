@@ -6,13 +6,14 @@ An import reads its archive twice: first all of it is verified, and only then is
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import IO, NamedTuple, Protocol, TypeAlias
 
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.errors import ArchiveError, ConfigError
 from clusterkit.runtime import in_thread
 from clusterkit.store.backup.archive import (

@@ -22,7 +22,8 @@ class StoreRouter:
     """Runs operations on the leaders of their partitions.
 
     ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name, ...)`` starts operations on
-    that member. ``waiting_for(part)`` names the members without which a partition cannot be used.
+    that member. ``waiting_for(part)`` names the members without which a partition cannot be used, and
+    ``remedy(part)`` says what to do if they will not come back.
     """
 
     def __init__(
@@ -33,6 +34,7 @@ class StoreRouter:
         claim: Callable[[str, list[int], bool], Awaitable[list[str]]],
         work: Callable[[str, Sequence[KeyOperation], float, OnOutcomes], object],
         waiting_for: Callable[[int], tuple[str, ...]],
+        remedy: Callable[[int], str] = lambda _: "",
     ) -> None:
         self._me = me
         self._tasks = tasks
@@ -40,6 +42,7 @@ class StoreRouter:
         self._claim = claim
         self._work = work
         self._waiting_for = waiting_for
+        self._remedy = remedy
         self._leaders: dict[int, str] = {}
         self._unasked: list[int] = []
         self._finding: dict[int, asyncio.Future[None]] = {}
@@ -107,7 +110,7 @@ class StoreRouter:
                 raise
         asked = self._leaders.pop(operation.part, self._me)
         silent = self._waiting_for(operation.part) or silent or ((asked,) if asked != self._me else ())
-        raise in_doubt(_no_quorum(operation, silent, is_sent=is_sent), doubt)
+        raise in_doubt(_no_quorum(operation, silent, self._remedy(operation.part), is_sent=is_sent), doubt)
 
     async def _attempt(self, deadline: float, operation: KeyOperation) -> Outcome:
         sent = asyncio.Future[Outcome]()
@@ -182,17 +185,25 @@ def _doubt(operation: KeyOperation, outcome: Outcome | None, sent_at: float) -> 
     return Doubt(sent_at) if is_open and operation.request and operation.kind in ("put", "delete") else None
 
 
-def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
+def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], remedy: str, *, is_sent: bool) -> NoQuorum:
     cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
     is_write = operation.kind in ("put", "delete")
     if is_write and is_sent:
         effect = "the write may have happened: `retry=error` repeats it without applying it twice"
     else:
-        effect = "nothing was written" if is_write else "try again when they are back"
+        effect = "nothing was written" if is_write else "nothing was read" if remedy else "try again when they are back"
     key = operation.key.partition("\0")[2]
-    return NoQuorum(
+    error = NoQuorum(
         f"no majority of the replicas of {key!r:.80} answered in time: {cause}; {effect}",
         silent=silent,
         executed="maybe" if is_write and is_sent else "no",
         request=operation.request,
     )
+    return with_remedy(error, remedy)
+
+
+def with_remedy(error: NoQuorum, remedy: str) -> NoQuorum:
+    """Append what to do to an error, in a way that lets errors which are derived from it keep that."""
+    if remedy:
+        error.args, error.remedy = (f"{error}{remedy}",), remedy
+    return error

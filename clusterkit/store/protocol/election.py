@@ -153,7 +153,7 @@ class Elections:
         is_quorate = bool(tally.quorate) or self._may_create(candidate, tally)
         lost = () if is_quorate or candidate.refusal else self._lost(candidate, tally)
         if lost:
-            self._ask(candidate, view.peers)
+            self._ask(candidate, view.responsive)
         if is_quorate and candidate.needed not in candidate.awaited:
             candidate.deadline = min(candidate.deadline, context.now + _GRACE)
         if candidate.awaited and context.now < candidate.deadline:

@@ -85,11 +85,17 @@ class Discovered(NamedTuple):
     stamp: int
 
 
+class Departed(NamedTuple):
+    """This member has left its ring, so the partitions that it does not lead continue without it."""
+
+
 class Forget(NamedTuple):
     """This member votes in no partition, and has joined another ring: its replicas belong to the former one."""
 
 
-Event: TypeAlias = Submit | Received | Replied | Saved | Tick | ViewChanged | Campaign | Invite | Discovered | Forget
+Event: TypeAlias = (
+    Submit | Received | Replied | Saved | Tick | ViewChanged | Campaign | Invite | Discovered | Departed | Forget
+)
 
 # -- effects
 

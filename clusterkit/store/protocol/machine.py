@@ -25,6 +25,7 @@ from clusterkit.store.protocol.entries import Term
 from clusterkit.store.protocol.events import (
     Campaign,
     CatalogChanged,
+    Departed,
     Discovered,
     Effect,
     Event,
@@ -153,6 +154,9 @@ class StoreMachine:
                     self._invite(part, replica)
             case Discovered():
                 self._discover(event)
+            case Departed():
+                for part, own in self.context.replicas.items():
+                    own.is_recent = own.is_recent and part in self.leadership.leaders
             case _:
                 assert isinstance(event, Forget)
                 self._forget()

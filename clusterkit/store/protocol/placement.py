@@ -111,6 +111,10 @@ class Peer(NamedTuple):
     """Whether its process has certainly ended."""
     is_waiting: bool = False
     """Whether it waits for a state directory that another worker holds. It has no data, and counts for no majority."""
+    may_return: bool = False
+    """Whether it is leaving with a disk, and need not be released. Members of earlier releases wait until they are."""
+    is_empty: bool = False
+    """Whether another node of its process holds its replicas. Nothing may wait for it, because a caller may block its loop."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -118,12 +122,16 @@ class Peer(NamedTuple):
         return self.is_legacy and self.is_reachable and self.replica.endswith(_UNKNOWN)
 
 
+def _is_never_retired(_replica: str) -> bool:
+    return False
+
+
 class View:
     """The members as one of them sees them at one moment.
 
     ``order`` returns the positions of all members in the preference order of a partition. ``fence`` returns the last
     incarnation of a name that is known to have ended, left the ring or been removed by an operator, or 0.
-    ``given_up`` has digests of replica ids.
+    ``given_up`` has digests of replica ids. ``is_retired`` says whether a replica has been away for longer than a reboot takes.
     """
 
     def __init__(
@@ -133,9 +141,12 @@ class View:
         order: Callable[[int], Sequence[str]],
         fence: Callable[[str], int],
         given_up: Container[int] = (),
+        is_retired: Callable[[str], bool] = _is_never_retired,
     ) -> None:
         self.peers = {peer.replica: peer for peer in peers}
-        self.keepers = [peer for peer in self.peers.values() if not (peer.has_ended or peer.is_waiting)]
+        self.responsive = [replica for replica, peer in self.peers.items() if not peer.is_empty]
+        """The replicas that are asked when all members are."""
+        self.keepers = [p for p in self.peers.values() if not (p.has_ended or p.is_waiting or p.is_empty)]
         """The members that may have data."""
         self.has_legacy = any(peer.is_legacy for peer in peers)
         self._me = self.peers[me]
@@ -144,6 +155,7 @@ class View:
         self._order = order
         self._fence = fence
         self._given_up = given_up
+        self._is_retired = is_retired
         self._reachable = {r: None for r, peer in self.peers.items() if peer.is_reachable and not r.endswith(_UNKNOWN)}
         self._candidates = {r: None for r, peer in self.peers.items() if peer.is_eligible and not self.is_lost(r)}
         self._is_spread = self.has_legacy or len({peer.zone for peer in peers}) in (1, len(peers))
@@ -184,6 +196,11 @@ class View:
     def is_given_up(self, replica: str) -> bool:
         """Return whether an operator has given a replica up."""
         return digest_of(replica) in self._given_up and not self.is_reachable(replica)
+
+    def is_away(self, replica: str) -> bool:
+        """Return whether a replica is on the disk of a member that has left the ring or is leaving, and may return."""
+        peer = self.peer(replica)
+        return (peer is None or peer.may_return) and self.is_durable(replica) and not self.is_lost(replica)
 
     def is_lost(self, replica: str) -> bool:
         """Return whether a partition may stop waiting for a replica.
@@ -246,12 +263,44 @@ class View:
         """Return the replica set to propose for a partition that has ``sets`` now, with the preferred leader first.
 
         A voter that is down keeps its place while the others are a quorum, but no replica is added that cannot be reached.
-        The result is empty if no member qualifies. Next to members of release 0.1, zones are ignored as they ignore them.
+        Voters that are away come last. The result is empty if no member qualifies. Next to members of release 0.1, zones are
+        ignored as they ignore them.
         """
         voters = voters_of(sets)
         peers = [peer for peer in self.candidates(part, sets) if peer.is_reachable or peer.replica in voters]
         wanted = tuple(peer.replica for peer in (peers if self._is_spread else _spread(peers))[:copies])
-        return wanted if self.reaches_quorum((wanted,)) else tuple(self.reachable(wanted))
+        if not self.reaches_quorum((wanted,)):
+            wanted = tuple(self.reachable(wanted))
+        if sets and len(wanted) < (size := min(copies, len(sets[0]))) and not self.has_legacy:
+            wanted += self._kept(wanted, sets[0], size)
+        return wanted
+
+    def with_stopped(self, part: int, running: tuple[str, ...], voters: Sequence[str]) -> tuple[str, ...]:
+        """Return the first replica set of a partition, with stopped disks of the catalog's ``voters`` in its free places.
+
+        The partition then survives the same failures as one that began before they stopped. Such a voter has promised
+        nothing, and catches up when it returns. The ``running`` members must be a majority.
+        """
+        if self.has_legacy or not all(map(self.is_durable, running)):
+            return running
+        disks = [
+            voter for voter in voters if voter not in running and self.is_durable(voter) and not self.is_lost(voter)
+        ]
+        stopped = [voter for voter in disks if self.is_away(voter) or not self.is_reachable(voter)]
+        places = min(copies_of(part), 2 * len(running) - 1) - len(running)
+        return (*running, *stopped[: max(0, places)])
+
+    def _kept(self, wanted: Sequence[str], voters: Sequence[str], size: int) -> tuple[str, ...]:
+        """Return the voters that are away, and keep the places that no other disk can take.
+
+        A reboot then costs no more than a crash. The running members must stay a majority, so a ring can still shrink to
+        one member. Those that left last keep their places longest, because the others already come after them.
+        A retired voter stays only where that costs nothing: two of three survive as many failures as two of two.
+        """
+        places = min(size, 2 * len(self.reachable(wanted)) - 1) - len(wanted)
+        away = tuple(filter(self.is_away, voters))
+        kept = tuple(voter for voter in away if not self._is_retired(voter)) or away[: 1 - len(wanted) % 2]
+        return kept[: max(0, places)]
 
     def survives_zone_loss(self, sets: ReplicaSets, current: Collection[str]) -> bool:
         """Return whether the up-to-date replicas are still a quorum without any one zone."""

@@ -13,14 +13,14 @@ from clusterkit.runtime import Tasks, entropy, now, wait_for_event, wall_time
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol import catalog
 from clusterkit.store.protocol.entries import ReplicaSets
-from clusterkit.store.protocol.events import CatalogChanged, Discovered, Forced, Forget, Invite, ViewChanged
+from clusterkit.store.protocol.events import CatalogChanged, Departed, Discovered, Forced, Forget, Invite, ViewChanged
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import pack_rows
-from clusterkit.store.replication.file_changes import FORMER, change_ring, file_of_ring
+from clusterkit.store.replication.file_changes import FORMER, change_ring, file_of_ring, is_continued
 from clusterkit.store.replication.member import StoreMember
-from clusterkit.store.replication.presence import StoreHint
+from clusterkit.store.replication.presence import RETIRED_AFTER, StoreHint
 from clusterkit.store.replication.registrar import Registrar
 from clusterkit.store.replication.server import StoreServer
 
@@ -62,6 +62,7 @@ class Bookkeeper:
         member.on(Forced, self._note_loss)
         node.ring.presence.removed = self._removed
         tasks.spawn(self._run(), "bookkeeper")
+        tasks.spawn(self._notice_retirements(), "retirements")
         self._view_changed(None)  # so that the first entry that this member publishes has the store already
         if member.presence.hint is None:
             self._is_starting = True
@@ -82,15 +83,15 @@ class Bookkeeper:
         self._is_publisher = sum(other < member.me for other in member.view.reachable(member.view.peers)) < _PUBLISHERS
         if member.presence.is_leaving and not ring_id:
             member.presence.is_leaving = False  # it has left, and may join again
+            member.step(Departed())
             member.update_view()
         self._catalog_changed(None)
 
     def _change_ring(self, former: str, ring_id: str) -> None:
-        """Stop using the store of a former ring, unless this member votes in it and so takes it along."""
+        """Stop using the store of a former ring, unless this member was among its last voters and so takes it along."""
         member, file, path = self._member, self._member.file, self._node.ring.state_directory.path
-        if member.machine.duties or any(
-            member.me in voters_of(r.sets) for r in member.replicas.values() if r.term.number
-        ):
+        is_voter = any(member.me in voters_of(r.sets) for r in member.replicas.values() if r.term.number)
+        if (member.machine.duties or is_voter) and not (path is not None and is_continued(path, member.me)):
             return
         if file is None or path is None:
             if former:
@@ -118,6 +119,7 @@ class Bookkeeper:
             presence.stores = stores
             presence.publish()
         hint, old = self._hint(), presence.hint
+        self._node.ring.state_directory.note_stores(stores or (() if hint is None else (hint.store,)))
         if hint is not None and old is not None and hint[:2] == old[:2]:
             is_same_kind = any(map(member.view.is_durable, hint.voters)) == any(map(member.view.is_durable, old.voters))
             if hint.voters == old.voters or (member.me not in hint.voters and is_same_kind):
@@ -175,6 +177,16 @@ class Bookkeeper:
                     del given_up[replica]
                     member.update_view()
         return bool(given_up)
+
+    async def _notice_retirements(self) -> None:
+        """Build a new view now and then while a voter is away, because only time turns it into a retired one."""
+        member = self._member
+        while True:
+            await asyncio.sleep(RETIRED_AFTER / 6)
+            configurations = {leader.replica.sets for leader in member.leaders.values()}
+            configurations.add(() if member.catalog is None else member.catalog.sets)
+            if any(member.view.is_away(voter) for sets in configurations for voter in voters_of(sets)):
+                member.update_view()
 
     def _note_loss(self, forced: Forced) -> None:
         if not self._forced:

@@ -86,7 +86,7 @@ class StoreCalls:
     def detour(self, name: str) -> str:
         """Choose a member through which to call another. Empty if none is needed, or there is none."""
         view = self._view()
-        reachable = () if view.reaches_member(name) else map(view.member_of, view.reachable(view.peers))
+        reachable = () if view.reaches_member(name) else map(view.member_of, view.reachable(view.responsive))
         others = [other for other in reachable if other != self._kernel.id.name]
         return self._rng.choice(others) if others else ""
 

@@ -5,6 +5,7 @@ The member closes the file and is a spare meanwhile. To the protocol, one replic
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +21,7 @@ logger = logging.getLogger("clusterkit.store")
 
 FORMER = "former"
 """The folder in a state directory that has the files of former rings, each as ``<ring id>.<file id>.sqlite``."""
+_LEFT = "store.left"  # has the id of a replica whose member left a store that other members continued
 _Open = Callable[[], ReplicaFile]
 
 
@@ -54,6 +56,22 @@ async def change_ring(node: Host, member: StoreMember, file: ReplicaFile, former
         return open_file()
 
     await _change(node, member, file, exchange)
+
+
+def note_leave(directory: Path, replica: str, *, is_continued: bool) -> None:
+    """Record whether a replica that still votes has left its store to other members, for `is_continued`."""
+    with suppress(OSError):  # the ring that it might take the store to would refuse it
+        if is_continued:
+            (directory / _LEFT).write_text(replica)
+        else:
+            (directory / _LEFT).unlink(missing_ok=True)
+
+
+def is_continued(directory: Path, replica: str) -> bool:
+    """Return whether other members continued the store when a replica last left it."""
+    with suppress(OSError, ValueError):
+        return (directory / _LEFT).read_text() == replica
+    return False
 
 
 def file_of_ring(directory: Path, ring: str) -> Path | None:

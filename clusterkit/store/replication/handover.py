@@ -1,5 +1,7 @@
 """A member that leaves the ring waits until the other members have taken its replicas over.
 
+With a disk, it keeps the places that no other disk can take (`View.wanted`), and there it waits only until another member leads.
+
 The replicas in a shared state directory stay where they are while any of its workers stays. The last worker to leave hands them
 over, and takes the directory first if it does not hold it. It stops when a new worker arrives, as during a reload.
 
@@ -11,21 +13,24 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 
 from clusterkit.errors import ClusterError
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.runtime import now, until
+from clusterkit.runtime import in_thread, now, until
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.fencing import count_keys
+from clusterkit.store.protocol.messages import Survey
 from clusterkit.store.protocol.placement import CATALOG, placeholder
 from clusterkit.store.protocol.quorum import name_of, voters_of
+from clusterkit.store.replication.file_changes import note_leave
 from clusterkit.store.replication.locator import Locator
 from clusterkit.store.replication.member import StoreMember
 
 logger = logging.getLogger("clusterkit.store")
 
 _POLL = 0.01  # seconds
-_CATALOG_TIMEOUT = 1.0  # seconds
+_CATALOG_TIMEOUT = _FELLOW_TIMEOUT = 1.0  # seconds
 _SIBLING_DELAY = 0.5  # seconds within which workers that get the same signal begin to close
 
 
@@ -42,7 +47,7 @@ class HandOver:
     async def run(self, deadline: float) -> None:
         """Announce the leave, and return when nothing more can be handed over. Logs what is left, even if cancelled."""
         member = self._member
-        if await self._is_relieved(deadline):
+        if self._directory.is_restarting or await self._is_relieved(deadline):
             return
         member.presence.is_leaving = True
         member.update_view()
@@ -55,6 +60,7 @@ class HandOver:
             while now() < deadline and member.presence.unpublished():  # noqa: ASYNC110 - they may be the successors
                 await asyncio.sleep(_POLL)
             expected = await self._expected(deadline)
+            await self._hear_fellows(deadline)
             while now() < deadline and (self._leave_in_turn() or any(map(self._can_move, self._left(expected)))):
                 if await self._is_relieved(deadline):
                     member.presence.is_leaving = False
@@ -65,6 +71,26 @@ class HandOver:
         finally:
             if not is_replaced:
                 self._report()
+                await self._note_leave()
+
+    async def _hear_fellows(self, deadline: float) -> None:
+        """Make sure that, of two voters that leave together, at least one knows of the other before it relies on it.
+
+        Otherwise both could keep their places and go, and leave a minority behind. A link keeps the order of its messages, so
+        a voter has either announced its leave before it answers, or knows of this one by then.
+        """
+        member, timeout = self._member, min(_FELLOW_TIMEOUT, deadline - now())
+        if member.presence.is_durable and timeout > 0:
+            voters = {voter: None for part in member.machine.duties for voter in voters_of(member.replicas[part].sets)}
+            asked = [member.ask(voter, Survey([]), timeout) for voter in member.view.reachable(voters)]
+            await asyncio.gather(*asked, return_exceptions=True)
+            member.update_view()
+
+    async def _note_leave(self) -> None:
+        member, path = self._member, self._directory.path
+        if path is not None and member.file is not None:
+            is_continued = any(map(self._keeps_place, member.machine.duties))
+            await in_thread(partial(note_leave, path, member.me, is_continued=is_continued))
 
     async def _is_relieved(self, deadline: float) -> bool:
         """Return whether another worker of this machine stays to keep the directory.
@@ -126,12 +152,21 @@ class HandOver:
         sets = member.replicas[part].sets if self._has_term(part) else self._locator.config(part)
         if sets and not member.view.reaches_quorum(sets):
             return False
+        if self._has_term(part) and self._keeps_place(part):
+            return part in member.leaders and member.view.is_reachable(sets[0][0])
         return member.me not in voters_of(sets) or bool(member.machine.context.wanted(part, sets))
+
+    def _keeps_place(self, part: int) -> bool:
+        """Return whether a partition has the voters that it will continue with, and this member is one of them."""
+        member, sets = self._member, self._member.replicas[part].sets
+        return sets == (member.machine.context.wanted(part, sets),) and member.me in sets[0]
 
     def _report(self) -> None:
         member = self._member
         others = [peer for peer in member.view.peers.values() if peer.replica != member.me and not peer.has_ended]
-        left = [member.replicas[part] for part in member.machine.duties if part != CATALOG]
+        left = [
+            member.replicas[part] for part in member.machine.duties if part != CATALOG and not self._keeps_place(part)
+        ]
         left = [replica for replica in left if member.me in voters_of(replica.sets)]
         if left and any(peer.is_eligible or peer.replica == placeholder(peer.name) for peer in others):
             logger.warning(

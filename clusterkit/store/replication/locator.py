@@ -12,7 +12,7 @@ from clusterkit.store.protocol.catalog import first_record, records_of, unpack_r
 from clusterkit.store.protocol.entries import ReplicaSets
 from clusterkit.store.protocol.events import Seed
 from clusterkit.store.protocol.placement import CATALOG
-from clusterkit.store.protocol.quorum import name_of, voters_of
+from clusterkit.store.protocol.quorum import has_all_survivors, name_of, voters_of
 from clusterkit.store.protocol.tally import Tally
 from clusterkit.store.replication.arrivals import Arrivals
 from clusterkit.store.replication.member import StoreMember
@@ -28,7 +28,6 @@ class Locator:
 
     def __init__(self, node: Host, member: StoreMember, router: StoreRouter, arrivals: Arrivals, tasks: Tasks) -> None:
         self._ring = node.ring
-        self._expected_machines = node.kernel.config.expected_machines
         self._member = member
         self._router = router
         self._arrivals = arrivals
@@ -36,6 +35,7 @@ class Locator:
         self._registering: dict[int, asyncio.Task[dict[int, Seed]]] = {}
         self._catalog_silent: tuple[str, ...] = ()  # whom the catalog's leader was waiting for when it last failed
         self._create_at: float | None = None
+        self._has_proposed = False  # the creation of the store
 
     @property
     def knows_store(self) -> bool:
@@ -47,7 +47,7 @@ class Locator:
         """Why there is no store, and this member may not create one. Empty if there is one, or it may."""
         if self.knows_store or self._member.view.has_legacy:  # release 0.1 has stores without a catalog
             return ""
-        return self._ring.unformed
+        return self._ring.rejection or self._ring.unformed
 
     async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
         """Return for each partition the member that leads it or should be asked next; empty if there is none.
@@ -88,12 +88,12 @@ class Locator:
     def _must_create(self) -> bool:
         """Return whether this member should create the store out of turn.
 
-        The member whose turn it is may be waiting for its seeds, which a node without seeds or with a setting of its own
+        The member whose turn it is may be waiting for its seeds, which a node without seeds or with a forced first start
         need not do. In a large ring it may also be waiting for its connections.
         """
         ring = self._ring
-        is_special = self._expected_machines == 1 or not (ring.has_seeds or ring.is_group)
-        if not is_special or self.knows_store or ring.unformed:
+        is_special = ring.is_forced or not (ring.has_seeds or ring.is_group)
+        if not is_special or self.knows_store or self.unformed:
             return False
         self._create_at = self._create_at or now() + _CREATOR_TIMEOUT
         return now() >= self._create_at + self._arrivals.lag
@@ -165,6 +165,9 @@ class Locator:
         voters = member.machine.context.wanted(CATALOG, ())
         if not voters and member.presence.is_leaving and not member.presence.is_spare:
             voters = (member.me,)
+        if voters and not self._has_proposed:
+            self._has_proposed = True
+            ring.warn_if_forced()
         return Seed([first_record("", voters)._replace(sets=(voters, everyone))], may_create=bool(voters))
 
     async def partitions(self, replica: str = "") -> list[int]:
@@ -193,17 +196,43 @@ class Locator:
             return "this node is no longer in its ring"
         return member.refusal
 
-    def missing_directories(self, part: int) -> str:
-        """Return a sentence about members that run without the state directory which a partition waits for; often empty."""
-        view = self._member.view
-        absent = [voter for voter in voters_of(self.config(part) or self.config(CATALOG)) if voter not in view.peers]
-        names = [name for name in map(name_of, filter(view.is_durable, absent)) if view.reaches_member(name)]
-        if not names:
-            return ""
-        return (
-            f". {', '.join(names)} no longer has the state directory with the replicas: start it with that directory,"
-            " or run `clusterkit store recover` to continue without the data in it"
-        )
+    def remedy(self, part: int) -> str:
+        """Return what to do for a partition that the members of the ring cannot restore, even if all of them run.
+
+        It is a sentence to append to an error, and otherwise empty.
+        """
+        view, sets = self._member.view, self.config(part) or self.config(CATALOG)
+        absent = [voter for voter in voters_of(sets) if view.peer(voter) is None and not view.is_lost(voter)]
+        emptied = [name for name in map(name_of, filter(view.is_durable, absent)) if view.reaches_member(name)]
+        gone = [voter for voter in absent if name_of(voter) not in self._ring]
+        is_blocked = not has_all_survivors(sets, voters_of(sets).keys() - gone, view.is_lost)
+        names = ", ".join(dict.fromkeys(map(name_of, gone)))
+        holders = {peer.name: peer.replica for peer in view.keepers if peer.is_durable}
+        # Machines with one host name get their names in the order in which they start.
+        if taken := [name for name in emptied if name in holders and name_of(holders[name]) != name]:
+            return (
+                f". The replicas are in the state directory of another member that was named {', '.join(taken)}: start"
+                " the machines that are stopped. Only if that directory is gone, run `clusterkit store recover` to"
+                " continue without the data in it"
+            )
+        if emptied:
+            is_blocked = not has_all_survivors(sets, voters_of(sets).keys() - absent, view.is_lost)
+            return (
+                f". {', '.join(emptied)} no longer has the state directory with the replicas"
+                f"{', so waiting will not help' if is_blocked else ''}: start it with that directory,"
+                " or run `clusterkit store recover` to continue without the data in it"
+            )
+        if is_blocked and any(map(view.is_durable, gone)):
+            return (
+                f". The ring no longer has {names}: start them with their state directories. If those are gone, waiting will"
+                " not help: run `clusterkit store recover` to continue without the data in them"
+            )
+        if is_blocked:
+            return (
+                f". The ring has removed {names}, so waiting will not help, unless they still run behind a network split:"
+                " run `clusterkit store recover` or node.store.recover() to continue without the data in their memory"
+            )
+        return ""
 
     def waiting_for(self, part: int) -> tuple[str, ...]:
         """Return the members without which a partition cannot be used, as far as this member knows."""

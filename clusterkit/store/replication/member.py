@@ -100,7 +100,10 @@ class StoreMember:
         directory = self._node.ring.state_directory
         presence.is_waiting = disk is None and self.failure is None and directory.shared is not None
         presence.is_durable = disk is not None
-        presence.is_spare = disk is None and (self.failure is not None or directory.path is not None)
+        presence.is_empty = disk is None and directory.is_spare
+        presence.is_spare = disk is None and (
+            self.failure is not None or directory.path is not None or presence.is_empty
+        )
         self._is_suspended = False
         if disk is not None:
             self._journal = Journal(disk, self._tasks, self._saved)

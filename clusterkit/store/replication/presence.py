@@ -7,6 +7,8 @@ False if it has no replicas. ``clusterkit.replica`` is a map:
 ``id``        the replica id
 ``disk``      True if the replica is on disk
 ``spare``     True if the member takes no replicas: it is leaving, or cannot use its state directory
+``empty``     True if another node of its process holds its replicas, so that nothing needs its answer
+``returns``   True while a member with a disk leaves: it keeps its place in the replica sets that no other disk can fill
 ``dir``       in a group: a key that is the same for the workers that share a state directory
 ``waits``     while another worker holds that directory: the replica id in it, or an empty string, and that worker's name
 ``zone``      `Config.zone`, if that is set
@@ -27,6 +29,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
+from math import inf
 from typing import Any, NamedTuple
 
 from clusterkit.actors.host import Host
@@ -37,7 +40,7 @@ from clusterkit.gossip.ring import GossipRing
 from clusterkit.hashring.ring import HashRing
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, now
 from clusterkit.store.protocol.lineage import Run
 from clusterkit.store.protocol.placement import (
     PARTITIONS,
@@ -56,6 +59,7 @@ logger = logging.getLogger("clusterkit.store")
 
 META_KEY = "clusterkit.store"
 REPLICA_KEY = "clusterkit.replica"
+RETIRED_AFTER = 3_600.0  # seconds for which a disk has not been in the ring
 _RUNS, _MERGED = 4, 32  # that are published
 _MAX_ENDED = 4_096  # names, from which those that the ring has forgotten are dropped
 _STOPPED = "stopped"  # the reason why a member is down that has said goodbye
@@ -115,6 +119,7 @@ class StorePresence:
         self.replica = ""
         self.is_durable = False
         self.is_spare = False
+        self.is_empty = False
         self.is_waiting = False
         self.is_leaving = False
         self.admission = Admission(self._is_linked)
@@ -133,6 +138,8 @@ class StorePresence:
         self._order = _Order(ring, {})
         self._known: dict[str, tuple[Member, bool, Peer]] = {}  # each peer, with what it was read from
         self._ended: dict[str, int] = {}  # by name, the last incarnation whose memory is known to be gone
+        self._began = now()
+        self._disks: dict[str, float] = {}  # recent replicas on disk, and when they left the ring; infinite while in it
         self._names: set[str] = set()  # of the members when the order was made
 
     # -- this member
@@ -164,6 +171,8 @@ class StorePresence:
             "id": self.replica,
             "disk": self.is_durable,
             "spare": self.is_spare or self.is_leaving,
+            "empty": self.is_empty,
+            "returns": self.is_leaving and self.is_durable,
             "checks": True,
         }
         fields["zone"] = self._kernel.config.zone
@@ -190,7 +199,14 @@ class StorePresence:
             self._ended = {name: last for name, last in self._ended.items() if name in ring or ring.last_removed(name)}
         given_up = {digest for digests in self._published_by_others("given up", reachable=True) for digest in digests}
         given_up.update(map(digest_of, self.given_up))
-        return View(self.replica, peers, self._order, self._last_ended, given_up)
+        return View(self.replica, peers, self._order, self._last_ended, given_up, self._retirement(peers))
+
+    def _retirement(self, peers: Sequence[Peer]) -> Callable[[str], bool]:
+        """Return whether a replica counts as retired now. One that this process has never seen left when it began."""
+        at = now()
+        disks = {replica: min(left, at) for replica, left in self._disks.items() if at - left < RETIRED_AFTER}
+        self._disks = disks = disks | {peer.replica: inf for peer in peers if peer.is_durable}
+        return lambda replica: replica not in disks and at - self._began >= RETIRED_AFTER
 
     def _admitted(self) -> dict[str, Member]:
         members = {member.name: member for member in self._members()}
@@ -287,7 +303,8 @@ class StorePresence:
         zone = self._kernel.config.zone or me.host
         is_eligible = not (self.is_spare or self.is_leaving)
         peer = Peer(me.name, self.replica, me.name, zone, me.incarnation, True, is_eligible, self.is_durable)
-        return peer._replace(is_waiting=self.is_waiting)
+        may_return = self.is_leaving and self.is_durable
+        return peer._replace(is_waiting=self.is_waiting, may_return=may_return, is_empty=self.is_empty)
 
     def _peer(self, member: Member) -> Peer:
         """Return the peer of another member. Most of them are the same as in the last view."""
@@ -316,6 +333,8 @@ class StorePresence:
             and member.why.startswith(_ENDED)
             and not entry.get("disk"),
             is_waiting="waits" in entry,
+            may_return="returns" in entry,
+            is_empty="empty" in entry,
         )
 
     def _is_linked(self, member: Member) -> bool:
@@ -378,11 +397,11 @@ class ViewRefresh:
             self._pending = self._loop.call_at(self._paused_until, self._run, context=context)
 
     def _run(self) -> None:
-        now = self._loop.time()
+        at = self._loop.time()
         longest = max(0, len(self._ring) - SMALL_RING) * _PAUSE_PER_MEMBER
-        is_series = now < self._paused_until + longest
+        is_series = at < self._paused_until + longest
         self._pause = min(longest, 1.5 * self._pause + _FIRST_PAUSE) if is_series else 0.0
-        self._paused_until = now + self._pause
+        self._paused_until = at + self._pause
         self._update()
 
     def cancel(self) -> None:

@@ -19,6 +19,7 @@ from clusterkit.store.protocol.catalog import losses_of, record_key, recorded_pa
 from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of, parts_of
+from clusterkit.store.replication.presence import META_KEY, REPLICA_KEY
 from clusterkit.store.replication.service import RingService
 from clusterkit.store.replication.views import CATALOG_ONLY, VIEWS, Views
 
@@ -71,9 +72,17 @@ class Readers:
     async def _ask_all(self, method: Callable[..., Any], seconds: float, *arguments: Any) -> list[Any]:
         """Return the replies of the members that gave one."""
         names = self.names if method is Views.report else self.sources  # the status shows a broken link
+        if (
+            method is Views.page_with_promises
+        ):  # the first try. A member without replicas may be blocked by this very call
+            names = [name for name in names if not self._is_spare(name)]
         names = sorted(names, key=self._node.kernel.id.name.__eq__)  # this member last, while the others work
         asked = (self._ask(name, method, seconds, *arguments) for name in names)
         return [reply for reply in await asyncio.gather(*asked, return_exceptions=True) if isinstance(reply, list)]
+
+    def _is_spare(self, name: str) -> bool:
+        member = self._node.ring.member(name)
+        return member is not None and member.meta.get(META_KEY) is False and "spare" in member.meta.get(REPLICA_KEY, ())
 
     # -- keys
 
@@ -126,7 +135,8 @@ class Readers:
     def _no_quorum(self, subject: str, parts: Collection[int]) -> NoQuorum:
         silent = self._waiting_for(parts)
         cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
-        return NoQuorum(f"no majority of all replicas of {subject} answered in time: {cause}", silent=silent)
+        remedy = next(filter(None, map(self._service.locator.remedy, parts)), "")
+        return NoQuorum(f"no majority of all replicas of {subject} answered in time: {cause}{remedy}", silent=silent)
 
     async def _existing(self, copies: int, backoff: Backoff) -> list[int]:
         """Return the partitions that may have keys. Only the catalog's leader can say that one does not exist."""

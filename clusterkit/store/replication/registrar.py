@@ -64,7 +64,7 @@ async def take_census(member: StoreMember, *, only_unrecorded: bool = False) -> 
     O(members + partitions).
     """
     skipped = {CATALOG, *recorded_parts(member.catalog)} if only_unrecorded else set()
-    asked = member.view.reachable(member.view.peers)
+    asked = member.view.reachable(member.view.responsive)
     wanted = [part for part in _ALL if part not in skipped]
     replies = await asyncio.gather(*(_survey(member, replica, wanted) for replica in asked), return_exceptions=True)
     answers = {replica: reply for replica, reply in zip(asked, replies, strict=True) if isinstance(reply, dict)}
@@ -78,10 +78,20 @@ async def take_census(member: StoreMember, *, only_unrecorded: bool = False) -> 
     tallies = {part: Tally(empty | found[part], records_of(catalog, part)) for part in parts}
     if CATALOG not in (*tallies, *skipped) and catalog is not None and catalog.sets:
         tallies[CATALOG] = Tally({}, [catalog.status])
-    absent = [voter for tally in tallies.values() for voter in tally.missing() if not view.is_reachable(voter)]
-    silent = dict.fromkeys([*view.silent(answers), *(voter for voter in absent if not view.is_lost(voter))])
     blocked = [part for part, tally in tallies.items() if tally.is_blocked(view)]
+    absent = [
+        voter
+        for part, tally in tallies.items()
+        for voter in tally.missing()
+        if not view.is_reachable(voter) and (part in blocked or not _only_keeps_place(member, voter, part, tally))
+    ]
+    silent = dict.fromkeys([*view.silent(answers), *(voter for voter in absent if not view.is_lost(voter))])
     return Census(tallies, list(silent), blocked)
+
+
+def _only_keeps_place(member: StoreMember, voter: str, part: int, tally: Tally) -> bool:
+    """Return whether a voter has left, and is in a set only in case it returns. It may be retired, so nothing waits for it."""
+    return member.view.is_away(voter) and voter in member.machine.context.wanted(part, tally.sets)
 
 
 class Registrar:
@@ -188,7 +198,7 @@ class Registrar:
             wanted = tuple(filter(view.is_durable, wanted))
         if not (wanted or own):
             raise NoQuorum("no member accepts replicas")
-        return wanted or own
+        return view.with_stopped(part, wanted, self._catalog().sets[0]) if wanted else own
 
     def _catalog(self) -> Replica:
         if (leader := self._member.leaders.get(CATALOG)) is None:

@@ -49,7 +49,7 @@ class RingService:
         self._tasks = Tasks(f"store/{self._name}")
         self.member = member = StoreMember(node, disk, self._tasks)
         self.router = router = StoreRouter(
-            self._name, self._tasks, self._limit, self._claim_at, self._work_at, self._waiting_for
+            self._name, self._tasks, self._limit, self._claim_at, self._work_at, self._waiting_for, self._remedy
         )
         self.arrivals = Arrivals(node, member, self._tasks)
         self.locator = Locator(node, member, router, self.arrivals, self._tasks)
@@ -83,6 +83,9 @@ class RingService:
             context = self.member.machine.context
             packed = pack_rows(*[confirm_read(context, operation) for operation in operations])
             self.member.calls.work(name, timeout, packed, partial(_unpack_outcomes, done))
+
+    def _remedy(self, part: int) -> str:
+        return self.locator.remedy(part)
 
     def _waiting_for(self, part: int) -> tuple[str, ...]:
         return self.locator.waiting_for(part)

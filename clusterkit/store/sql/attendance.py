@@ -13,7 +13,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, WrongDatabase
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import Tasks, now
+from clusterkit.runtime import Tasks, now, on_beat
 from clusterkit.store.sql.records import Record
 from clusterkit.store.sql.roster import RENEW, Roster
 
@@ -116,7 +116,7 @@ class Attendance:
 
     async def _keep_looking(self) -> None:
         while True:
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(on_beat(_LOOK))
             if self._gone:  # a renewal is not a change of the records
                 self._outdate()
             self._log([record for record in self.unreached if now() > self._noticed[record.node] + _LOG_AFTER])
@@ -126,7 +126,7 @@ class Attendance:
     async def _keep_checking(self) -> None:
         before: dict[tuple[str, int], float] = {}
         while True:
-            await asyncio.sleep(_RECHECK)
+            await asyncio.sleep(on_beat(_RECHECK))
             roster, members = self._roster, self._ring.alive
             renewed = {(record.name, record.incarnation): roster.renewed_at(record) for record in roster.records}
             silent = [

@@ -3,14 +3,20 @@
 A member that watches stores says so in its ring entry, as a set of bits with one for each store. After a commit the
 writer wakes those members through the mesh, which unlike LISTEN also works with SQLite and behind a pooler. A message
 that is lost, or a writer outside the ring, costs only the time until the next poll.
+
+A *routine* write, such as the claim of an ordinary job, changes nothing for a dispatcher that has no job to hand out. While
+such a dispatcher is the only watcher on this node, it learns of the write with its next read. If no other member watches
+either, the outcome of a job may wait a moment, and share a commit with the next claim.
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache, partial, reduce
-from itertools import product
+from itertools import cycle, product
+from math import inf
 from operator import or_
 from zlib import crc32
 
@@ -20,7 +26,8 @@ from clusterkit.actors.host import Host
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.runtime import Tasks, rng
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, now, on_beat, rng
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.client.status import StoreStatus
@@ -41,7 +48,9 @@ SERVER = "clusterkit.database"
 _OVERHEAD = 4_096  # bytes of a message in addition to one value
 _WAKE_TIMEOUT = 0.001  # seconds: a member whose outbox is full does not delay the others
 _TIDY = 0.25  # seconds between two looks for expired keys, on the first member
-_TIDY_OTHERS = 20  # the other members look this many times less often, in case that the first one is stuck
+_TRIM_EVERY = 8  # of these looks, one also removes old history
+_TIDY_OTHERS = 4, 5  # the others wake and then look this many times less often, in case that the first one is stuck
+_HOLD = 0.025  # seconds for which a write that nobody waits for may wait for the next commit
 
 
 class WakeServer(GenServer):
@@ -56,48 +65,76 @@ class WakeServer(GenServer):
         self._backend.wake(stores)
 
 
-class SqlBackend:
-    """The stores of a node that has a database. ``copies`` and partitions mean nothing here, and are ignored."""
+class DatabaseBackend(ABC):
+    """Reads and writes the keys in a database. ``copies`` and partitions mean nothing here, and are ignored."""
 
-    def __init__(self, node: Host, database: Database) -> None:
-        self.max_value = min(MAX_VALUE, node.kernel.config.message_limit - _OVERHEAD)
+    def __init__(self, kernel: Kernel, database: Database) -> None:
+        self.max_value = min(MAX_VALUE, kernel.config.message_limit - _OVERHEAD)
         """As in the ring, so that data can move there, and fits into an answer to the command line."""
         # The threads of blocking callers count too, and must not add a key while the loop iterates.
         self.operations = Counter(dict.fromkeys(product(("get", "put", "delete"), (OK, CONFLICT)), 0))
         self.new_request = database.new_request
-        self._kernel = node.kernel
-        self._ring = node.ring
+        self._kernel = kernel
         self.database = database
-        self._tasks = Tasks(f"stores/{node.kernel.id.name}")
-        self._feeds: dict[str, Feed] = {}  # by the name of their store
-        self._watching: dict[str, tuple[NodeId, int]] = {}  # the other members, with the stores that they watch
-        self._watched = 0  # the stores that any of them watches
-        self._is_closing = False
         if database.sqlite is not None:
             self.direct = DirectWrites(database.sqlite, self._committed_in_thread)
             self.direct_stores: dict[tuple[str, Mode], Store] = {}  # for `clusterkit.sync.direct`
         database.on_commit = self._committed
-        node.ring.presence.follow(self._look)
-        node.spawn(WakeServer(self), SERVER)
-        self._tasks.spawn(self._tidy(), "tidy")
+
+    @abstractmethod
+    def _committed(self, changes: Sequence[RowChange]) -> None:
+        """Tell the watchers of a commit, on the event loop."""
+
+    @abstractmethod
+    def _committed_in_thread(self, changes: Sequence[RowChange]) -> None:
+        """Do the same from any thread."""
+
+    @abstractmethod
+    def is_watched(self, store: str) -> bool:
+        """Return whether a member may be watching a store. Any thread may call this."""
 
     @property
     def is_used(self) -> bool:
         """True: an earlier run may have stored something."""
         return True
 
+    @property
+    def can_add(self) -> bool:
+        """Whether the database computes increments itself; see `clusterkit.store.counters`."""
+        return self.database.can_add
+
     # -- single keys
 
-    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
+    async def do(self, operation: KeyOperation, timeout: float | None = None, hold: float = 0.0) -> Outcome:
         """Read or write one key. Raises `NoQuorum` if the database does not answer in time, and `StoreError`."""
         self._kernel.check_loop()
         try:
-            outcome = await self.database.submit(operation, timeout)
+            outcome = await self.database.submit(operation, timeout, hold)
         except NoQuorum:
             self.operations[operation.kind, SILENT] += 1
             raise
         self.operations[operation.kind, outcome.code] += 1
         return outcome
+
+    async def do_many(self, operations: Sequence[KeyOperation], timeout: float | None) -> list[Outcome | BaseException]:
+        """Return the outcome or the error of `do` for each operation, without a task for each."""
+        self._kernel.check_loop()
+        futures = self.database.submit_many(operations, timeout)
+        results: list[Outcome | BaseException] = []
+        try:
+            for operation, future in zip(operations, futures, strict=True):
+                try:
+                    results.append(outcome := await future)
+                    self.operations[operation.kind, outcome.code] += 1
+                except ClusterError as error:
+                    results.append(error)
+                    if isinstance(error, NoQuorum):
+                        self.operations[operation.kind, SILENT] += 1
+        finally:
+            for future in futures[len(results) :]:  # the caller was cancelled
+                if not future.cancel() and not future.cancelled():
+                    future.exception()  # so that asyncio does not log it
+        return results
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
         """Start `do` without a task; ``callback`` gets the outcome or the error."""
@@ -113,7 +150,7 @@ class SqlBackend:
             self.operations[kind, SILENT] += 1
         callback(error or future.result())
 
-    def own_entries(self, part: int) -> None:
+    def own_entries(self, part: int) -> None:  # noqa: B027 - it is complete
         """Return None: nothing is held in memory."""
 
     async def stale(self, part: int, key: str) -> Outcome:
@@ -134,7 +171,7 @@ class SqlBackend:
         page = await read_page(self.database, MARK, MARK + max(after, "\1"), timeout)  # the locks' rows come before
         return [(update.key.removeprefix(MARK), int(update.packed or 0)) for update in page.updates]
 
-    async def wait_for_members(self) -> None:
+    async def wait_for_members(self) -> None:  # noqa: B027 - it is complete
         """Return immediately: a database does not depend on the members."""
 
     async def copies_in_use(self) -> list[int]:
@@ -150,6 +187,38 @@ class SqlBackend:
             return StoreStatus(0, 1, 0, 0, unavailable=1, can_stop=False, waiting_for=(str(self.database.url),))
         return StoreStatus(keys, 1, 0, 0, 0, can_stop=True)
 
+
+class SqlBackend(DatabaseBackend):
+    """The stores of a node that has a database, with watches and upkeep."""
+
+    def __init__(self, node: Host, database: Database) -> None:
+        super().__init__(node.kernel, database)
+        self._ring = node.ring
+        self._tasks = Tasks(f"stores/{node.kernel.id.name}")
+        self._feeds: dict[str, Feed] = {}  # by the name of their store
+        self._watching: dict[str, tuple[NodeId, int]] = {}  # the other members, with the stores that they watch
+        self._watched = 0  # the stores that any of them watches
+        self._is_closing = False
+        self._routine: set[bytes] = set()  # the requests of the routine writes that are under way
+        self._last_holdable = -inf
+        node.ring.presence.follow(self._look)
+        node.spawn(WakeServer(self), SERVER)
+        self._tasks.spawn(self._tidy(), "tidy")
+
+    async def do_routine(self, operation: KeyOperation, timeout: float | None, *, may_wait: bool) -> Outcome:
+        """Do a routine write. With ``may_wait`` it shares the next commit, if those come often and nobody waits for it."""
+        store, hold = operation.key.partition("\0")[0], 0.0
+        if may_wait:
+            former, self._last_holdable = self._last_holdable, now()
+            feed, is_frequent = self._feeds.get(store), self._last_holdable < former + 2 * _HOLD
+            if is_frequent and feed is not None and feed.is_at_rest and not self._watched & _bit_of(store.encode()):
+                hold = _HOLD
+        self._routine.add(operation.request)
+        try:
+            return await self.do(operation, timeout, hold)
+        finally:
+            self._routine.discard(operation.request)
+
     # -- watches
 
     async def watch(self, scope: Scope) -> Source:
@@ -160,7 +229,7 @@ class SqlBackend:
         store = scope.prefix.partition("\0")[0]
         if (feed := self._feeds.get(store)) is None:
             feed = self._feeds[store] = Feed(self.database, f"{store}\0", partial(self._drop_feed, store))
-            self._tasks.spawn(feed.follow(), "feed")
+            self._tasks.spawn(feed.follow(lambda: not self._watched & _bit_of(store.encode())), "feed")
             self._announce()
         return await feed.enter(scope)
 
@@ -185,7 +254,7 @@ class SqlBackend:
     def _committed(self, changes: Sequence[RowChange]) -> None:
         if self._feeds or self._watching:
             stores = sum({_bit_of(change.key.partition(b"\0")[0]) for change in changes})
-            self.wake(stores)
+            self.wake(stores, is_routine=all(change.request in self._routine for change in changes))
             self._wake_others([node for node, watched in self._watching.values() if watched & stores], stores)
 
     def _committed_in_thread(self, changes: Sequence[RowChange]) -> None:
@@ -197,10 +266,10 @@ class SqlBackend:
         """Return whether a member may be watching a store, as far as this one has heard. Any thread may call this."""
         return store in self._feeds or bool(self._watched and self._watched & _bit_of(store.encode()))
 
-    def wake(self, stores: int) -> None:
+    def wake(self, stores: int, *, is_routine: bool = False) -> None:
         """Let the feeds of some stores read the change log."""
         for store, feed in self._feeds.items():
-            if _bit_of(store.encode()) & stores:
+            if _bit_of(store.encode()) & stores and not (is_routine and feed.is_at_rest):
                 feed.news.set()
 
     def _wake_others(self, nodes: list[NodeId], stores: int) -> None:
@@ -216,12 +285,14 @@ class SqlBackend:
 
     async def _tidy(self) -> None:
         """Remove expired keys and old history. Any member may do it, but one is enough."""
-        chance = rng(f"tidy:{self._kernel.id.name}")
-        while True:
-            await asyncio.sleep(_TIDY)
-            if self._ring.alive[0].name == self._kernel.id.name or not chance.randrange(_TIDY_OTHERS):
-                while await self.database.tidy():
-                    pass
+        chance, (wakes, looks), is_first = rng(f"tidy:{self._kernel.id.name}"), _TIDY_OTHERS, True
+        for turn in cycle(range(_TRIM_EVERY)):
+            await asyncio.sleep(on_beat(_TIDY if is_first else wakes * _TIDY))
+            is_first = self._ring.alive[0].name == self._kernel.id.name
+            if is_first or not chance.randrange(looks):
+                trims = not (turn and is_first)
+                while await self.database.tidy(trims=trims):
+                    trims = True
 
     async def aclose(self) -> None:
         """End the watches. Single operations continue until the node closes its database."""

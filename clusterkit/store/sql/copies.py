@@ -4,6 +4,8 @@ Before a node dials another one, it writes a new number to its database and send
 name of a client: a *probe*. The other node refuses the probe if its own database lacks the number. After a failover that
 both have followed, they use one server and so agree. A node that cannot use its database has no evidence and refuses
 nobody, and so does a release that knows no probes. `clusterkit.store.sql.attendance` asks such members again later.
+
+Both nodes also read their identities again, so that the dial succeeds if a restored copy has taken their database's place.
 """
 
 import asyncio
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from clusterkit.store.sql.database import Database
 
 _NAME = re.compile(r"probe\.([0-9a-z-]+)\.([0-9a-f]{16})\.([0-9]+)")  # the identity, the writer and the number
+_LINEAGE = 6  # characters of a writer's id that are the same for all copies of a PostgreSQL database
 _CLOSE = 0.5  # seconds to remove the row
 
 
@@ -31,7 +34,8 @@ class Probes:
     def __init__(self, database: "Database", roster: Roster) -> None:
         self._roster = roster
         self._database = database
-        self._writer = entropy(8).hex().encode()
+        self._lineage = database.lineage[:_LINEAGE]
+        self._writer = (self._lineage + entropy(8).hex())[:16].encode()
         self._key = PROBE.encode() + self._writer
         self._begun = self._written = 0  # the numbers of the last write that has begun, and that has succeeded
         self._writing = asyncio.Lock()
@@ -57,16 +61,21 @@ class Probes:
                     await self._database.execute(REMOVE_ABANDONED, *key_range(PROBE))
                 if self._written < wanted:  # dials that begin together share one write
                     self._begun += 1
+                    await self._database.identify()
                     await self._database.execute(WRITE, self._key, self._writer, b"%d" % self._begun)
                     self._written = self._begun
             return f"probe.{self._database.identity}.{self._writer.decode()}.{self._written}"
         return "probe"
 
     async def is_missing(self, name: str, timeout: float) -> bool:
-        """Return whether a name belongs to a probe for this identity whose number this database lacks."""
-        if (match := _NAME.fullmatch(name)) is None or match[1] != self._database.identity:
+        """Return whether a name belongs to a probe for this database or a copy, whose number this database lacks."""
+        if (match := _NAME.fullmatch(name)) is None:
             return False
         try:
+            if match[1] != self._database.identity:
+                await self._database.identify(timeout)
+            if match[1] != self._database.identity and not (self._lineage and match[2].startswith(self._lineage)):
+                return False
             rows = await self._database.query(LOAD, [(PROBE + match[2]).encode()], [], timeout=timeout)
         except (NoQuorum, StoreError):
             return False

@@ -3,24 +3,29 @@
 import asyncio
 import logging
 import sqlite3
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, entropy, now, until
+from clusterkit.store.counters import Addition
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.attendance import Attendance
+from clusterkit.store.sql.batches import Batches, snapshot_of
 from clusterkit.store.sql.copies import Probes
-from clusterkit.store.sql.dialect import Attempt, Dialect, Unavailable
+from clusterkit.store.sql.dialect import Dialect, ServerDialect, Unavailable
 from clusterkit.store.sql.dialect import key_range as key_range  # noqa: PLC0414 - imported from here
-from clusterkit.store.sql.lane import MAX_BATCH, Lane, QueuedOperation, retry_delays
-from clusterkit.store.sql.plan import EXPIRE, NOTHING_READ, READ_REGISTER, Plan, Row, RowChange, Snapshot, keys_to_read
+from clusterkit.store.sql.identity import Earlier, Identity
+from clusterkit.store.sql.lane import MAX_BATCH, Lane, retry_delays
+from clusterkit.store.sql.plan import EXPIRE, READ_REGISTER, Plan, RowChange
+from clusterkit.store.sql.polls import Polled, new_poll, run_polls
+from clusterkit.store.sql.postgres_functions import EPOCH
 from clusterkit.store.sql.roster import Roster
 from clusterkit.store.sql.sqlite import SqliteDialect
 from clusterkit.store.sql.url import DatabaseUrl, PostgresUrl
@@ -29,11 +34,10 @@ logger = logging.getLogger("clusterkit.store")
 
 T = TypeVar("T")
 
-_NO_KEY = b"\0"  # of a change that only records a request id
 _EXPIRY_OVERLAP = 10.0  # seconds by which a look for expired keys overlaps the one before: a commit takes time
 _FULL_LOOK = 60.0  # seconds between two looks that begin at the oldest key
+_EXPIRED_SINCE = sql.Quick(sql.EXPIRED_SINCE)
 EPOCH_AGE = 1.0  # seconds
-_SERVER_START = "SELECT date_part('epoch', pg_postmaster_start_time())"
 
 
 class Database:
@@ -41,7 +45,11 @@ class Database:
 
     def __init__(self, url: DatabaseUrl, dialect: Dialect, timeout: float) -> None:
         self.url = url
-        self.identity = dialect.identity
+        self._identity = Identity(dialect.identity)
+        self.sqlite = dialect if isinstance(dialect, SqliteDialect) else None
+        self._server = None if self.sqlite else cast("ServerDialect", dialect)
+        self.lineage = "" if self._server is None else self._server.lineage
+        """A hexadecimal id that all copies of a PostgreSQL database share."""
         self.device = dialect.device
         self.timeout = timeout
         self.on_commit: Callable[[Sequence[RowChange]], object] = lambda _: None
@@ -50,20 +58,21 @@ class Database:
         self.roster = Roster(self)
         self.probes = Probes(self, self.roster)
         self.attendance: Attendance | None = None
-        self.sqlite = dialect if isinstance(dialect, SqliteDialect) else None
         self._dialect = dialect
         self._tasks = Tasks("database")
         self._prefix = entropy(8)
         self._numbers = count(1)
-        self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
+        self._batches = Batches(dialect, self._server, self.new_request, lambda changes: self.on_commit(changes))  # noqa: PLW0108 - it is replaced
         self.is_closed = False
         self._was_tidied = True
         self._epoch: bytes | None = None
         self._epoch_until = -inf
         self._expired_until = self._full_look_at = -inf  # on the database's clock, and on ours
-        self._reads = Lane(self._read, self._explain, self._tasks)
-        self._writes = Lane(self._write, self._explain, self._tasks)
-        self._locks = Lane(self._write, self._explain, self._tasks)  # a lease is renewed however many puts wait
+        self._reads = Lane(self._batches.read, self._explain, self._tasks)
+        self._additions = Lane(self._batches.add, self._explain, self._tasks)
+        self._writes = Lane(self._batches.write, self._explain, self._tasks)
+        self._locks = Lane(self._batches.write, self._explain, self._tasks)  # leases do not wait behind puts
+        self._polls = Lane(partial(run_polls, dialect, is_server=self.sqlite is None), self._explain, self._tasks)
         self._lanes = {"get": self._reads, READ_REGISTER: self._reads} | dict.fromkeys(
             ("put", "delete", "fence", EXPIRE), self._writes
         )
@@ -76,6 +85,32 @@ class Database:
         """This machine's address in its last TCP connection to the server; empty if there is none."""
         return self._dialect.local_host
 
+    @property
+    def can_add(self) -> bool:
+        """Whether the server computes a `clusterkit.store.counters.Addition`."""
+        return self._server is not None and self._server.can_add
+
+    @property
+    def identity(self) -> str:
+        """Equal for the members that use the same database; see `clusterkit.wire.proof.Party.database`."""
+        return self._identity.current
+
+    def on_identity(self, callback: Callable[[str], object]) -> None:
+        """Call ``callback`` with each later `identity`."""
+        self._identity.callbacks.append(callback)
+
+    async def identify(self, timeout: float | None = None) -> None:
+        """Make `identity` current. Raises `NoQuorum`, and `StoreError` if the URL leads to another database by now."""
+        if self._server is not None:
+            await self._retry(self._server.identify, timeout)
+            self._identity.update(self._server.identity)
+
+    def note_earlier(self, earlier: Mapping[bytes, Earlier]) -> bool:
+        """Let `identity` follow the records of earlier releases. Return whether a renewal of one would change it."""
+        if self._server is not None:
+            self._identity.update(self._server.identity, earlier)
+        return self._identity.is_in_doubt
+
     def attend(self, kernel: Kernel, ring: GossipRing) -> None:
         """Follow the ring of a node that has announced itself in `roster`, and has looked for the other members."""
         self.attendance = Attendance(kernel, ring, self.roster)
@@ -84,16 +119,35 @@ class Database:
         """Return an id that no other write has."""
         return self._prefix + next(self._numbers).to_bytes(6)
 
-    def submit(self, operation: KeyOperation, timeout: float | None = None) -> asyncio.Future[Outcome]:
-        """Begin an operation. The future raises `NoQuorum` if the database does not answer in time, and `StoreError`."""
+    def submit(
+        self, operation: KeyOperation, timeout: float | None = None, hold: float = 0.0
+    ) -> asyncio.Future[Outcome]:
+        """Begin an operation. The future raises `NoQuorum` if the database does not answer in time, and `StoreError`.
+
+        It waits up to ``hold`` seconds for another operation whose batch it can share.
+        """
         self._check_open()
-        lane = self._lanes.get(operation.kind, self._locks)
+        lane = self._additions if type(operation) is Addition else self._lanes.get(operation.kind, self._locks)
         if not operation.request and lane is not self._reads:
             operation = operation._replace(request=self.new_request())
-        return lane.add(operation, self.timeout if timeout is None else timeout)
+        return lane.add(operation, self.timeout if timeout is None else timeout, hold)
+
+    def submit_many(self, operations: Sequence[KeyOperation], timeout: float | None) -> list[asyncio.Future[Outcome]]:
+        """Begin some operations of one kind, as `submit` does."""
+        if operations and operations[0].kind == "get":
+            self._check_open()
+            return self._reads.add_many(operations, self.timeout if timeout is None else timeout)
+        return [self.submit(operation, timeout) for operation in operations]
+
+    def poll(self, register: str, prefix: str, stamp: int | None) -> asyncio.Future[Polled]:
+        """Begin a poll of `clusterkit.store.sql.polls`. The future raises what that of `submit` does."""
+        self._check_open()
+        return self._polls.add(new_poll(register, prefix, stamp), self.timeout)
 
     async def query(self, statement: str, *arguments: Any, timeout: float | None = None) -> Sequence[Sequence[Any]]:
         """Run a statement of `clusterkit.store.sql.dialect` that reads. Raises `NoQuorum` and `StoreError`."""
+        if self.sqlite and not self.is_closed and (rows := self.sqlite.query_at_once(statement, arguments)) is not None:
+            return rows  # setting a timer would take as long
         return await self._retry(partial(self._dialect.query, statement, *arguments), timeout)
 
     async def execute(self, statement: str, *arguments: Any, timeout: float | None = None) -> None:
@@ -120,14 +174,14 @@ class Database:
             raise NoQuorum(self._explain(str(failure or ""))) from failure or error
 
     async def epoch(self) -> bytes | None:
-        """Return a value that changes with each restart or failover of the server; None for SQLite.
+        """Return a value that changes with each restart, failover or restore of the server; None for SQLite.
 
         After a change, acknowledged writes may be missing. A process that has finished some work can then find it
         unfinished in its own name, which nobody else repairs. The value is up to `EPOCH_AGE` seconds old.
         """
         if isinstance(self.url, PostgresUrl) and (asked := now()) >= self._epoch_until:
-            [(started,)] = await self.query(_SERVER_START)
-            self._epoch, self._epoch_until = str(started).encode(), asked + EPOCH_AGE
+            [(self._epoch,)] = await self.query(f"SELECT {EPOCH}")
+            self._epoch_until = asked + EPOCH_AGE
         return self._epoch
 
     def read_blocking(self, keys: Collection[str]) -> dict[str, bytes] | None:
@@ -147,7 +201,7 @@ class Database:
         """Return the outcomes of some "get" operations as `read_blocking` does, or None for each of them."""
         keys = [read.key.encode() for read in reads]
         rows = None if self.sqlite is None or len(keys) > MAX_BATCH else self.sqlite.query_blocking(sql.LOAD, keys, [])
-        return [None] * len(reads) if rows is None else Plan(reads, _snapshot(rows)).outcomes
+        return [None] * len(reads) if rows is None else Plan(reads, snapshot_of(rows)).outcomes
 
     def _check_open(self) -> None:
         if self.is_closed:
@@ -157,71 +211,17 @@ class Database:
         cause = (self.sqlite and self.sqlite.obstacle()) or failure  # only a server knows what a statement waits for
         return f"database {self.url} did not answer in time{f': {cause}' if cause else ''}"
 
-    # -- batches
-
-    async def _load(self, keys: Collection[str], requests: list[bytes]) -> Snapshot:
-        return _snapshot(await self._dialect.query(sql.LOAD, [key.encode() for key in keys], requests))
-
-    async def _read(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
-        operations = [queued.operation for queued in batch]
-        return Plan(operations, await self._load(keys_to_read(operations), [])).outcomes
-
-    async def _write(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
-        """Decide and commit a batch, and start again whenever another process was faster."""
-        await self._settle()
-        operations = [queued.operation for queued in batch]
-        keys, requests = keys_to_read(operations), [operation.request for operation in operations]
-        plan = Plan(operations, await self._load(keys, requests) if keys else NOTHING_READ)
-        while plan.changes and not await self._commit(plan, batch):
-            plan = Plan(operations, await self._load(keys, requests))
-        return plan.outcomes
-
-    async def _commit(self, plan: Plan, batch: Sequence[QueuedOperation]) -> bool:
-        attempt = Attempt(self.new_request())
-        try:
-            is_committed = await self._dialect.commit(plan, attempt)
-        except BaseException:
-            if not attempt.abandon():
-                self._in_doubt.append(attempt.id)
-                written = {change.request for change in plan.changes}
-                for queued in batch:
-                    if queued.operation.request in written:
-                        queued.executed = "maybe"
-            raise
-        if is_committed:
-            self.on_commit(plan.changes)
-        return is_committed
-
-    async def _settle(self) -> None:
-        """Make sure that no earlier attempt commits a conditional write from now on.
-
-        A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
-        and then be applied by its first attempt.
-
-        This always ends with a commit. A statement that is cancelled while it waits for a synchronous standby is visible
-        although the standby lacks it, so its writes may be acknowledged only after a later commit has arrived there.
-        """
-        for attempt_id in tuple(self._in_doubt):
-            if not await self._record(attempt_id) and not (
-                (await self._load((), [attempt_id])).applied and await self._record(self.new_request())
-            ):
-                raise Unavailable("another transaction was faster")
-            if attempt_id in self._in_doubt:  # the other lane may have removed it
-                self._in_doubt.remove(attempt_id)
-
-    async def _record(self, request: bytes) -> bool:
-        plan = Plan((), NOTHING_READ)
-        plan.changes.append(RowChange(_NO_KEY, None, request))
-        return await self._dialect.commit(plan, Attempt(self.new_request()))
-
     # -- upkeep
 
-    async def tidy(self) -> bool:
-        """Remove some expired keys and old history. Return whether more is left. The first failure in a row is logged."""
+    async def tidy(self, *, trims: bool = True) -> bool:
+        """Remove some expired keys, and with ``trims`` old history. Return whether more is left.
+
+        The first failure in a row is logged.
+        """
         try:
-            if self.before_trim is not None:
+            if trims and self.before_trim is not None:
                 await self.before_trim()
-            has_more = await self._expire() | await until(now() + self.timeout, self._trim())
+            has_more = await self._expire() | (trims and await until(now() + self.timeout, self._trim()))
         except (ClusterError, TimeoutError) as error:
             if self._was_tidied:
                 logger.warning(
@@ -229,16 +229,17 @@ class Database:
                 )
             self._was_tidied = False
             return False
-        self._was_tidied = True
+        self._was_tidied |= trims
         return has_more
 
     async def _expire(self) -> bool:
         """Most looks skip the past, whose removed rows PostgreSQL has to visit while any transaction is open."""
         if now() >= self._full_look_at:
             self._expired_until, self._full_look_at = -inf, now() + _FULL_LOOK
-        rows = await self.query(sql.EXPIRED_SINCE, self._expired_until)
+        rows = await self.query(_EXPIRED_SINCE, self._expired_until)
         keys = [key.decode() for key, _ in rows if key is not None]
-        await asyncio.gather(*(self.submit(KeyOperation(EXPIRE, 0, key)) for key in keys))
+        if keys:
+            await asyncio.gather(*(self.submit(KeyOperation(EXPIRE, 0, key)) for key in keys))
         has_more = len(keys) == sql.MAX_ROWS
         self._expired_until = max(time for key, time in rows if key is not None or not has_more) - _EXPIRY_OVERLAP
         return has_more
@@ -246,7 +247,7 @@ class Database:
     async def _trim(self) -> bool:
         [(newest, first_change, first_request, age)] = await self._dialect.query(sql.HISTORY)
         has_more = False
-        if first_change < newest and age > sql.KEPT_CHANGES + 1:  # so this happens about once a second
+        if first_change < newest and age > sql.KEPT_CHANGES + 1:
             # The changes of a range are removed together, so that the log has no holes even if the clock has jumped.
             [(end,)] = await self._dialect.query(
                 sql.OLD_CHANGES, first_change, min(newest, first_change + sql.TRIM_STEP)
@@ -264,22 +265,11 @@ class Database:
             await self.attendance.aclose()
         await asyncio.gather(self.roster.aclose(), self.probes.aclose())
         self.is_closed = True
+        self._writes.stop_holding()
         await self._tasks.aclose()
-        for lane in (self._reads, self._writes, self._locks):
+        for lane in (self._reads, self._writes, self._additions, self._locks, self._polls):
             lane.close()
         await self._dialect.aclose()
-
-
-def _snapshot(loaded: Sequence[Sequence[Any]]) -> Snapshot:
-    rows, applied, time = {}, set(), 0.0
-    for key, value, version, expires in loaded:
-        if key is not None:
-            rows[key.decode()] = Row(value, version, expires)
-        elif version is not None:
-            applied.add(version)
-        else:
-            time = expires
-    return Snapshot(rows, applied, time)
 
 
 def database_of(node: object) -> Database | None:

@@ -16,10 +16,11 @@ Keys are UTF-8 bytes. They sort as Python's strings do, whatever the database's 
 """
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Protocol
 
 from clusterkit.errors import ClusterError, StoreError
+from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql.plan import VERSION_SIZE, Plan
 
 SCHEMA_VERSION = 1
@@ -67,12 +68,14 @@ class Dialect(Protocol):
     Statements are written as for PostgreSQL, and ``NOW`` stands for the database's Unix time.
     """
 
-    identity: str
-    """Equal for the members that use the same database; see `clusterkit.wire.proof.Party.database`."""
     device: int
     """The device of a SQLite file, which tells it from a snapshot of its file system; 0 for a server."""
     local_host: str
     """This machine's address in its last TCP connection to the server; empty if there is none."""
+
+    @property
+    def identity(self) -> str:
+        """Equal for the members that use the same database; see `clusterkit.store.sql.identity`."""
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that only reads, on one snapshot that has every acknowledged commit."""
@@ -85,6 +88,27 @@ class Dialect(Protocol):
 
     async def aclose(self) -> None:
         """Close all connections."""
+
+
+class ServerDialect(Dialect, Protocol):
+    """A database on a server, to which each statement is a round trip."""
+
+    @property
+    def can_add(self) -> bool:
+        """Whether `add` may be called."""
+
+    @property
+    def lineage(self) -> str:
+        """A hexadecimal id that all copies of the database share."""
+
+    async def identify(self) -> None:
+        """Read `identity` again, which changes when a restored or renamed copy takes the place of the database."""
+
+    async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
+        """Commit a plan of `clusterkit.store.sql.assumptions` and return no rows, or else `LOAD` keys and its requests."""
+
+    async def add(self, additions: Sequence[KeyOperation], attempt: Attempt) -> Sequence[bytes | None] | None:
+        """Commit additions to different keys; see `clusterkit.store.sql.additions`. None means to try again."""
 
 
 def lasting_part(identity: str) -> str:
@@ -148,42 +172,53 @@ def is_full(values: Sequence[bytes | None]) -> bool:
 
 
 NEWEST = f"SELECT {_NEWEST}"
+"""The stamp of the last change; 0 if there is none."""
 
 LOAD = """
     SELECT key, value, version, expires FROM clusterkit_entry WHERE key = ANY($1)
     UNION ALL SELECT NULL, NULL, id, NULL FROM clusterkit_request WHERE id = ANY($2)
     UNION ALL SELECT NULL, NULL, NULL, NOW"""
+"""The entries with the keys ``$1``, the recorded request ids among ``$2``, and the time."""
 
 PAGE = f"""
     SELECT key, value, version, 0 FROM clusterkit_entry
     WHERE key = ANY(ARRAY({_first("clusterkit_entry", "key", f"key >= $1 AND key < $2 AND {_LIVE}")}))
     UNION ALL SELECT NULL, NULL, NULL, {_NEWEST}"""
+"""The first live entries from the key ``$1`` to before ``$2``, and a row with the stamp of the last change."""
 
 CHANGES = f"""
     SELECT stamp, key, value, request, expired, 0 FROM clusterkit_change
     WHERE stamp = ANY(ARRAY({_first("clusterkit_change", "stamp", f"{_LATER} AND key >= $2 AND key < $3")}))
     UNION ALL SELECT {_NEWEST}, NULL, NULL, NULL, NULL, {FIRST_KEPT}"""
+"""The first changes after the stamp ``$1`` of the keys from ``$2`` to before ``$3``, and a row with the log's ends."""
 
 COUNT = f"SELECT count(*) FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND {_LIVE}"
+"""The number of live entries from the key ``$1`` to before ``$2``."""
 
 USED_REGISTERS = f"""
     SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND length(value) > {VERSION_SIZE}
     ORDER BY key LIMIT $3"""
+"""Up to ``$3`` keys from ``$1`` to before ``$2`` whose values hold more than a version."""
 
 EXPIRED_SINCE = f"""
     SELECT * FROM (
         SELECT key, expires FROM clusterkit_entry WHERE expires > $1 AND expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}
     ) AS due UNION ALL SELECT NULL, NOW"""
+"""The first entries that have expired after the time ``$1``, and a row with the time."""
 
 HISTORY = f"""
     WITH oldest (change) AS (SELECT {_oldest("clusterkit_change")})
     SELECT {_NEWEST}, change, {_oldest("clusterkit_request")},
         (SELECT NOW - written FROM clusterkit_change WHERE stamp = change) FROM oldest"""
+"""The stamps of the last change, the first change and the first request, and the age of the first change."""
 
 OLD_CHANGES = f"""
     SELECT coalesce(max(stamp) + 1, 0) FROM clusterkit_change
     WHERE stamp >= $1 AND stamp < $2 AND written < NOW - {KEPT_CHANGES}"""
+"""The stamp after the last change that is old enough to trim, among those from ``$1`` to before ``$2``; or 0."""
 
 TRIM_CHANGES = "DELETE FROM clusterkit_change WHERE stamp >= $1 AND stamp < $2"
+"""Deletes the changes with stamps from ``$1`` to before ``$2``."""
 
 TRIM_REQUESTS = "DELETE FROM clusterkit_request WHERE stamp >= $1 AND stamp < $2"
+"""Deletes the request ids with such stamps."""

@@ -33,7 +33,7 @@ class Mode(NamedTuple):
 class Write:
     """One write. ``decide`` adds it to a plan, which has read ``keys``; ``size`` is the number of bytes in its value."""
 
-    __slots__ = ("decide", "error", "is_in_doubt", "keys", "mode", "outcome", "size")
+    __slots__ = ("cause", "decide", "error", "is_in_doubt", "keys", "mode", "outcome", "size")
 
     def __init__(self, decide: Callable[[Plan], Outcome | None], keys: Sequence[str], size: int = 0) -> None:
         self.decide, self.keys, self.size = decide, keys, size
@@ -43,6 +43,8 @@ class Write:
         """None if it was handed back, or has failed with `error`."""
         self.error: Exception | None = None
         self.is_in_doubt = False
+        self.cause = "the thread that was committing this write failed or was interrupted"
+        """Why it is in doubt, if it is."""
         """True from the start of its commit until the result of that is known."""
 
     @classmethod
@@ -89,9 +91,7 @@ class DirectWrites:
                 write.mode = None
         for write in writes:
             if write.is_in_doubt:
-                raise StoreError(
-                    "the thread that was committing this write failed or was interrupted", executed="maybe"
-                )
+                raise StoreError(write.cause, executed="maybe")
             if write.error is not None:
                 raise write.error
         return [write.outcome for write in writes]
@@ -110,6 +110,10 @@ class DirectWrites:
         attempt, plan = Attempt(b""), None
         try:
             plan = self._dialect.commit_blocking(keys, partial(_plan, batch), attempt, synced=synced, logged=logged)
+        except StoreError as error:
+            for write in batch:
+                write.cause = str(error)
+            raise
         finally:
             is_unwritten = plan is None and attempt.abandon()
             for write in batch:

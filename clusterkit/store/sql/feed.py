@@ -10,20 +10,22 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from clusterkit.errors import NoQuorum, StoreError
-from clusterkit.runtime import wait_for_event
+from clusterkit.runtime import on_beat
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
 from clusterkit.store.client.watch import Watcher, deliver
 from clusterkit.store.protocol.entries import Term, from_fields
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database, key_range
+from clusterkit.store.sql.mark import Mark
 
 logger = logging.getLogger("clusterkit.store")
 
-_POLL = 0.5  # seconds between two reads of the log when no member reports a change
+_POLL = 0.5  # seconds between two reads of the log that no member has asked for
 _PART = 0  # a database is one partition with one term
 _TERM = Term(0, "", "")
 
@@ -33,13 +35,6 @@ _PAGE = f"{sql.PAGE} UNION ALL SELECT NULL, NULL, ({_REQUEST} ({sql.NEWEST})), N
 _CHANGES = sql.Quick(
     f"{sql.CHANGES} UNION ALL SELECT NULL, NULL, ({_REQUEST} $1), ({_REQUEST} ({sql.NEWEST})), NULL, NULL"
 )
-
-
-class Mark(NamedTuple):
-    """A point in one history of the database: a change and its request id, which is None before the first change."""
-
-    stamp: int
-    request: bytes | None
 
 
 async def read_page(database: Database, prefix: str, after: str, timeout: float | None = None) -> Page:
@@ -98,6 +93,10 @@ class LogWatcher(Watcher):
     """A watcher whose owner may take the changes of the whole store in batches instead, as `read_changes` returns them."""
 
     on_log: Callable[[list[KeyUpdate] | None], object] | None = None
+    is_at_rest: Callable[[], bool] | None = None
+    """Says whether its owner can wait until the next read for the routine writes of this node."""
+    rest = 0.0
+    """The seconds for which its owner would put the next read off. It sets this in `on_log`, for one read."""
 
 
 class Feed:
@@ -110,9 +109,15 @@ class Feed:
         self._database = database
         self._prefix = prefix
         self._on_unused = on_unused
+        self._timer: asyncio.TimerHandle | None = None
         self._watchers: dict[Any, None] = {}
         self._position: Mark | None = None  # up to which the watchers have all changes
         self._reading = asyncio.Lock()
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether a routine write of this node needs no read of its own. A read that is under way may end the rest."""
+        return not self._reading.locked() and all(w.is_at_rest is not None and w.is_at_rest() for w in self._watchers)
 
     async def enter(self, scope: Scope) -> Watcher:
         """Add a watcher, and give it the first page. Raises `NoQuorum` and `StoreError`."""
@@ -155,11 +160,15 @@ class Feed:
             raise
         watcher.add_page(page)
 
-    async def follow(self) -> None:
-        """Read the log whenever there is news, and every `_POLL` seconds, until the feed is closed."""
+    async def follow(self, may_rest: Callable[[], bool] = bool) -> None:
+        """Read the log whenever there is news, and every `_POLL` seconds, until the feed is closed.
+
+        It rests after a read if its only watcher asks for that, and it ``may_rest``.
+        """
         is_failing = False
+        self._poll()
         while True:
-            await wait_for_event(self.news, _POLL)
+            await self.news.wait()
             if self.is_closed:
                 return
             self.news.clear()
@@ -170,6 +179,15 @@ class Feed:
                 if not is_failing:
                     logger.warning("the watchers of store %r are waiting: %s", self._prefix[:-1], error)
                 is_failing = True
+            if len(self._watchers) == 1 and (watcher := next(iter(self._watchers))).rest:
+                rest, watcher.rest = watcher.rest, 0.0
+                await asyncio.sleep(rest if may_rest() else 0)
+
+    def _poll(self, *, is_due: bool = False) -> None:
+        if is_due:
+            self.news.set()
+        if not self.is_closed:
+            self._timer = asyncio.get_running_loop().call_later(on_beat(_POLL), partial(self._poll, is_due=True))
 
     async def _catch_up(self) -> None:
         async with self._reading:
@@ -194,6 +212,8 @@ class Feed:
     def close(self) -> None:
         """Stop `follow`, and the iteration of each watcher."""
         self.is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
         self.news.set()
         for watcher in self._watchers:
             watcher.wake()

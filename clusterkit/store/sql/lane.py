@@ -12,13 +12,15 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import TypeAlias
+from typing import Any, Generic, TypeVar
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, Executed, NoQuorum, StoreError, UsageError
 from clusterkit.runtime import Tasks, now, rng
-from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql.dialect import Unavailable
+
+R = TypeVar("R")
 
 MAX_BATCH = 200  # operations
 MAX_BATCH_BYTES = 4 << 20  # of their values, apart from the last one
@@ -36,7 +38,7 @@ class QueuedOperation:
 
     operation: KeyOperation
     deadline: float
-    future: asyncio.Future[Outcome]
+    future: asyncio.Future[Any]
     executed: Executed = "no"
 
     def fail(self, error: Exception) -> None:
@@ -45,13 +47,15 @@ class QueuedOperation:
             self.future.set_exception(error)
 
 
-RunBatch: TypeAlias = Callable[[Sequence[QueuedOperation]], Awaitable[Sequence[Outcome]]]
-
-
-class Lane:
+class Lane(Generic[R]):
     """A queue of operations. ``explain`` makes the message of a timeout from the last failure, which may be empty."""
 
-    def __init__(self, run: RunBatch, explain: Callable[[str], str], tasks: Tasks) -> None:
+    def __init__(
+        self,
+        run: Callable[[Sequence[QueuedOperation]], Awaitable[Sequence[R]]],
+        explain: Callable[[str], str],
+        tasks: Tasks,
+    ) -> None:
         self._run = run
         self._explain = explain
         self._tasks = tasks
@@ -61,17 +65,42 @@ class Lane:
         self._failure = ""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
+        self._holding: asyncio.TimerHandle | None = None
 
-    def add(self, operation: KeyOperation, timeout: float) -> asyncio.Future[Outcome]:
-        """Queue an operation. If the future is cancelled before its batch begins, the operation is left out."""
+    def add(self, operation: KeyOperation, timeout: float, hold: float = 0.0) -> asyncio.Future[R]:
+        """Queue an operation. If the future is cancelled before its batch begins, the operation is left out.
+
+        With ``hold``, an idle lane waits up to that many seconds for an operation without one.
+        """
         queued = QueuedOperation(operation, self._loop.time() + timeout, self._loop.create_future())
         self._waiting.append(queued)
         if queued.deadline < self._timer_at:
             self._set_timer(queued.deadline)
         if not self._is_running:
-            self._is_running = True
-            self._tasks.spawn(self._work(), "lane")
+            if not hold:
+                self._start()
+            elif self._holding is None:
+                self._holding = self._loop.call_later(hold, self._start)
         return queued.future
+
+    def add_many(self, operations: Sequence[KeyOperation], timeout: float) -> list[asyncio.Future[R]]:
+        """Queue at least one operation, as `add` does. They share a deadline."""
+        first, loop = self.add(operations[0], timeout), self._loop
+        deadline = self._waiting[-1].deadline
+        others = [QueuedOperation(operation, deadline, asyncio.Future(loop=loop)) for operation in operations[1:]]
+        self._waiting += others
+        return [first, *[queued.future for queued in others]]
+
+    def _start(self) -> None:
+        self.stop_holding()
+        self._is_running = True
+        self._tasks.spawn(self._work(), "lane")
+
+    def stop_holding(self) -> None:
+        """Begin no batch for the operations that are held. The owner calls this before it ends the lane's task."""
+        if self._holding is not None:
+            self._holding.cancel()
+            self._holding = None
 
     async def _work(self) -> None:
         delays = None

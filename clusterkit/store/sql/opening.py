@@ -17,7 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from clusterkit.config import Config
-from clusterkit.errors import ConfigError, StateError, StoreError
+from clusterkit.errors import ConfigError, NoQuorum, StateError, StoreError
 from clusterkit.runtime import entropy, environment, in_thread, now, until
 from clusterkit.store.protocol.fencing import MARK
 from clusterkit.store.protocol.placement import PARTITIONS
@@ -46,7 +46,9 @@ async def open_database(url: DatabaseUrl, config: Config, ring: str | None = Non
     deadline, delays, failure = now() + timeout, retry_delays(), "no answer"
     while now() < deadline:
         try:
-            return Database(url, await _open_dialect(url, config, ring, deadline), config.call_timeout)
+            return await _settled(
+                Database(url, await _open_dialect(url, config, ring, deadline), config.call_timeout), ring
+            )
         except (Unavailable, TimeoutError, StoreError) as error:
             if unknown := _UNKNOWN_PARAMETER.search(str(error)):
                 raise ConfigError(f"the server of {url} refuses a parameter of the URL: {unknown[0]}") from error
@@ -55,6 +57,17 @@ async def open_database(url: DatabaseUrl, config: Config, ring: str | None = Non
             failure = str(error) or failure
         await asyncio.sleep(delays.next())
     raise StoreError(f"cannot open database {url} within {timeout:g} s: {failure}")
+
+
+async def _settled(database: Database, ring: str | None) -> Database:
+    try:
+        if ring is not None:
+            with suppress(NoQuorum, StoreError):  # the roster reports that, and corrects the identity later
+                await database.roster.settle_identity(ring)
+    except BaseException:
+        await database.aclose()
+        raise
+    return database
 
 
 async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, deadline: float) -> Dialect:

@@ -5,30 +5,39 @@ lock is held only while the server works: a worker that is stopped, busy or cut 
 session, apart from prepared statements on direct connections, so a pooler in transaction mode may stand in between.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Collection, Sequence
 from typing import Any, Self
 
 import asyncpg
 
-from clusterkit.store.sql.dialect import Attempt
+from clusterkit.errors import ConfigError, StoreError
+from clusterkit.store.protocol.operations import KeyOperation
+from clusterkit.store.sql.additions import arguments_of
+from clusterkit.store.sql.dialect import LOAD, Attempt, Unavailable
 from clusterkit.store.sql.plan import Plan
 from clusterkit.store.sql.postgres_connections import Connection, Connections, state_of
-from clusterkit.store.sql.postgres_tables import COMMIT, Tables, translate
+from clusterkit.store.sql.postgres_functions import ADD, COMMIT, COMMIT_ASSUMED
+from clusterkit.store.sql.postgres_tables import Tables, Use, translate
 from clusterkit.store.sql.url import PostgresUrl
+
+logger = logging.getLogger("clusterkit.store")
 
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
 _UNKNOWN_OUTCOME = ("08", "57P", "58", "XX")  # the connection or the server failed, perhaps after the commit
 # A request is known, or an isolation level above READ COMMITTED has shown the function an old snapshot.
 _OUTRUN = ("23505", "40001")
+_NO_FUNCTION = "42883"
 
 
 class PostgresDialect:
-    """An open PostgreSQL database; see `clusterkit.store.sql.dialect.Dialect`. Create it with `open`."""
+    """An open PostgreSQL database; see `clusterkit.store.sql.dialect.ServerDialect`. Create it with `open`."""
 
     def __init__(self, url: PostgresUrl, connect_timeout: float, user: str | None = None) -> None:
-        self.identity = ""
         self.device = 0
         self.local_host = ""
+        self._url = url
+        self._is_direct = False
         self._tables = Tables(url, user)
         self._connections = Connections(url, connect_timeout, self._set_up)
 
@@ -37,16 +46,69 @@ class PostgresDialect:
         """Connect, and create the tables if they are missing. Raises `StoreError` and `Unavailable`."""
         self = cls(url, connect_timeout, user)
         try:
-            self.identity = await self._connections.use(lambda connection: self._tables.prepare(connection.raw))
+            if url.former is not None:
+                await self._check_former(type(self)(url.former, connect_timeout, user))
+            await self._connections.use(
+                lambda connection: self._tables.prepare(connection.raw, is_direct=connection.is_direct)
+            )
         except BaseException:
             await self.aclose()
             raise
         return self
 
+    async def _find_use(self) -> Use:
+        return await self._connections.use(lambda connection: self._tables.find_use(connection.raw))
+
+    async def _check_former(self, former: Self) -> None:
+        """Refuse a first start here if an earlier release has kept the data where it took the same settings to lead."""
+        try:
+            here = await self._find_use()
+            if here.is_own and here.has_data:
+                return
+            try:
+                there = await former._find_use()
+            except StoreError:  # such as a database that does not exist, or that the role may not use
+                return
+            except Unavailable as error:  # a pooler also says this about a database that it does not know
+                if self._is_direct and former._url.has_servers_of(self._url):
+                    raise
+                logger.warning(
+                    "cannot check whether an earlier release has left this ring's data in %s: %s", former._url, error
+                )
+                return
+        finally:
+            await former.aclose()
+        if there.has_data and not there.is_foreign and there.identity != here.identity:
+            raise ConfigError(
+                f"the URL, its service and the PG... variables lead to {self._url}, but clusterkit 0.3 and earlier"
+                f" connected to the database {there.database!r} of {former._url}, which has data. To keep using it, put its"
+                " host and its name into the URL. To move it, stop all members and copy the tables clusterkit_* with"
+                " pg_dump and pg_restore. To do without it, put the host and the name of the new database into the URL"
+            )
+
+    @property
+    def identity(self) -> str:
+        """The identity of the tables, as of the last `identify` or new connection."""
+        return self._tables.identity
+
+    @property
+    def lineage(self) -> str:
+        """A hexadecimal id that all copies of the database share."""
+        return self._tables.lineage
+
+    async def identify(self) -> None:
+        """Read `identity` again."""
+        await self._connections.use(self._tables.check)
+
+    @property
+    def can_add(self) -> bool:
+        """Whether the database has the function for `add`."""
+        return self._tables.can_add
+
     async def _set_up(self, connection: Connection) -> None:
         await self._tables.configure(connection.raw, is_direct=connection.is_direct)
-        await self._tables.check(connection.raw)
-        self.local_host = connection.local_host
+        await self._tables.check(connection)
+        self.local_host, self._is_direct = connection.local_host, connection.is_direct
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that reads."""
@@ -58,20 +120,34 @@ class PostgresDialect:
 
     async def commit(self, plan: Plan, attempt: Attempt) -> bool:
         """Apply a plan if its guards hold."""
-        guards = list(plan.guards), list(plan.guards.values())
-        latest = {change.key: change for change in plan.changes}  # a statement can update a row only once
-        are_kept = [change.value is not None and latest[change.key] is change for change in plan.changes]
-        deleted = [key for key, change in latest.items() if change.value is None]
-        arguments = attempt.id, plan.valid_until, *guards, *zip(*plan.changes, strict=True), are_kept, deleted
+        rows = await self._call(attempt, COMMIT, plan.valid_until, *_arguments(plan))
+        return bool(rows and rows[0][0])
 
-        async def call(connection: Connection) -> bool:
+    async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
+        """Apply a plan that was made without reading and return no rows, or else return what should have been read."""
+        encoded = [key.encode() for key in keys]
+        if (rows := await self._call(attempt, COMMIT_ASSUMED, encoded, *_arguments(plan))) is None:
+            return await self.query(LOAD, encoded, [change.request for change in plan.changes])
+        return rows
+
+    async def add(self, additions: Sequence[KeyOperation], attempt: Attempt) -> Sequence[bytes | None] | None:
+        """Apply additions to different keys."""
+        rows = await self._call(attempt, ADD, *arguments_of(additions))
+        return rows[0][0] if rows else None
+
+    async def _call(self, attempt: Attempt, sql: str, *arguments: Any) -> Sequence[Sequence[Any]] | None:
+        """Run a statement that commits. Return None if another transaction was faster."""
+
+        async def call(connection: Connection) -> Sequence[Sequence[Any]] | None:
             attempt.begin()
             try:
-                return bool((await connection.fetch(translate(COMMIT), *arguments))[0][0])
+                return await connection.fetch(translate(sql), attempt.id, *arguments)
             except asyncpg.PostgresError as error:
                 attempt.is_rolled_back = not state_of(error).startswith(_UNKNOWN_OUTCOME)
                 if error.sqlstate in _OUTRUN:
-                    return False
+                    return None
+                if error.sqlstate == _NO_FUNCTION:  # after a restore; the next connection creates it again
+                    raise Unavailable(str(error)) from None
                 raise
 
         return await self._connections.use(call)
@@ -79,3 +155,11 @@ class PostgresDialect:
     async def aclose(self) -> None:
         """Close the idle connections now, and the others when their statements have ended."""
         await self._connections.aclose()
+
+
+def _arguments(plan: Plan) -> tuple[Sequence[Any], ...]:
+    """Return the arguments of ``clusterkit_commit`` from the guards on."""
+    latest = {change.key: change for change in plan.changes}  # a statement can update a row only once
+    are_kept = [change.value is not None and latest[change.key] is change for change in plan.changes]
+    deleted = [key for key, change in latest.items() if change.value is None]
+    return list(plan.guards), list(plan.guards.values()), *zip(*plan.changes, strict=True), are_kept, deleted

@@ -7,13 +7,17 @@ Rules:
 - Each host has its own timeout. A search begins at the host that worked last, or after the one that failed last. So it
   reaches every host even if its callers have less time than that timeout.
 - All connections lead to one server. Finding another one ends the statements that still wait for the former.
+- Opening a connection takes about twenty round trips. While others are in use, it is opened in the background, and a
+  statement takes whichever is free first.
 - A connection that was idle for long is never used, because a firewall may have dropped it silently.
 
-Errors of the driver are never chained to ours, and their text is searched for the password.
+Errors of the driver are never chained to ours, and their text is searched for the password. A cancellation passes
+through the driver's frames, which hold the password while it connects, so their variables are deleted.
 """
 
 import asyncio
 import re
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from traceback import walk_tb
@@ -22,6 +26,8 @@ from weakref import WeakSet
 
 import asyncpg
 
+from clusterkit.core.redaction import Hidden, clear_variables
+from clusterkit.core.trackers import untraced
 from clusterkit.errors import ClusterError, StoreError
 from clusterkit.runtime import Tasks, waking_time
 from clusterkit.store.sql.dialect import Unavailable
@@ -40,7 +46,7 @@ _PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a fo
 
 
 class Connection:
-    """A connection of the driver. It prepares statements only if it ``is_direct``, and so leads to the server itself."""
+    """A connection of the driver. The server keeps statements only if it ``is_direct``, and so leads to the server itself."""
 
     def __init__(self, raw: Any, *, is_direct: bool) -> None:
         self.raw = raw
@@ -51,10 +57,10 @@ class Connection:
 
     async def fetch(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement and return its rows."""
-        if not self.is_direct:
-            return list(await self.raw.fetch(sql, *arguments))
         if sql not in self._prepared:
-            self._prepared[sql] = await self.raw.prepare(sql, name=f"clusterkit_{len(self._prepared)}")
+            # The driver sends a statement without a name again each time, in the same round trip as its arguments.
+            name = f"clusterkit_{len(self._prepared)}" if self.is_direct else ""
+            self._prepared[sql] = await self.raw.prepare(sql, name=name)
         return list(await self._prepared[sql].fetch(*arguments))
 
 
@@ -69,6 +75,11 @@ class Connections:
         self._server_start = 0.0  # tells one server from another, also behind one address
         self._all: WeakSet[Connection] = WeakSet()
         self._idle: list[Connection] = []
+        self._in_use = 0
+        self._spare: asyncio.Task[None] | None = (
+            None  # opens a connection in the background; no other is begun meanwhile
+        )
+        self._news = asyncio.Event()  # a connection has become idle, or the task has ended
         self._places = asyncio.Semaphore(_CONNECTIONS)
         self._closing = Tasks("connections")
         self._is_closed = False
@@ -82,15 +93,23 @@ class Connections:
         connection = None
         try:
             self._drop_idle(_IDLE)
-            if self._idle:
-                connection = self._idle.pop()
-            else:
-                await self._set_up(connection := await self._find_primary())
-            result = await work(connection)
+            if not self._idle:
+                await self._wait_for_idle()
+            with untraced():
+                if self._idle:
+                    connection = self._idle.pop()
+                else:
+                    await self._set_up(connection := await self._find_primary())
+                self._in_use += 1
+                try:
+                    result = await work(connection)
+                finally:
+                    self._in_use -= 1
         except BaseException as error:
             if connection is None:
                 self._places.release()
             else:
+                self._cancel_spare()
                 self._drop_idle(0)
                 self._discard(connection).add_done_callback(lambda _: self._places.release())
             if isinstance(error, ClusterError) or not isinstance(error, Exception):
@@ -99,13 +118,44 @@ class Connections:
             was_ended = isinstance(error, AttributeError) and connection is not None and connection.raw.is_closed()
             failure = Unavailable("the connection was closed") if was_ended else self._explain(error)
         else:
-            connection.idle_since = waking_time()
-            self._idle.append(connection)
+            self._keep(connection)
             self._places.release()
-            if self._is_closed:
-                self._drop_idle(0)
             return result
         raise failure  # outside of the handler, so that it has no context
+
+    def _keep(self, connection: Connection) -> None:
+        connection.idle_since = waking_time()
+        self._idle.append(connection)
+        self._news.set()
+        if self._is_closed:
+            self._drop_idle(0)
+
+    async def _wait_for_idle(self) -> None:
+        """Return when a connection is idle, or when the caller should open one itself and so get the error."""
+        if self._in_use and self._spare is None and not self._is_closed:
+            self._spare = self._closing.spawn(self._open_spare(), "open")
+            self._spare.add_done_callback(self._spare_ended)
+        while self._spare is not None and not self._idle:
+            self._news.clear()
+            await self._news.wait()
+
+    async def _open_spare(self) -> None:
+        with suppress(Exception), untraced():
+            connection = await self._find_primary()
+            try:
+                await self._set_up(connection)
+            except BaseException:
+                await asyncio.wait([self._discard(connection)])  # it counts as a connection until then
+                raise
+            self._keep(connection)
+
+    def _spare_ended(self, _task: asyncio.Task[None]) -> None:
+        self._spare = None
+        self._news.set()
+
+    def _cancel_spare(self) -> None:
+        if self._spare is not None:
+            self._spare.cancel()
 
     async def _find_primary(self) -> Connection:
         hosts, first = len(self._url.dsns), self._first
@@ -113,7 +163,7 @@ class Connections:
         for index in (*range(first, hosts), *range(first)):
             try:
                 async with asyncio.timeout(self._timeout):
-                    connection = await self._connect(self._url.dsns[index])
+                    connection = await self._connect(Hidden(self._url.dsns[index]))
             except BaseException as error:
                 if self._first == index:
                     self._first = (index + 1) % hosts
@@ -126,7 +176,7 @@ class Connections:
         refusals = (failure for failure in failures if isinstance(failure, StoreError))
         raise next(refusals, None) or Unavailable("; ".join(map(str, failures)))
 
-    async def _connect(self, dsn: str) -> Connection:
+    async def _connect(self, dsn: Hidden[str]) -> Connection:
         raw = await _open(dsn)
         try:
             # asyncpg changes a setting and restores it while it looks the array types up. The transaction keeps a pooler
@@ -172,6 +222,7 @@ class Connections:
 
     async def aclose(self) -> None:
         """Close the idle connections now, and the others when their statements have ended."""
+        self._cancel_spare()
         while self._idle:
             self._discard(self._idle.pop())
         self._is_closed = True
@@ -182,16 +233,18 @@ class Connections:
             await self._closing.aclose()
 
 
-async def _open(dsn: str) -> Any:
-    settings = {} if re.search("[?&]application_name=", dsn) else {"application_name": "clusterkit"}
+async def _open(dsn: Hidden[str]) -> Any:
+    settings = {} if re.search("[?&]application_name=", dsn.value) else {"application_name": "clusterkit"}
+    handled = sys.exception()
     try:
-        return await asyncpg.connect(dsn, timeout=None, statement_cache_size=0, server_settings=settings)
-    except asyncio.CancelledError as error:
+        return await asyncpg.connect(dsn.value, timeout=None, statement_cache_size=0, server_settings=settings)
+    except BaseException as error:
         # If the socket has only just connected, asyncpg forgets the future for the server's answer about TLS, and
         # asyncio would log "Future exception was never retrieved". Only the traceback still leads to that future.
-        for frame, _ in walk_tb(error.__traceback__):
+        for frame, _ in walk_tb(error.__traceback__) if isinstance(error, asyncio.CancelledError) else ():
             with suppress(KeyError, AttributeError):
                 frame.f_locals["protocol"].on_data.cancel()
+        clear_variables(error, handled)
         raise
 
 

@@ -1,23 +1,34 @@
-r"""The tables of clusterkit in PostgreSQL, the function that commits to them, and how they are found or created.
+r"""The tables of clusterkit in PostgreSQL, and how they and their functions are found or created.
 
 The tables belong to the schema that the URL names, or else to the first one of the search path. If only a later schema has
-them, they may be another application's. A node then uses them only if they are empty or its ring has used them before.
-For that, each ring leaves the row ``\0\0u<ring>`` in ``clusterkit_entry``, outside of the change log.
+them, they may be another application's. A node ignores them if its role may not write them. Otherwise it uses them
+only if they are empty or its ring has used them before. For that, each ring leaves the row ``\0\0u<ring>`` in
+``clusterkit_entry``, outside of the change log.
+
+Tables may also appear in an earlier schema than those that a ring uses. A running node keeps its schema first in the search
+path, and a node that starts refuses the earlier tables if only the later ones have its row.
 
 This module does not import the driver, because ``clusterkit store ddl`` works without it.
 """
 
+import logging
 import re
 from functools import lru_cache
 from hashlib import sha256
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
-from clusterkit.store.sql.dialect import SCHEMA_VERSION, check_schema, key_range
-from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, JOB_TABLES
+from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
+from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
+from clusterkit.store.sql.postgres_functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
 from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
+
+if TYPE_CHECKING:
+    from clusterkit.store.sql.postgres_connections import Connection
+
+logger = logging.getLogger("clusterkit.store")
 
 # The statements are made of constants and quoted names. Keys and values are always parameters.
 # ruff: noqa: S608
@@ -25,82 +36,32 @@ from clusterkit.store.sql.url import PostgresUrl
 _NOW = "date_part('epoch', statement_timestamp())"
 _TABLE_NAMES = ("clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request")
 _TAKE_TURNS = "SELECT pg_advisory_xact_lock(x'636b6462'::bigint);"
-_TABLES = f"""
-CREATE TABLE clusterkit_meta (schema_version integer PRIMARY KEY, id text NOT NULL);
-INSERT INTO clusterkit_meta VALUES ({SCHEMA_VERSION}, gen_random_uuid());
-CREATE TABLE clusterkit_entry (key bytea PRIMARY KEY, version bytea NOT NULL, expires float8, value bytea NOT NULL)
-    WITH (fillfactor = 85);
-CREATE INDEX clusterkit_entry_expires ON clusterkit_entry (expires) WHERE expires IS NOT NULL;
-CREATE TABLE clusterkit_change (
-    stamp bigint PRIMARY KEY, written float8 NOT NULL, key bytea NOT NULL, request bytea NOT NULL,
-    expired boolean NOT NULL, value bytea
-);
-CREATE TABLE clusterkit_request (stamp bigint PRIMARY KEY, id bytea NOT NULL UNIQUE);
-"""
-_FUNCTION = """
-CREATE OR REPLACE FUNCTION clusterkit_commit(
-    attempt bytea, valid_until float8, guard_keys bytea[], guard_versions bytea[],
-    new_keys bytea[], new_values bytea[], requests bytea[], expiries float8[], are_expired boolean[],
-    are_kept boolean[], deleted_keys bytea[]
-) RETURNS boolean LANGUAGE plpgsql
--- The plans are kept, and must not depend on how small the tables were when they were made.
-SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off
-SET plan_cache_mode = force_generic_plan
--- Otherwise the statements of callers that have given up would pile up behind a foreign lock.
-SET lock_timeout = '2s' AS $$
-DECLARE
-    newest bigint;
-    locked_at float8;
-BEGIN
-    LOCK TABLE clusterkit_meta IN EXCLUSIVE MODE;  -- until the commit; it does not block readers or pg_dump
-    locked_at := date_part('epoch', clock_timestamp());
-    IF cardinality(guard_keys) > 0 THEN
-        IF locked_at >= valid_until OR EXISTS (SELECT FROM clusterkit_request WHERE id = attempt) OR EXISTS (
-            SELECT FROM unnest(guard_keys, guard_versions) AS guard (key, version)
-            WHERE guard.version IS DISTINCT FROM (
-                SELECT CASE guard.version WHEN '' THEN guard.version ELSE entry.version END
-                FROM clusterkit_entry AS entry WHERE entry.key = guard.key
-            )
-        ) THEN
-            RETURN false;
-        END IF;
-    END IF;
-    newest := coalesce((SELECT stamp FROM clusterkit_change ORDER BY stamp DESC LIMIT 1), 0);
-    -- A request that was applied before violates the unique index, which rolls everything back.
-    INSERT INTO clusterkit_request SELECT newest + generate_subscripts(requests, 1), unnest(requests);
-    INSERT INTO clusterkit_change SELECT newest + generate_subscripts(requests, 1), locked_at,
-        unnest(new_keys), unnest(requests), unnest(are_expired), unnest(new_values);
-    INSERT INTO clusterkit_entry SELECT key, request, expires, value FROM (
-        SELECT unnest(new_keys), unnest(requests), unnest(expiries), unnest(new_values), unnest(are_kept)
-    ) AS batch (key, request, expires, value, is_kept) WHERE is_kept
-    ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value;
-    IF cardinality(deleted_keys) > 0 THEN
-        DELETE FROM clusterkit_entry WHERE key = ANY(deleted_keys);
-    END IF;
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
-    END IF;
-    RETURN true;
-END $$;
-"""
-COMMIT = "SELECT clusterkit_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
 _OBJECTS = f"""
-    SELECT nspname::text, name::text FROM pg_namespace JOIN (
-        SELECT relnamespace, relname FROM pg_class WHERE relname IN {_TABLE_NAMES}
-        UNION ALL SELECT pronamespace, proname FROM pg_proc WHERE proname = 'clusterkit_commit'
-    ) AS object (namespace, name) ON namespace = oid
+    SELECT nspname::text, name::text, is_usable FROM pg_namespace JOIN (
+        SELECT relnamespace, relname, has_table_privilege(oid, 'INSERT') FROM pg_class WHERE relname IN {_TABLE_NAMES}
+        UNION ALL SELECT pronamespace, proname, false FROM pg_proc WHERE proname = 'clusterkit_commit'
+    ) AS object (namespace, name, is_usable) ON namespace = oid
     WHERE nspname = ANY(current_schemas(false)) ORDER BY array_position(current_schemas(false), nspname)"""
-# The function of earlier releases gives the same results, but its join can be planned as a scan of all keys.
-_HAS_SLOW_FUNCTION = """
-    SELECT prosrc LIKE '%LEFT JOIN clusterkit_entry%' AND pg_has_role(proowner, 'USAGE')
-    FROM pg_proc WHERE oid = to_regproc('clusterkit_commit') AND pronamespace = to_regnamespace(quote_ident(current_schema()))"""
+"""The schema and name of our tables and function in the order of the search path, and whether this role may write each."""
 _USED_BY = "\0\0u"
-_HAS_KEYS = "SELECT EXISTS (SELECT FROM clusterkit_entry WHERE key >= $1 AND key < $2)"
+_FOUND_WITHOUT_RING = f"{_USED_BY}\1"
+"""The row of nodes that know no ring yet and name no schema. It gives no right to borrow, because they all share it."""
+_HAS_KEYS = "SELECT EXISTS (SELECT FROM {}clusterkit_entry WHERE key >= $1 AND key < $2)"
+"""Whether there is a key from ``$1`` to before ``$2``."""
 _IS_EMPTY = """
     SELECT NOT EXISTS (SELECT FROM clusterkit_change)
         AND NOT EXISTS (SELECT FROM clusterkit_entry WHERE key < $1 OR key >= $2)"""
+"""Whether nothing was written, apart from the keys from ``$1`` to before ``$2``."""
 _NOTE_USE = "INSERT INTO clusterkit_entry VALUES ($1, '', NULL, '') ON CONFLICT DO NOTHING"
-_META = "SELECT schema_version, id, tableoid::bigint, current_database()::text FROM clusterkit_meta"
+"""Leaves the row ``$1`` of a ring."""
+# Also the schema of the function that commits, whether it is current, and whether the one that adds is next to it.
+_META = f"""
+    SELECT schema_version, id, clusterkit_meta.tableoid::bigint AS table, current_database()::text AS database,
+        pronamespace::regnamespace::text AS schema, strpos(prosrc, '{FORMER_LOCK}') = 0 AS is_current, EXISTS (
+            SELECT FROM pg_proc WHERE proname = 'clusterkit_add' AND pronamespace = function.pronamespace
+                AND has_function_privilege(oid, 'EXECUTE')
+        ) AS can_add
+    FROM clusterkit_meta LEFT JOIN pg_proc AS function ON function.oid = to_regproc('clusterkit_commit')"""
 # A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
 _PLANNER = """
 SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
@@ -109,6 +70,48 @@ SET enable_material = off; SET jit = off; SET plan_cache_mode = force_generic_pl
 _CREATED_MEANWHILE = ("23505", "42P07")
 _NOT_ALLOWED = ("42501", "3F000")  # a privilege is missing, or the search path has no schema that exists
 _NOT_WRITABLE = ("25006", "42501", "53100", "P0001")  # read-only, without the privilege, full, or a trigger refuses
+
+
+def _schema(prefix: str = "", *, is_repeatable: bool = False) -> str:
+    """Return the statements that create the tables of the stores. ``prefix`` is a quoted schema and a dot."""
+    if_missing = " IF NOT EXISTS" if is_repeatable else ""
+    return f"""
+CREATE TABLE{if_missing} {prefix}clusterkit_meta (schema_version integer PRIMARY KEY, id text NOT NULL);
+INSERT INTO {prefix}clusterkit_meta VALUES ({SCHEMA_VERSION}, gen_random_uuid()) ON CONFLICT DO NOTHING;
+CREATE TABLE{if_missing} {prefix}clusterkit_entry (
+    key bytea PRIMARY KEY, version bytea NOT NULL, expires float8, value bytea NOT NULL
+) WITH (fillfactor = 85);
+CREATE INDEX{if_missing} clusterkit_entry_expires ON {prefix}clusterkit_entry (expires) WHERE expires IS NOT NULL;
+CREATE TABLE{if_missing} {prefix}clusterkit_change (
+    stamp bigint PRIMARY KEY, written float8 NOT NULL, key bytea NOT NULL, request bytea NOT NULL,
+    expired boolean NOT NULL, value bytea
+);
+CREATE TABLE{if_missing} {prefix}clusterkit_request (stamp bigint PRIMARY KEY, id bytea NOT NULL UNIQUE);
+"""
+
+
+class Use(NamedTuple):
+    """The signs in a database that a node's ring has used its tables. ``identity`` is empty if there are no tables."""
+
+    identity: str
+    database: str
+    has_data: bool
+    is_own: bool
+    """Whether the ring has used them. For a node without a ring it is True if they exist."""
+    is_foreign: bool
+    """Whether only other rings have."""
+
+
+class _Found(NamedTuple):
+    """Where the tables are in the search path."""
+
+    first: str
+    home: str
+    """The schema that has the tables, or is to get them."""
+    present: set[str]
+    """The objects that it has."""
+    hidden: list[str]
+    """Later schemas with tables that the role could use too."""
 
 
 class Tables:
@@ -121,41 +124,98 @@ class Tables:
         self._url = url
         self._ring = ring
         self._id: str | None = None  # in clusterkit_meta
+        self._pin = ""  # the statement that puts their schema first in the search path
+        self._may_replace = ring is not None  # the functions; False after the server has refused that
+        self.can_add = False
+        self.identity = ""
+        """As of the last `check`. A restored copy has another one, and so has a renamed database."""
+        self.lineage = ""
+        """The same for all copies."""
 
     async def configure(self, raw: Any, *, is_direct: bool) -> None:
         """Set a new connection up. Behind a pooler nothing is set, because other programs would inherit it."""
         if is_direct:
             schema = self._url.schema
-            await raw.execute(_PLANNER + (f"SET search_path = {_quote(schema)}" if schema else ""))
+            await raw.execute(_PLANNER + (f"SET search_path = {_quote(schema)}" if schema else self._pin))
 
-    async def prepare(self, raw: Any) -> str:
-        """Find or create the tables, and return the database's identity. Raises `StoreError` and `ConfigError`."""
+    async def _find(self, raw: Any) -> _Found:
         first, objects = await raw.fetchval("SELECT current_schema()::text"), await raw.fetch(_OBJECTS)
         named = self._url.schema
-        home = first if named == first else next((schema for schema, name in objects if name in _TABLE_NAMES), first)
+        homes = (
+            schema for schema, name, is_usable in objects if is_usable or (schema == first and name in _TABLE_NAMES)
+        )
+        home = first if named == first else next(homes, first)
+        hidden = [
+            schema for schema, name, is_usable in objects if is_usable and name == "clusterkit_entry" and schema != home
+        ]
+        return _Found(first, home, {name for schema, name, _ in objects if schema == home}, hidden)
+
+    async def find_use(self, raw: Any) -> Use:
+        """Return what the tables show about their users, without creating them."""
+        _, home, present, _ = await self._find(raw)
+        if not present.issuperset(_TABLE_NAMES) or self._url.schema not in ("", home):
+            return Use("", "", has_data=False, is_own=False, is_foreign=False)
+        is_own = not self._ring or await self._has_row_of_ring(raw)
+        meta = await raw.fetchrow(_META)
+        return Use(
+            _identity_of(meta),
+            meta["database"],
+            has_data=not await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)),
+            is_own=is_own,
+            is_foreign=not is_own and await _has_keys(raw, _USED_BY),
+        )
+
+    async def prepare(self, raw: Any, *, is_direct: bool) -> None:
+        """Find or create the tables. Raises `StoreError` and `ConfigError`."""
+        first, home, present, hidden = await self._find(raw)
+        named = self._url.schema
         if named and home != named:
             raise ConfigError(
                 f"schema={named} of {self._url} does not exist, or the role may not use it. Behind a pooler it must"
                 " also be first in the role's search path: see ALTER ROLE ... SET search_path"
             )
-        await self._create_missing(raw, {name for schema, name in objects if schema == home})
-        version, self._id, table, name = await raw.fetchrow(_META)
+        await self._create_missing(raw, present)
+        version, self._id, *_ = meta = await raw.fetchrow(_META)
         check_schema(version, self._url)
+        if hidden and not named and self._ring is not None:
+            await self._check_hidden(raw, home, hidden)
         is_borrowed = not named and home != first
         if is_borrowed and not await self._may_borrow(raw):
             raise ConfigError(
                 f"{self._url} has no tables of clusterkit in {first!r}, the first schema of its search path. Those in"
                 f" {home!r} are in use, and nothing shows that this ring has used them. If they are this application's,"
-                f" add schema={home} to the parameters of the URL. For tables of its own, add schema={first}"
+                f" add schema={home} to the parameters of the URL. For tables of its own, create a schema that is"
+                f" in no other application's search path, and name that one. Add schema={first} only after all"
+                f" applications that use the tables in {home!r} run with schema={home}, because the new tables would hide them"
             )
-        if self._ring is not None and await raw.fetchval(_HAS_SLOW_FUNCTION):
-            await _execute_unless(_NOT_WRITABLE, raw, _TAKE_TURNS + _FUNCTION)
-        if self._ring or (self._ring is not None and is_borrowed):
-            key, end = key_range(f"{_USED_BY}{self._ring}\0")
-            if not await raw.fetchval(_HAS_KEYS, key, end):  # so later starts need no write, which might have to wait
-                await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, key)
-        # A copy has the same id. One that was restored has another table oid, and one from a template another name.
-        return f"postgresql-{sha256(f'{self._id} {table} {name}'.encode()).hexdigest()[:12]}"
+        await self._update_functions(raw, meta)
+        if self._ring or (self._ring is not None and not named):
+            row = f"{_USED_BY}{self._ring}\0" if self._ring or is_borrowed else _FOUND_WITHOUT_RING
+            if not await _has_keys(raw, row):  # so later starts need no write, which might have to wait
+                await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, row.encode())
+        if is_direct and not named:
+            await raw.execute(_put_first(home))
+            self._pin = _put_first(home)
+        self.identity, self.lineage = _identity_of(meta), sha256(str(self._id).encode()).hexdigest()
+
+    async def _check_hidden(self, raw: Any, home: str, hidden: list[str]) -> None:
+        """Raise `ConfigError` if the ring has not used the tables that the search path leads to, but later ones."""
+
+        async def has_used(schema: str) -> bool:
+            prefix = f"{_quote(schema)}."
+            is_found = not self._ring and await _has_keys(raw, _FOUND_WITHOUT_RING, prefix)
+            return is_found or await self._has_row_of_ring(raw, prefix)
+
+        if await has_used(home):
+            return
+        for schema in hidden:
+            if await has_used(schema):
+                who = f"ring {self._ring!r}" if self._ring else "a node without a ring, like this one,"
+                raise ConfigError(
+                    f"{who} has used the tables of clusterkit in the schema {schema!r} of {self._url}, but the search"
+                    f" path now leads to other tables in {home!r}. To keep its data, add schema={schema} to the"
+                    f" parameters of the URL. To use the other tables instead, add schema={home}"
+                )
 
     async def _create_missing(self, raw: Any, present: set[str]) -> None:
         missing = [name for name in _TABLE_NAMES if name not in present]
@@ -167,43 +227,86 @@ class Tables:
                 " the others too to start empty",
                 reason="damaged",
             )
-        if statements := (_TABLES if missing else "") + ("" if "clusterkit_commit" in present else _FUNCTION):
-            # It is one message, so one transaction.
-            error = await _execute_unless(_CREATED_MEANWHILE + _NOT_ALLOWED, raw, _TAKE_TURNS + statements)
-            if error is not None and error.sqlstate in _NOT_ALLOWED:
-                raise StoreError(
-                    f"cannot create {'the tables' if missing else 'the function clusterkit_commit'} in {self._url}:"
-                    f" {self._url.without_secrets(str(error))}. Grant CREATE on a schema of the search path, or let an"
-                    " administrator run what `clusterkit store ddl` prints"
-                )
+        if statements := (_schema() if missing else "") + (
+            "" if "clusterkit_commit" in present else create_functions()
+        ):
+            await self._create(raw, "the tables" if missing else "the function clusterkit_commit", statements)
+
+    async def _create(self, raw: Any, what: str, statements: str) -> None:
+        # It is one message, so one transaction.
+        error = await _execute_unless(_CREATED_MEANWHILE + _NOT_ALLOWED, raw, _TAKE_TURNS + statements)
+        if error is not None and error.sqlstate in _NOT_ALLOWED:
+            raise StoreError(
+                f"cannot create {what} in {self._url}: {self._url.without_secrets(str(error))}. Grant CREATE on a schema"
+                " of the search path, or let an administrator run what `clusterkit store ddl` prints"
+            )
+
+    async def _update_functions(self, raw: Any, meta: Any) -> None:
+        """Replace the functions of an earlier release, which a restore may also bring back. They stay correct."""
+        self.can_add = bool(meta["is_current"] and meta["can_add"])
+        if self.can_add:
+            return
+        if meta["schema"] is None:
+            await self._create(raw, "the function clusterkit_commit", create_functions())
+        elif not self._may_replace:
+            return
+        elif error := await _execute_unless(_NOT_WRITABLE, raw, _TAKE_TURNS + create_functions(f"{meta['schema']}.")):
+            self._may_replace = False
+            logger.warning(
+                "%s has the functions of an earlier release, and this node cannot replace them (%s). With those, ANALYZE"
+                " and VACUUM delay all writes, and increments are slower. Let their owner run what `clusterkit store ddl"
+                " --schema %s --grant <role>` prints; it keeps the data",
+                *(self._url, self._url.without_secrets(str(error)), meta["schema"]),
+            )
+            return
+        self.can_add = (await raw.fetchrow(_META))["can_add"]
 
     async def _may_borrow(self, raw: Any) -> bool:
         """Return whether the tables are empty, or have a row of this ring. Earlier releases left only those of locks."""
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
             return True
+        return await self._has_row_of_ring(raw)
+
+    async def _has_row_of_ring(self, raw: Any, schema: str = "") -> bool:
         prefixes = [f"{_USED_BY}{self._ring}\0"]
         if self._ring:
             prefixes += f"{MEMBER}{self._ring}\0", f"{REGISTER}lock/{self._ring}/"
-        return any([await raw.fetchval(_HAS_KEYS, *key_range(prefix)) for prefix in prefixes])
+        return any([await _has_keys(raw, prefix, schema) for prefix in prefixes])
 
-    async def check(self, raw: Any) -> None:
-        """Raise `StoreError` if a new connection leads to other tables than `prepare` found."""
-        if self._id is not None and (await raw.fetchrow(_META))[1] != self._id:
+    async def check(self, connection: "Connection") -> None:
+        """Raise `StoreError` unless a connection leads to the tables that `prepare` found, or to a copy of them."""
+        if self._id is None:
+            return
+        meta: Any = next(iter(await connection.fetch(_META)), None)
+        if meta is None:
+            raise Unavailable("clusterkit_meta is empty, perhaps because a restore is running")
+        if meta["id"] != self._id:
             raise StoreError(f"{self._url} has become another database since this node started: restart the node")
+        self.identity = _identity_of(meta)
+        await self._update_functions(connection.raw, meta)
+
+
+async def _has_keys(raw: Any, prefix: str, schema: str = "") -> bool:
+    """Return whether a key begins with a prefix. ``schema`` is quoted and ends in a dot."""
+    return bool(await raw.fetchval(_HAS_KEYS.format(schema), *key_range(prefix)))
+
+
+def _identity_of(meta: Any) -> str:
+    # A copy has the same id. One that was restored has another table oid, and one from a template another name.
+    text = f"{meta['id']} {meta['table']} {meta['database']}"
+    return f"postgresql-{sha256(text.encode()).hexdigest()[:12]}"
 
 
 def ddl(schema: str = "", role: str = "") -> str:
-    """Return the statements that create the tables, optionally in a given schema, and let a role use them."""
+    """Return the statements that create what is missing, optionally in a given schema, and let a role use it."""
     prefix = f"{_quote(schema)}." if schema else ""
-    tables = re.sub(
-        r"(TABLE( IF NOT EXISTS)?|INTO|ON) (?=clusterkit_)", lambda match: match[0] + prefix, _TABLES + JOB_TABLES
-    )
-    statements = [tables.strip(), _FUNCTION.strip().replace("FUNCTION ", f"FUNCTION {prefix}", 1)]
+    tables = _schema(prefix, is_repeatable=True) + postgres_job_schema(prefix)
+    statements = [tables.strip(), create_functions(prefix).strip()]
     if role:
         grants = [
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in _TABLE_NAMES)}",
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in JOB_TABLE_NAMES)}",
-            f"EXECUTE ON FUNCTION {prefix}clusterkit_commit",
+            f"EXECUTE ON FUNCTION {', '.join(prefix + name for name in FUNCTION_NAMES)}",
             *([f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []),
         ]
         statements += (f"GRANT {grant} TO {_quote(role)};" for grant in grants)
@@ -221,11 +324,17 @@ async def _execute_unless(states: tuple[str, ...], raw: Any, sql: str, *argument
     return None
 
 
+def _put_first(schema: str) -> str:
+    """Return the statement that puts a schema before the search path. It has no parameter, so others can be sent with it."""
+    name = f"convert_from(decode('{_quote(schema).encode().hex()}', 'hex'), 'UTF8')"
+    return f"SELECT set_config('search_path', {name} || ', ' || current_setting('search_path'), false)"
+
+
 def _quote(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
 @lru_cache
 def translate(sql: str) -> str:
-    """Return what the server runs for `COMMIT`, or for a statement of `clusterkit.store.sql.dialect`."""
+    """Return what the server runs for a statement that may use ``NOW``."""
     return re.sub(r"\bNOW\b", _NOW, sql)

@@ -70,6 +70,8 @@ class Record:
     """The device on which it has opened a SQLite database."""
     is_joining: bool = False
     """Whether the node has yet to look for the members of its ring, or was removed from it."""
+    follows_copies: bool = False
+    """Whether ``database`` changes when a copy takes the database's place. Earlier releases do not write this field."""
 
     @classmethod
     def of_this_process(cls, ring: str, name: str, slot: str) -> Self:
@@ -83,7 +85,7 @@ class Record:
     def unpack(cls, packed: bytes) -> Self | None:
         """Read a stored record. Return None if it is invalid."""
         with suppress(ValueError, LookupError, TypeError, RecursionError, ConfigError):
-            stored = json.loads(packed)
+            stored = {"follows_copies": False} | json.loads(packed)
             if all(type(stored[field.name]) is field.type for field in fields(cls)):
                 record = cls(**{field.name: stored[field.name] for field in fields(cls)})
                 check_name(record.ring or record.name)

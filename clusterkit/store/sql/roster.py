@@ -20,10 +20,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.errors import ConfigError, NoQuorum, StoreError
+from clusterkit.gossip.members import State
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import Tasks, entropy, now, wait_for_event
-from clusterkit.store.sql.dialect import key_range, lasting_part
+from clusterkit.runtime import Tasks, entropy, now, on_beat, wait_for_event
+from clusterkit.store.sql.dialect import Quick, key_range, lasting_part
+from clusterkit.store.sql.identity import Earlier
+from clusterkit.store.sql.postgres_functions import EPOCH
 from clusterkit.store.sql.records import (
     LIVE,
     MEMBER,
@@ -46,6 +49,9 @@ RENEW = 5.0  # seconds between two renewals
 _POLL = 0.5  # seconds between two reads in a small cluster, and between two tries after a failure
 _POLL_PER_RECORD = 0.02  # seconds: in a large cluster, each member reads about 50 rows a second
 _MAX_NAMES = 1_024  # that `claim` considers
+_FOLLOW = 2.0  # seconds in which a running member notices that a copy has taken its database's place
+_READ_SERVER = f"{READ} UNION ALL SELECT NULL, {EPOCH}, NULL, NULL, NULL"
+_READ_QUICKLY = Quick(READ)
 _CLOSE = 0.5  # seconds to remove the record
 
 _unpack = lru_cache(1_024)(Record.unpack)
@@ -68,13 +74,16 @@ class Roster:
         self.records: tuple[Record, ...] = ()
         """The live records of the other nodes that listen, in all rings, as they were last read."""
         self._database = database
-        self._identity = lasting_part(database.identity)
+        self._ring = ""  # until this node has a record
+        self._may_change_identity = False
+        self._epoch: bytes | None = None  # see `Database.epoch`
         self._tasks = Tasks("roster")
         self._owner = entropy(12)
         self._claimed = b""  # the key that `claim` has chosen, until another node turns out to have it
         self._keys: list[bytes] = []  # under which this node may have a row; the last one is current
         self._written: Record | None = None
         self._rows: list[_Row] = []
+        self._is_up: Callable[[Record], bool] = lambda _: False  # in the ring, which would notice an exit quickly
         self._live: dict[Record, _Row] = {}
         self._callbacks: dict[Callable[[], object], None] = {}
         self._failures = {"write": "", "read": ""}
@@ -82,11 +91,48 @@ class Roster:
         self._is_due = asyncio.Event()
         self._writing = asyncio.Lock()
         self._reads_begun = self._read_applied = 0
+        database.on_identity(self._follow_identity)
 
     @property
     def failure(self) -> str:
         """Why the last renewal or the last read failed; empty if both succeeded."""
         return self._failures["write"] or self._failures["read"]
+
+    # -- the identity of the database
+
+    @property
+    def _identity(self) -> str:
+        return lasting_part(self._database.identity)
+
+    def _follow_identity(self, _identity: str) -> None:
+        if self.me is not None:
+            logger.info("node %s continues with a restored or renamed copy of %s", self.me.name, self._database.url)
+            self.me = replace(self.me, database=self._identity)
+            self._is_due.set()
+
+    async def settle_identity(self, ring: str) -> None:
+        """Wait to see whether the records of a ring with another identity belong to members that use this database.
+
+        Those follow it within moments, and keep their names. Members of earlier releases only renew their records.
+        Without a ring, all records count. Raises `NoQuorum` and `StoreError`.
+        """
+        if self._database.sqlite is not None:
+            return
+        self._ring, began = ring, now()
+        await self.refresh()
+        while now() < began + _FOLLOW + (RENEW if self._may_change_identity else 0.0) and any(
+            row.record and row.record.database != self._identity and ring in ("", row.record.ring) for row in self._rows
+        ):
+            await asyncio.sleep(_POLL / 2)
+            await self.refresh()
+
+    def _earlier(self) -> dict[bytes, Earlier]:
+        ring = (self.me and self.me.ring) or self._ring
+        return {
+            row.owner: Earlier(row.record.database, row.renewed)
+            for row in self._rows
+            if row.record and not row.record.follows_copies and row.age < LIVE and ring in ("", row.record.ring)
+        }
 
     # -- this node's record
 
@@ -141,11 +187,17 @@ class Roster:
                 ring_id = kernel.links.me.ring if ring.is_group else ring.id
                 self._describe(ring_id, kernel.id, is_joining=ring_id != ring.id or bool(ring.exclusion))
 
+        def is_up(record: Record) -> bool:
+            member = ring.member(record.name)
+            return member is not None and member.state is State.ALIVE and member.node.incarnation == record.incarnation
+
+        self._is_up = is_up
         ring.presence.follow(look)
         look(kernel.id.name)
 
     def _new_record(self, ring: str, name: str, slot: str) -> Record:
-        return replace(Record.of_this_process(ring, name, slot), database=self._identity, device=self._database.device)
+        record = Record.of_this_process(ring, name, slot)
+        return replace(record, database=self._identity, device=self._database.device, follows_copies=True)
 
     def _describe(self, ring: str, node: NodeId, *, is_joining: bool) -> None:
         before = self.me or self._new_record(ring, node.name, "")
@@ -162,7 +214,7 @@ class Roster:
 
     async def _keep_renewing(self) -> None:
         while True:
-            await wait_for_event(self._is_due, _POLL if self._failures["write"] else RENEW)
+            await wait_for_event(self._is_due, _POLL if self._failures["write"] else on_beat(RENEW))
             self._is_due.clear()
             await self._renew()
 
@@ -170,6 +222,8 @@ class Roster:
         """Write this node's record, and remove abandoned ones. Return whether that succeeded."""
         try:
             async with self._writing:
+                if self._written is not None:
+                    await self._database.identify(RENEW)
                 await self._remove_abandoned()
                 await self._write()
         except (NoQuorum, StoreError) as error:
@@ -209,8 +263,9 @@ class Roster:
             return False
         if row.age > RESERVED or row.record is None or self.me is None:
             return row.age > RESERVED
-        is_copy = row.record.database != self._identity
-        return is_copy or self._is_predecessor(row.record) or self.me.has_seen_exit(row.record)
+        if row.record.database != self._identity or self._is_predecessor(row.record):
+            return True
+        return not self._is_up(row.record) and self.me.has_seen_exit(row.record)
 
     def _report(self, action: str, failure: str) -> None:
         if failure and not self.failure:
@@ -224,14 +279,22 @@ class Roster:
     async def refresh(self, timeout: float | None = None) -> tuple[Record, ...]:
         """Read `records` again and return them. Raises `NoQuorum` and `StoreError`."""
         self._reads_begun = number = self._reads_begun + 1
-        found = await self._database.query(READ, *key_range(MEMBER), timeout=timeout)
+        sqlite = self._database.sqlite
+        statement = _READ_SERVER if sqlite is None else READ if sqlite.has_fragile_locks else _READ_QUICKLY
+        found = await self._database.query(statement, *key_range(MEMBER), timeout=timeout)
         if number > self._read_applied:  # a read that began later may have been faster
             self._read_applied = number
-            self._apply([_Row(key, owner, _unpack(value), at, time - at) for key, owner, value, at, time in found])
+            former, self._epoch = self._epoch, next((row[1] for row in found if row[0] is None), None)
+            if former not in (None, self._epoch):  # a renewal reads the identity again
+                self._is_due.set()
+            self._apply(
+                [_Row(key, owner, _unpack(value), at, time - at) for key, owner, value, at, time in found if key]
+            )
         return self.records
 
     def _apply(self, rows: list[_Row]) -> None:
         self._rows = sorted(rows, key=lambda row: row.key)
+        self._may_change_identity = self._database.note_earlier(self._earlier())
         spared = self._live if self.failure or now() < self._lenient_until else {}
         self._live = {
             row.record: row
@@ -249,7 +312,7 @@ class Roster:
 
     async def _keep_reading(self) -> None:
         while True:
-            await asyncio.sleep(min(RENEW, max(_POLL, _POLL_PER_RECORD * len(self._rows))))
+            await asyncio.sleep(on_beat(min(RENEW, max(_POLL, _POLL_PER_RECORD * len(self._rows)))))
             if await self._poll():
                 self._check_own_row()
 

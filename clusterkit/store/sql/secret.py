@@ -2,24 +2,43 @@
 
 Whoever knows it can join the ring, and so change the data. It is therefore a file of its own, which only the users who
 may write the database can read, and it is never stored in the database, where every reader and backup would have it.
+A secret that others may know, such as one that was committed to git, is never used. It is replaced if no member runs.
 """
 
 import logging
 import os
 import shlex
 import stat
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import mkstemp
 
+from clusterkit.core.redaction import SecretBytes
+from clusterkit.disk.local_group import wait_for_lock
 from clusterkit.disk.sharing import share_with_writers, writers_mode
 from clusterkit.errors import StateError
+from clusterkit.runtime import entropy, in_thread
+from clusterkit.store.sql.roster import Roster
 from clusterkit.store.sql.url import SqliteUrl
+from clusterkit.system.forks import no_fork
 from clusterkit.wire.cookies import MIN_COOKIE
 
 logger = logging.getLogger("clusterkit.store")
 
 _MAX_SIZE = 1_024  # bytes
+
+
+async def find_secret(url: SqliteUrl, roster: Roster) -> bytes | None:
+    """Return the secret for a member, as `read_secret` does, but replace a refused one that no running member uses."""
+    proposal = SecretBytes(entropy(32).hex().encode())
+    with suppress(StateError):
+        return await in_thread(partial(read_secret, url, proposal))
+    if not await roster.refresh():  # a member that has started since the refusal has replaced the secret already
+        with suppress(OSError):  # then the refusal stands, with its advice
+            await in_thread(partial(_replace, Path(f"{url.path}-secret"), url.path, proposal))
+    return await in_thread(partial(read_secret, url, proposal))
 
 
 def read_secret(url: SqliteUrl, proposal: bytes | None) -> bytes | None:
@@ -34,7 +53,7 @@ def read_secret(url: SqliteUrl, proposal: bytes | None) -> bytes | None:
         if not os.path.lexists(path):
             if proposal is None:
                 return None
-            _create(path, url.path, proposal)
+            _create(path, url.path, proposal, os.link)
         return _read(path, url.path)
     except OSError as error:
         logger.warning(
@@ -47,8 +66,20 @@ def read_secret(url: SqliteUrl, proposal: bytes | None) -> bytes | None:
         return None
 
 
-def _create(path: Path, database: Path, secret: bytes) -> None:
-    """Create the file with its content and permissions in one step, unless another process is faster."""
+def _replace(path: Path, database: Path, secret: bytes) -> None:
+    """Replace a regular file that is refused. Of the processes that start together, the first one does it."""
+    if not stat.S_ISREG(path.lstat().st_mode):
+        return
+    with no_fork, closing(wait_for_lock(path, create=False)):
+        try:
+            _read(path, database)
+        except StateError:
+            _create(path, database, secret, os.replace)
+            logger.warning("%s was open to other users or invalid, so it has a new secret. Keep it out of git", path)
+
+
+def _create(path: Path, database: Path, secret: bytes, publish: Callable[[str, Path], None]) -> None:
+    """Create the file with its content and permissions in one step. With `os.link`, a faster process wins."""
     descriptor, name = mkstemp(prefix=f"{path.name}.", dir=path.parent)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -57,9 +88,9 @@ def _create(path: Path, database: Path, secret: bytes) -> None:
             file.flush()
             os.fsync(descriptor)
         with suppress(FileExistsError):
-            os.link(name, path)
+            publish(name, path)
     finally:
-        Path(name).unlink()
+        Path(name).unlink(missing_ok=True)
 
 
 def _read(path: Path, database: Path) -> bytes:
@@ -74,7 +105,7 @@ def _read(path: Path, database: Path) -> bytes:
             raise _refusal(
                 path, f"is open to users who may not write {database} (mode {mode:o}, group {status.st_gid})"
             )
-        secret = file.read(_MAX_SIZE + 1)
+        secret = SecretBytes(file.read(_MAX_SIZE + 1))
         if not MIN_COOKIE <= len(secret) <= _MAX_SIZE:
             raise _refusal(path, "does not contain a secret")
         share_with_writers(file.fileno(), path, database)  # the database may have more writers by now

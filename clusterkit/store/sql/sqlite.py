@@ -10,14 +10,15 @@ SQLite's write lock is never held by a thread that waits for the GIL. The writer
 
 Reading a few keys from the page cache is several times faster than switching to a thread, so the event loop does that
 itself. After slow reads, which needed the disk or had large values, the threads take over for a while.
+
+All connections are closed before a fork (see `clusterkit.disk.inherited`), and threads open them again when they are needed.
 """
 
 import asyncio
 import os
-import re
 import sqlite3
 import threading
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, nullcontext, suppress
 from functools import lru_cache, partial
 from hashlib import sha256
@@ -26,33 +27,36 @@ from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
+from clusterkit.disk.inherited import InheritedFileError, note_connection
+from clusterkit.disk.parameters import execute
 from clusterkit.disk.sharing import share_log, share_with_writers
 from clusterkit.disk.sqlite import (
     FileErrors,
+    check_version,
     connect,
     find_fault,
     never_close,
     sync_commits,
-    sync_directory,
-    transaction,
 )
 from clusterkit.disk.wal_pin import WalPin, has_foreign_log
 from clusterkit.disk.writers import Busy, WriterLock
 from clusterkit.errors import StoreError
-from clusterkit.forks import give_up_in_children, no_fork
 from clusterkit.runtime import Threads, entropy, environment, machine_time, now, until
 from clusterkit.store.protocol.entries import from_fields
-from clusterkit.store.sql.dialect import LOAD, PIECE_PREFIX, SCHEMA_VERSION, Attempt, Quick, Unavailable, check_schema
+from clusterkit.store.sql.dialect import LOAD, PIECE_PREFIX, Attempt, Quick, Unavailable, check_schema
 from clusterkit.store.sql.lane import MAX_BATCH
 from clusterkit.store.sql.plan import Plan, Row, Snapshot
 from clusterkit.store.sql.records import boot_id as _boot_id
+from clusterkit.store.sql.sqlite_statements import parameters_of, run_shared
+from clusterkit.store.sql.sqlite_tables import is_prepared, prepare
+from clusterkit.system.forks import close_for_forks, give_up_in_children, no_fork
 
 # The statements are made of constants. Keys and values are always parameters.
 # ruff: noqa: S608
 
 T = TypeVar("T")
 
-_APPLICATION = 0x636B6462  # "ckdb"
+_OLDEST = (3, 24, 0)  # the first version of SQLite with ON CONFLICT ... DO UPDATE
 _READERS = 2
 _IDLE = 5.0  # seconds after which an unused thread exits
 _BUSY = 1.0  # seconds to wait for a program that does not take the writers' lock, such as the sqlite3 shell
@@ -63,27 +67,7 @@ _ROWS_PER_READ = 32  # so many rows may take as long as a read of none
 _MAX_SLOW_READS = 3  # in a row: a single one may only have waited for a processor
 _PAUSE_FACTOR = 50  # the threads then read for this many times as long as the last read took
 _CLOSE = 2.0  # seconds to wait for a running statement when the node closes
-_TABLES = {"clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request"}
-_JOB_TABLES = {"clusterkit_job", "clusterkit_job_summary"}  # the index of jobs, which is added on first use
 _PIECE = f"\0{PIECE_PREFIX}".encode()
-_SCHEMA = (
-    "CREATE TABLE clusterkit_meta (schema_version INTEGER NOT NULL, id TEXT NOT NULL)",
-    """CREATE TABLE clusterkit_entry (
-        key BLOB PRIMARY KEY, version BLOB NOT NULL, expires REAL, value BLOB NOT NULL
-    )""",
-    "CREATE INDEX clusterkit_entry_expires ON clusterkit_entry (expires) WHERE expires IS NOT NULL",
-    """CREATE TABLE clusterkit_change (
-        stamp INTEGER PRIMARY KEY, written REAL NOT NULL, key BLOB NOT NULL, request BLOB NOT NULL, expires REAL,
-        expired INTEGER NOT NULL, value BLOB
-    )""",
-    "CREATE TABLE clusterkit_request (stamp INTEGER PRIMARY KEY, id BLOB NOT NULL UNIQUE)",
-    """CREATE TRIGGER clusterkit_apply AFTER INSERT ON clusterkit_change BEGIN
-        INSERT INTO clusterkit_request VALUES (NEW.stamp, NEW.request);
-        DELETE FROM clusterkit_entry WHERE NEW.value IS NULL AND key = NEW.key;
-        INSERT INTO clusterkit_entry SELECT NEW.key, NEW.request, NEW.expires, NEW.value WHERE NEW.value IS NOT NULL
-            ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value;
-    END""",
-)
 _UPSERT = """
     INSERT INTO clusterkit_entry (key, value, version, expires) {}
     ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value"""
@@ -120,6 +104,7 @@ class SqliteDialect:
         self._pin: WalPin | None = None
         self._db: sqlite3.Connection | None = None  # the writer's
         self._quick: sqlite3.Connection | None = None  # the event loop's
+        self._quick_in_use = threading.Lock()  # the event loop cannot wait for a fork, so it does not enter `no_fork`
         self._quick_after = 0.0  # in `machine_time`
         self._slow_reads = 0
         self._inode = 0
@@ -140,41 +125,60 @@ class SqliteDialect:
 
     def _open(self, new_id: str, timeout: float) -> None:
         path = self._path
+        check_version(_OLDEST, _ERRORS, path)
         with suppress(FileExistsError):
             os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
         with no_fork:
+            status = path.stat()
+            self.device, self._inode = status.st_dev, status.st_ino  # a copy of the file is another database
+            close_for_forks(self)
             if has_foreign_log(path):
                 raise StoreError(
                     f"{path} was replaced, and the log of the former file would damage it. {_restore(path)}"
                 )
-            db = self._db = self._connect()
-            marks = db.execute("SELECT * FROM pragma_application_id, pragma_journal_mode").fetchall()
-            is_ready = self._has_tables(db) and marks == [(_APPLICATION, "wal")]
+            is_ready = is_prepared(self._writers_connection(), path)
         share_log(path)
         lock = self._lock = WriterLock(path)
         share_with_writers(lock.fileno(), lock.path, path)
         self._blocking_lock = WriterLock(path)
         if not is_ready:
             with lock.held(timeout), no_fork:
-                self._prepare(db, new_id)
+                prepare(self._writers_connection(), path, new_id)
         with no_fork:
+            db = self._writers_connection()
             version, database_id = db.execute("SELECT schema_version, id FROM clusterkit_meta").fetchall()[0]
             share_log(path)
             self._pin = WalPin(path)
-            self._quick = self._connect()
-            self._quick.execute("PRAGMA busy_timeout = 0")
+            self._connect_quick()
         check_schema(version, path)
-        status = path.stat()
-        self.device, self._inode = status.st_dev, status.st_ino  # a copy of the file is another database
         self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
 
+    def _writers_connection(self) -> sqlite3.Connection:
+        if self._db is None:
+            self._db = self._connect()
+        return self._db
+
+    def _connect_quick(self) -> None:
+        db = self._connect()
+        db.execute("PRAGMA busy_timeout = 0")
+        with self._guard:
+            if self._quick is None and not self._is_closed:
+                self._quick = db
+                return
+            del self._connections[db]
+            db.close()
+
     def _connect(self) -> sqlite3.Connection:
+        self._check_file()
         # The text of a statement depends on the size of its batch, so there are many to cache.
         db = connect(self._path, "mode=rw", timeout=_BUSY, cached_statements=2 * MAX_BATCH)
         try:
             sync_commits(db)
             db.execute("PRAGMA temp_store = MEMORY")
             db.execute(f"PRAGMA journal_size_limit = {64 << 20}")
+            share_log(self._path)  # the log is a new file if a fork has closed the last connection
+            if self._pin is not None and self._pin.is_fragile and not self._connections:
+                self._pin.follow()
         except BaseException:
             db.close()
             raise
@@ -182,55 +186,44 @@ class SqliteDialect:
             self._connections[db] = _SYNCED
         return db
 
-    def _has_tables(self, db: sqlite3.Connection) -> bool:
-        """Return whether the file has our tables, and False if it is empty. Raise `StoreError` for any other file."""
-        [(application,)] = db.execute("PRAGMA application_id")
-        tables = {name for (name,) in db.execute("SELECT tbl_name FROM sqlite_master WHERE name NOT GLOB 'sqlite_*'")}
-        is_unmarked = not application and (not tables or tables - _JOB_TABLES == _TABLES)  # .dump leaves the id out
-        if application != _APPLICATION and not is_unmarked:
-            raise StoreError(
-                f"{self._path} is the database of another program, whose writes would not take clusterkit's write lock:"
-                " give clusterkit its own file"
-            )
-        return bool(tables)
-
-    def _prepare(self, db: sqlite3.Connection, new_id: str) -> None:
-        if db.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
-            raise StoreError(f"{self._path} cannot use a write-ahead log: put it on a local disk")
-        with transaction(db):
-            if not self._has_tables(db):
-                for statement in _SCHEMA:
-                    db.execute(statement)
-                db.execute("INSERT INTO clusterkit_meta VALUES (?, ?)", (SCHEMA_VERSION, new_id))
-            db.execute(f"PRAGMA application_id = {_APPLICATION}")
-        sync_directory(self._path.parent)
-
     # -- reading
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that reads."""
+        if (rows := self.query_at_once(sql, arguments)) is not None:
+            return rows
+        return await self._readers.run(partial(self._explained, partial(self._query_for_loop, sql, arguments)))
+
+    def query_at_once(self, sql: str, arguments: Sequence[Any]) -> list[Any] | None:
+        """Run a statement that reads on the event loop, or return None if it needs `query`."""
         if (sql is LOAD or type(sql) is Quick) and not self._is_closed and machine_time() >= self._quick_after:
             with suppress(sqlite3.Error):  # a thread retries it, and either waits for the lock or reports the error
-                if (rows := self._query_on_loop(sql, arguments)) is not None:
-                    return rows
-        return await self._readers.run(partial(self._explained, partial(self._query, sql, arguments)))
+                return self._query_on_loop(sql, arguments)
+        return None
+
+    def _query_for_loop(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
+        if self._quick is None and not self._is_closed:
+            self._pooled(lambda _: self._connect_quick())  # the pool keeps the database from closing meanwhile
+        return self._query(sql, arguments)
 
     def query_blocking(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]] | None:
         """Run a statement that reads in the calling thread. Return None after any failure, which `query` can explain."""
         if not self._is_closed:  # a forked child must not touch the locks of its parent
             try:
                 return self._query(sql, arguments)
-            except (sqlite3.Error, OSError, StoreError, Unavailable) as error:
+            except (sqlite3.Error, OSError, StoreError, Unavailable, InheritedFileError) as error:
                 if isinstance(error, TimeoutError):  # from a signal handler of the caller
                     raise
         return None
 
     def _query_on_loop(self, sql: str, arguments: Sequence[Any]) -> list[Any] | None:
         """Return None if it takes too long, as it does when each row has to wait for the GIL."""
-        assert self._quick is not None
-        began = machine_time()
-        with closing(self._quick.execute(*self._bind(sql, arguments))) as cursor:
-            rows = list(takewhile(lambda _: machine_time() < began + _VERY_SLOW_READ, cursor))
+        with self._quick_in_use:
+            if self._quick is None:
+                return None
+            began = machine_time()
+            with closing(run_shared(self._quick, sql, arguments, self._wall_time())) as cursor:
+                rows = list(takewhile(lambda _: machine_time() < began + _VERY_SLOW_READ, cursor))
         taken, is_cut = (ended := machine_time()) - began, ended >= began + _VERY_SLOW_READ
         self._slow_reads = self._slow_reads + 1 if taken > _SLOW_READ * (1 + len(rows) / _ROWS_PER_READ) else 0
         if self._slow_reads >= _MAX_SLOW_READS or is_cut:
@@ -238,7 +231,7 @@ class SqliteDialect:
         return None if is_cut else rows
 
     def _query(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
-        return self._pooled(lambda db: db.execute(*self._bind(sql, arguments)).fetchall())
+        return self._pooled(lambda db: run_shared(db, sql, arguments, self._wall_time()).fetchall())
 
     def _pooled(self, work: Callable[[sqlite3.Connection], T], mode: str = "") -> T:
         """Run work with a connection that no other thread uses. ``mode`` says how it commits, if it does."""
@@ -248,13 +241,14 @@ class SqliteDialect:
                     raise Unavailable("it is closed")
                 db = self._idle.pop() if self._idle else None
             if db is None:
-                self._check_file()
                 db = self._connect()
             try:
                 if mode and self._connections[db] is not mode:
                     self._connections[db] = ""  # unknown, if an interrupt comes now
                     db.executescript(mode)
                     self._connections[db] = mode
+                if self.has_fragile_locks:
+                    self._renew_locks()
                 return work(db)
             finally:
                 with self._guard:
@@ -262,16 +256,11 @@ class SqliteDialect:
                 if self._is_closed:
                     self._close_idle()
 
-    def _bind(self, sql: str, arguments: Sequence[Any]) -> tuple[str, list[Any]]:
-        text, places = _translate(sql, tuple(len(arg) if type(arg) is list else 1 for arg in arguments))
-        groups = [[self._wall_time()], *(arg if type(arg) is list else [arg] for arg in arguments)]
-        return text, _parameters(chain.from_iterable(groups[place] for place in places))
-
     # -- writing
 
     async def execute(self, sql: str, *arguments: Any) -> None:
         """Run a statement that writes."""
-        await self.write(lambda db: db.execute(*self._bind(sql, arguments)).rowcount)
+        await self.write(lambda db: run_shared(db, sql, arguments, self._wall_time()).rowcount)
 
     async def commit(self, plan: Plan, attempt: Attempt) -> bool:
         """Apply a plan if its guards hold."""
@@ -316,7 +305,7 @@ class SqliteDialect:
         """Run work in a thread that may write. A transaction of several statements holds SQLite's lock between them."""
 
         def locked() -> T:
-            if self._lock is None or self._db is None:
+            if self._lock is None or self._lock.fileno() < 0:
                 raise Unavailable("it is closed")
             self._check_file()
             try:
@@ -325,7 +314,9 @@ class SqliteDialect:
                 self._stalled_at = inf
                 with self._in_order, no_fork:
                     if not self._is_closed:
-                        return work(self._db) if claim.acquire(blocking=False) else cast("T", None)
+                        db = self._writers_connection()
+                        self._renew_locks()
+                        return work(db) if claim.acquire(blocking=False) else cast("T", None)
             finally:
                 self._stalled_at = inf
                 self._lock.release()
@@ -357,6 +348,11 @@ class SqliteDialect:
                 timer.cancel()
         return await self._overtaker.run(partial(self._explained, overtake))
 
+    @property
+    def has_fragile_locks(self) -> bool:
+        """Whether the process can lose its locks on the file. Statements that are not `Quick` take them again."""
+        return self._pin is not None and self._pin.is_fragile
+
     def _is_stalled(self) -> bool:
         return machine_time() >= self._stalled_at
 
@@ -382,6 +378,18 @@ class SqliteDialect:
             pass
         raise StoreError(f"{self._path} was removed or replaced while it was in use. {_restore(self._path)}")
 
+    def _renew_locks(self) -> None:
+        """Without locks that belong to a descriptor, refuse to use a log that another process has removed."""
+        try:
+            if self._pin is None or not self._pin.is_fragile or not self._connections or self._pin.renew():
+                return
+        except (BlockingIOError, PermissionError) as error:
+            raise Unavailable(f"another program has locked {self._path}") from error
+        raise StoreError(
+            f"this process has lost SQLite's locks on {self._path}, as happens when it copies or reads that file itself."
+            " The file is intact: restart the process, and make backups with `clusterkit store export`"
+        )
+
     def obstacle(self) -> str:
         """Name the process that holds the write lock, if this one waits for it."""
         return self._lock.describe_holder() if self._lock is not None and self._stalled_at < inf else ""
@@ -391,7 +399,7 @@ class SqliteDialect:
             return work()
         except TimeoutError as error:
             raise Unavailable(str(error)) from error
-        except (sqlite3.Error, OSError) as error:
+        except (sqlite3.Error, OSError, InheritedFileError) as error:
             if isinstance(error, sqlite3.Error) and find_fault(error) == "in use":
                 raise Unavailable(f"another program has locked {self._path}") from error
             raise _ERRORS.translate(self._path, error) from error
@@ -411,53 +419,61 @@ class SqliteDialect:
 
     def _close(self) -> None:
         with no_fork:
-            with self._guard:
-                self._idle += filter(None, (self._db, self._quick))
-            self._db = self._quick = None
+            if self._pin is not None and not self._connections and self._lock is not None and self._lock.fileno() >= 0:
+                with suppress(sqlite3.Error, OSError, StoreError):  # after a fork: only a connection removes the log
+                    self._writers_connection()
+            self._pool_all()
             self._close_idle()
         if self._lock is not None:
             self._lock.close()
 
+    def _pool_all(self) -> None:
+        with self._quick_in_use, self._guard:
+            self._idle += filter(None, (self._db, self._quick))
+            self._db = self._quick = None
+
+    def _spare_foreign_log(self) -> None:
+        """Leave the connections open forever if their log is gone. Closing them could remove its successor."""
+        with suppress(Unavailable, StoreError, OSError):
+            self._renew_locks()
+        while self._idle and self._pin is not None and self._pin.is_lost:
+            never_close(db := self._idle.pop())
+            del self._connections[db]
+
+    def _close_pool(self) -> None:
+        while self._idle:
+            db = self._idle.pop()
+            del self._connections[db]
+            db.close()
+
     def _close_idle(self) -> None:
         with self._guard:
+            self._spare_foreign_log()
             is_last = len(self._idle) == len(self._connections)
             with self._pin.released() if is_last and self._pin is not None else nullcontext():
-                while self._idle:
-                    db = self._idle.pop()
-                    del self._connections[db]
-                    db.close()
+                self._close_pool()
             if is_last and self._blocking_lock is not None:  # it is only used together with a connection
                 self._blocking_lock.close()
 
+    def close_for_fork(self) -> None:
+        """Close all connections, and keep the pin."""
+        if self._quick_in_use.acquire(timeout=_BUSY):  # a signal handler may be forking in the middle of a read
+            self._quick_in_use.release()
+            self._pool_all()
+            with self._guard, suppress(sqlite3.Error):
+                self._spare_foreign_log()
+                self._close_pool()
+
+    def reopen(self) -> None:
+        """Do nothing: a program often forks several times in a row."""
+
     def give_up(self) -> None:
-        """Mark the database as closed in a forked child, without closing the connections."""
+        """Mark the database as closed in a forked child, without closing the connections that are left."""
         self._is_closed = True
         for db in self._connections:
             never_close(db)
-
-
-@lru_cache(4 * MAX_BATCH)
-def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]]:
-    """Rewrite a shared statement for SQLite, given the number of values in each argument.
-
-    Also return the numbers of the arguments in the order of their use; 0 is the time. Numbered parameters would be
-    simpler, but Python 3.12.0 to 3.12.3 warn about them.
-
-    >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, 1))
-    ('SELECT ? WHERE a IN (?, ?) AND b < ?', (0, 1, 2))
-    """
-    sql, places = sql.replace("= ANY(ARRAY(", "IN (SELECT * FROM ("), []
-
-    def replace(match: re.Match[str]) -> str:
-        places.append(place := int(match["list"] or match["single"] or 0))
-        return f"IN ({', '.join('?' * lengths[place - 1])})" if match["list"] else "?"
-
-    return re.sub(r"= ANY\(\$(?P<list>\d)\)|\$(?P<single>\d)|\bNOW\b", replace, sql), tuple(places)
-
-
-def _parameters(values: Iterable[Any]) -> list[Any]:
-    """Convert `bytes`, for each of which `sqlite3` would search for an adapter. That takes half the time of a small write."""
-    return [bytearray(value) if type(value) is bytes else value for value in values]
+            note_connection((self.device, self._inode))
+        self._connections, self._idle, self._db, self._quick, self._pin = {}, [], None, None, None
 
 
 @lru_cache(MAX_BATCH)
@@ -479,7 +495,7 @@ def _run_commit(db: sqlite3.Connection, plan: Plan, time: float, *, is_logged: b
             if db.execute(_REPLACE_VALUE, row).rowcount:
                 return True
     statement = _insert(len(changes), len(guards), is_logged or None in [change.value for change in changes])
-    return db.execute(statement, _parameters(chain((time,), *changes, *guards.items()))).rowcount > 0
+    return execute(db, statement, parameters_of(chain((time,), *changes, *guards.items()))).rowcount > 0
 
 
 @lru_cache(2 * MAX_BATCH)

@@ -2,6 +2,7 @@
 
 asyncpg knows some of libpq's parameters, and sends the others to the server as settings. So each of the others is
 translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks.
+As in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables.
 See https://www.postgresql.org/docs/current/libpq-connect.html.
 
 No message of this module quotes a URL: one that cannot be parsed may have its password anywhere.
@@ -10,13 +11,16 @@ No message of this module quotes a URL: one that cannot be parsed may have its p
 import os
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from itertools import cycle
 from pathlib import Path
 from typing import TypeAlias
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
+from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError
+from clusterkit.store.sql.service_file import read_service, service_files
 from clusterkit.transport.https import system_certificates
 
 VARIABLE = "CLUSTERKIT_DATABASE"
@@ -69,9 +73,15 @@ class PostgresUrl:
     schema: str = ""
     """The schema of the tables; empty if the search path decides."""
     connect_timeout: float | None = None
+    former: "PostgresUrl | None" = None
+    """Where releases up to 0.3 connected, if that differs. They ignored PGDATABASE, PGSERVICE and a service's dbname."""
 
     def __str__(self) -> str:
         return self.shown
+
+    def has_servers_of(self, other: "PostgresUrl") -> bool:
+        """Return whether two URLs differ only in their users and databases."""
+        return [dsn.partition("?")[2] for dsn in self.dsns] == [dsn.partition("?")[2] for dsn in other.dsns]
 
     def without_secrets(self, text: str) -> str:
         """Remove the passwords from a message of the driver or the server."""
@@ -94,6 +104,7 @@ def find_url(given: str | None, environ: Mapping[str, str]) -> DatabaseUrl | Non
         raise ConfigError(f"{VARIABLE if given is None else 'database'}: {error}") from None
 
 
+@hides_variables
 def parse_url(text: str) -> DatabaseUrl:
     """Parse a URL; raises `ConfigError`.
 
@@ -106,7 +117,12 @@ def parse_url(text: str) -> DatabaseUrl:
     if scheme in ("sqlite", "sqlite3"):
         return _parse_sqlite(rest)
     if scheme in _POSTGRES:
-        return _parse_postgres(rest, os.environ, is_sqlalchemy="+" in text.partition(":")[0])
+        is_sqlalchemy = "+" in text.partition(":")[0]
+        url = _parse_postgres(rest, os.environ, is_sqlalchemy=is_sqlalchemy)
+        with suppress(ConfigError):
+            if (former := _parse_postgres(rest, os.environ, is_sqlalchemy=is_sqlalchemy, is_former=True)) != url:
+                return replace(url, former=former)
+        return url
     raise ConfigError(f"{scheme}:// is not supported: {_EXAMPLES}")
 
 
@@ -120,7 +136,9 @@ def _parse_sqlite(rest: str) -> SqliteUrl:
     return SqliteUrl(Path(os.path.realpath(unquote(rest[1:]))))
 
 
-def _parse_postgres(rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool) -> PostgresUrl:
+def _parse_postgres(
+    rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool, is_former: bool = False
+) -> PostgresUrl:
     head, *query = _QUERY.split(rest, maxsplit=1)
     login, _, place = head.rpartition("@")  # so a password may contain @, / and # without escapes
     user, _, password = map(unquote, login.partition(":"))
@@ -134,11 +152,15 @@ def _parse_postgres(rest: str, environ: Mapping[str, str], *, is_sqlalchemy: boo
         raise ConfigError("dbname and the path name different databases: remove one of them")
     if password:
         options.setdefault("password", password)
-    user = options.pop("user", user)
+    service = _find_service(hosts, name, options, environ, is_former=is_former)
+    named, user = service.pop("dbname", ""), options.pop("user", user) or service.get("user", "")
+    if not is_former:
+        name = name or named or environ.get("PGDATABASE", "")
     login, path = f"{quote(user, safe='')}@" if user else "", quote(name, safe="")
     listed = f"?host={options['host']}" if "host" in options else ""
     servers = _take_servers(hosts, options, environ)
     _translate_security(options, environ)
+    options |= {key: value for key, value in service.items() if key not in options and key != "user"}
     if options.get("target_session_attrs") in ("read-only", "standby", "prefer-standby"):
         raise ConfigError("target_session_attrs asks for a standby, and clusterkit needs the primary: remove it")
     fallback = options.pop("fallback_application_name", "")
@@ -167,19 +189,43 @@ def _read_parameters(fields: list[str], *, is_sqlalchemy: bool) -> dict[str, str
     return options
 
 
+def _find_service(
+    authority: str, database: str, options: dict[str, str], environ: Mapping[str, str], *, is_former: bool
+) -> dict[str, str]:
+    """Add the host, port and root certificate of the URL's service to its options, and return the other entries.
+
+    PGSERVICE does not apply to a URL that names its host and its database, because it may be meant for another program.
+    """
+    servers = _split_hosts(map(unquote, authority.split(",")))
+    has_host = bool(servers[0][0] or options.keys() & {"host", "hostaddr"})
+    default = "" if is_former or (has_host and database) else environ.get("PGSERVICE", "")
+    if not (name := options.pop("service", default)):
+        return {}
+    files = service_files(environ)
+    if (entries := read_service(name, files[:1] if is_former else files)) is None:
+        if database or is_former:
+            return {}
+        raise ConfigError(f"the service {name!r} is not defined in {files[0]} or a system's pg_service.conf")
+    is_given = {"host": has_host, "port": any(port for _, port in servers), "sslrootcert": False}
+    for key, given in is_given.items():
+        if (value := entries.pop(key, "")) and not given:
+            options.setdefault(key, value)
+    return entries
+
+
 def _take_servers(authority: str, options: dict[str, str], environ: Mapping[str, str]) -> list[dict[str, str]]:
     """Return the parameters ``host`` and ``port`` of each server. One that is missing is left to the driver."""
     servers = _split_hosts(map(unquote, authority.split(",")))
     if "hostaddr" in options and ("host" in options or servers[0][0]):
         raise ConfigError("hostaddr cannot be combined with a host: name the server in only one of them")
-    default = "" if servers[0][0] or "service" in options else environ.get("PGHOST", "")
+    default = "" if servers[0][0] else environ.get("PGHOST", "")
     ports = [port for _, port in servers]
     if listed := options.pop("host", "") or options.pop("hostaddr", "") or default:
         servers = _split_hosts(listed.split(","))
     if "port" in options:
         ports = options.pop("port").split(",")
     elif not any(ports):
-        ports = ("" if "service" in options else environ.get("PGPORT", "")).split(",")
+        ports = environ.get("PGPORT", "").split(",")
     if len(ports) not in (1, len(servers)):
         raise ConfigError("port must be one number, or one for each host")
     found = []

@@ -9,4 +9,5 @@ USER 1000
 # The number of uvicorn's workers. They listen for the cluster on port 7022 and the following ones.
 ENV WEB_CONCURRENCY=2
 EXPOSE 8000
+# A graceful stop can outlast the 10 s that Docker waits. Run it with --stop-timeout 40, as compose.yaml does.
 CMD ["uvicorn", "app:app", "--host=0.0.0.0", "--timeout-graceful-shutdown=10", "--timeout-worker-healthcheck=60"]

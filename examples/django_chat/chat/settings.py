@@ -1,5 +1,7 @@
 import os
+from pathlib import Path
 
+BASE_DIR = Path(__file__).resolve().parent.parent
 SECRET_KEY = os.environ.get("CHAT_SECRET_KEY", "for this example only")
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 ROOT_URLCONF = "chat.urls"
@@ -15,7 +17,7 @@ CACHES = {
     "default": {
         "BACKEND": "clusterkit.contrib.django.Cache",
         "LOCATION": "django-chat",
-        "OPTIONS": {"database": os.environ.get("CLUSTERKIT_DATABASE", "sqlite:///chat.db")},
+        "OPTIONS": {"database": os.environ.get("CLUSTERKIT_DATABASE", f"sqlite:///{BASE_DIR}/chat.db")},
     }
 }
 TASKS = {"default": {"BACKEND": "clusterkit.contrib.django.TaskBackend", "OPTIONS": {"group": "django-chat"}}}

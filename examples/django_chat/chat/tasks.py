@@ -8,7 +8,8 @@ from asgiref.sync import async_to_sync
 from channels.layers import get_channel_layer
 from django.utils import timezone
 
-import clusterkit.sync
+from clusterkit import job
+from clusterkit.contrib.django import get_node
 
 
 def post(group: str, text: str) -> None:
@@ -28,11 +29,10 @@ if django.VERSION[0] >= 6:
         later.enqueue(group, text)
 
 else:
-    node = clusterkit.sync.Node("django-chat")
 
-    @clusterkit.job
+    @job
     def reminder(group: str, text: str) -> None:
         post(group, text)
 
     def remind(group: str, text: str, delay: timedelta) -> None:
-        node.jobs.enqueue(reminder, group, text, delay=delay)
+        get_node().jobs.enqueue(reminder, group, text, delay=delay)

@@ -64,7 +64,7 @@ async def test_the_program_without_arguments_reads_the_environment(tmp_path: Pat
 
 
 async def test_every_counter_of_a_node_is_explained() -> None:
-    page = (ROOT / "docs/operations/telemetry.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
     [table] = re.findall(r"^\| name \| counts \|\n\|[-|]+\n((?:\|.*\n)+)", page, re.MULTILINE)
     async with Node("a@127.0.0.1:0", cookie=COOKIE) as node:
         assert set(re.findall(r"^\| `(\w+)`", table, re.MULTILINE)) == set(node.stats())

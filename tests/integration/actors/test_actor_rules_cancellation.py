@@ -71,7 +71,7 @@ async def test_cancelling_ends_a_cancellable_handler_and_deferred_work_at_its_ne
 
 
 @everywhere
-async def test_a_cancelled_request_is_counted_once(where: str, start_node: NodeFactory) -> None:
+async def test_each_cancelled_request_is_counted_once(where: str, start_node: NodeFactory) -> None:
     place = await place_of(start_node, where)
     worker = Worker()
     ref = await place.start(worker, "worker")
@@ -80,6 +80,14 @@ async def test_a_cancelled_request_is_counted_once(where: str, start_node: NodeF
     await given_up(running)
     await eventually(lambda: worker.cancelled)
     assert place.home.stats()["cancelled"] == 1
+    blocking = asyncio.create_task(ref.call(Worker.work, 2))
+    await eventually(lambda: 2 in worker.ran)
+    queued = asyncio.create_task(ref.call(Worker.work, 3))
+    await eventually(lambda: depth(place, "worker") == 1)
+    await given_up(queued)
+    await eventually(lambda: depth(place, "worker") == 0)
+    worker.gate.open()
+    assert (await blocking, worker.ran, place.home.stats()["cancelled"]) == (2, [1, 2], 2)
 
 
 @everywhere
@@ -174,7 +182,6 @@ async def test_a_call_cancelled_while_blocked_on_a_full_mailbox_never_runs(where
     assert worker.ran == [0, 1, "last"]
 
 
-@pytest.mark.slow
 @pytest.mark.simulation
 async def test_many_simultaneous_timeouts_do_not_block_the_event_loop(start_node: NodeFactory) -> None:
     class Wide(Worker):

@@ -116,7 +116,9 @@ async def test_simultaneous_links_from_both_sides_deliver_one_exit(where: str, s
 @everywhere
 @pytest.mark.parametrize("made_by", ["x", "y", "both"])
 @pytest.mark.parametrize("undone_by", ["x", "y"])
-async def test_either_side_can_remove_a_link(where: str, made_by: str, undone_by: str, start_node: NodeFactory) -> None:
+async def test_either_side_can_remove_a_link_and_it_can_be_made_again(
+    where: str, made_by: str, undone_by: str, start_node: NodeFactory
+) -> None:
     place = await place_of(start_node, where)
     x, y, to_x, to_y, y_of_x, x_of_y = await two_watchers(place)
     if made_by != "y":
@@ -132,9 +134,12 @@ async def test_either_side_can_remove_a_link(where: str, made_by: str, undone_by
     await over(to_x, place)
     await to_y.call("unlink", x_of_y)
     await over(to_x, place)
-    await place.home.stop(to_y)
+    if made_by == "both":
+        await to_x.call("link", y_of_x)
+        await over(to_x, place)
+    await place.home.stop(to_y, "ended")
     await over(to_x, place)
-    assert (x.seen, y.seen) == ([], [])
+    assert (x.heard(Exit), len(x.seen), y.seen) == ((["ended"], 1, []) if made_by == "both" else ([], 0, []))
 
 
 @everywhere

@@ -121,12 +121,11 @@ async def test_a_stopping_actor_refuses_new_calls(where: str, start_node: NodeFa
     await ref.cast("n", 2)
     await eventually(lambda: place.home.inspect()[-1].depth == 1)
     stopping = asyncio.create_task(place.home.stop("keeper"))
+    await asyncio.sleep(0)
+    with pytest.raises(ServerDown) as caught:
+        await ref.call("ask")
+    assert (caught.value.executed, stopping.done()) == ("no", False)
     gate.open()
-    gate = Gate()
-    with pytest.raises((ServerDown, NoSuchServer)) as caught:
-        while True:
-            await ref.call("ask")
-    assert caught.value.executed == "no"
     await stopping
 
 

@@ -64,9 +64,10 @@ class Deferring(GenServer):
 
     def __init__(self) -> None:
         self.gate = Gate()
-        self.cancelled = 0
+        self.begun = self.cancelled = 0
 
     async def _later(self, value: Any) -> Any:
+        self.begun += 1
         try:
             await self.gate.passed()
         except asyncio.CancelledError:
@@ -133,13 +134,17 @@ async def test_deferred_work_dies_with_its_actor(where: str, cls: type[Deferring
 
 @everywhere
 @deferring
-async def test_a_call_fails_if_its_handler_defers_and_then_stops_the_actor(
+async def test_no_work_continues_if_its_handler_defers_it_and_stops_the_actor(
     where: str, cls: type[Deferring], start_node: NodeFactory
 ) -> None:
     place = await place_of(start_node, where)
-    ref = await place.start(cls(), "deferring")
+    ref = await place.start(actor := cls(), "deferring")
     with pytest.raises(ServerDown, match="deferring"):
         await ref.call(Deferring.defer_and_stop)
+    await eventually(lambda: place.home.whereis("deferring") is None)
+    if cls is Deferring:
+        assert actor.begun == 0
+    await eventually(lambda: actor.cancelled == actor.begun)  # a handler with a task of its own stops its actor later
 
 
 @everywhere

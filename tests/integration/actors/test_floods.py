@@ -57,7 +57,6 @@ def check_growth(told: dict[str, Any]) -> None:
     assert told["there"]["growth"] <= MOST_GROWTH, "the receiver keeps what it does not take"
 
 
-@pytest.mark.slow
 @sizes
 async def test_casts_refused_by_a_mailbox_are_reported_to_the_sender(size: Size) -> None:
     told = await flooded("casts", "reject", size)
@@ -70,7 +69,6 @@ async def test_casts_refused_by_a_mailbox_are_reported_to_the_sender(size: Size)
     check_growth(told)
 
 
-@pytest.mark.slow
 @sizes
 @pytest.mark.parametrize("overflow", ["drop_oldest", "drop_newest"])
 async def test_dropped_casts_become_dead_letters_on_the_receiving_node(overflow: str, size: Size) -> None:

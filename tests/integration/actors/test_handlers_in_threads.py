@@ -194,16 +194,17 @@ async def test_after_the_stop_timeout_the_actor_ends_and_its_thread_keeps_runnin
     assert (actor.seen, audit.notes) == (["waits", "cancelled"], [])
 
 
-async def test_a_thread_handler_called_directly_sees_context_variables() -> None:
+async def test_a_thread_handler_called_directly_sees_context_variables_in_its_thread() -> None:
     word = contextvars.ContextVar("word", default="none")
 
     class Plain(GenServer):
         @call(thread=True)
-        def said(self) -> str:
-            return word.get()
+        def said(self) -> tuple[str, bool]:
+            return word.get(), threading.get_ident() != thread_of_loop
 
+    thread_of_loop = threading.get_ident()
     word.set("hello")
-    assert await Plain().said() == "hello"
+    assert await Plain().said() == ("hello", True)
 
 
 async def test_on_loop_raises_outside_a_thread_handler() -> None:

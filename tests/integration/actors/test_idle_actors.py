@@ -3,8 +3,6 @@
 import gc
 import tracemalloc
 
-import pytest
-
 from clusterkit import GenServer, call
 from tests.conftest import NodeFactory
 
@@ -17,7 +15,6 @@ class Page(GenServer):
         return bytes(10_000)
 
 
-@pytest.mark.slow
 async def test_an_idle_actor_takes_at_most_3_kib(start_node: NodeFactory) -> None:
     node = await start_node("a")
     node.kernel.loop.set_debug(False)  # else each task keeps a traceback

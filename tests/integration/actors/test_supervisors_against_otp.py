@@ -46,7 +46,6 @@ def test_otp_matches_the_table_of_expected_behaviour(otp: Path) -> None:
     assert not differences
 
 
-@pytest.mark.slow
 def test_otp_and_our_supervisor_state_machine_agree_on_random_scripts(otp: Path) -> None:
     rows = [random_row(seed) for seed in range(SEED, SEED + RANDOM_SCRIPTS)]
     seen = ask(otp, rows)

@@ -172,7 +172,7 @@ async def test_a_flood_of_requests_is_bounded_and_other_clients_are_served(start
 
 
 @pytest.mark.simulation
-async def test_polls_of_a_disconnected_client_are_released(start_node: NodeFactory) -> None:
+async def test_a_disconnected_client_leaves_nothing_after_the_deadlines_of_its_polls(start_node: NodeFactory) -> None:
     a = await start_node("a")
     client = Client("127.0.0.1", a.id.port, cookie=COOKIE, config=QUICK)
     async with client_of(a) as other:
@@ -183,6 +183,7 @@ async def test_polls_of_a_disconnected_client_are_released(start_node: NodeFacto
         await client.aclose(0.0)
         await asyncio.gather(*polls)
         await eventually(lambda: waiting(a) == 0, 10.0)
+        await eventually(lambda: len(list(a.kernel.links)) == 1, a.kernel.config.client_linger + 1)
         assert (await other.call("ping"))["name"] == "a"
 
 

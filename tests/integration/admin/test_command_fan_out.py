@@ -113,12 +113,16 @@ async def test_check_shows_a_view_that_differs(abc: list[Node]) -> None:
 async def test_check_passes_the_requested_timeout_to_each_member(
     abc: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    timeouts: list[float] = []
+
     async def no_answer(*_: object, timeout: float) -> None:
+        timeouts.append(timeout)
         raise CallTimeout(f"nothing in {timeout} s")
 
     monkeypatch.setattr(Others, "ask", no_answer)
     async with connect_client(abc[0]) as client:
         assert (await client.call("check", 4.0))["silent"] == dict.fromkeys("bc", "no answer within 4 s")
+    assert timeouts == [4.0, 4.0]
 
 
 @pytest.mark.simulation

@@ -274,8 +274,10 @@ async def test_creating_a_group_requires_a_running_node() -> None:
 async def test_a_group_that_exceeds_the_metadata_limit_fails_and_frees_its_name(start_node: NodeFactory) -> None:
     node = await start_node("a")
     node.ring.announce("mine", "x" * 4_050)
+    actors = len(node.inspect())
     with pytest.raises(UsageError, match="metadata"):
         CacheGroup(node, "scores" * 8, Source().load)
+    await eventually(lambda: len(node.inspect()) == actors)
     node.ring.announce("mine", None)
     group = await made_soon(node, "scores" * 8, Source(x=1))
     assert await group.get("x") == 1

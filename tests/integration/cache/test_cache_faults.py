@@ -12,8 +12,6 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import Any
 
-import pytest
-
 from clusterkit import Node
 from clusterkit.actors.ref import Ref
 from clusterkit.testing import ProcessCluster
@@ -111,7 +109,6 @@ async def check_answers(stage: Caches, name: str, group: str, keys: list[str]) -
     assert max(took for _, took in answers) - waited < SECOND
 
 
-@pytest.mark.slow
 async def test_1000_gets_of_a_cold_key_on_three_processes_share_one_load() -> None:
     async with caches() as stage:
         key = "cold"
@@ -124,7 +121,6 @@ async def test_1000_gets_of_a_cold_key_on_three_processes_share_one_load() -> No
         assert stage.source.loads[key] == 1
 
 
-@pytest.mark.slow
 async def test_a_node_joins_and_one_leaves_and_values_move_with_their_keys() -> None:
     keys = [f"user:{number}" for number in range(KEYS)]
     async with caches() as stage:

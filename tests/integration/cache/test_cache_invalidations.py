@@ -179,7 +179,6 @@ async def test_an_invalidation_is_relayed_around_a_broken_link() -> None:
         them.sim.heal()
 
 
-@pytest.mark.slow
 async def test_both_sides_of_a_partition_invalidate_and_learn_of_each_other() -> None:
     async with caches(Source(**{"*": "old"}), 4) as them:
         keys = [f"key-{number}" for number in range(40)]
@@ -195,7 +194,6 @@ async def test_both_sides_of_a_partition_invalidate_and_learn_of_each_other() ->
             assert {found[key] for key in keys if key.startswith(("key-1", "key-2"))} == {"new"}
 
 
-@pytest.mark.slow
 async def test_a_node_that_missed_more_than_the_history_holds_clears_its_cache() -> None:
     async with caches(Source(**{"*": "old"}), 2) as them:
         keys = owned_many(them["b"], 5)

@@ -366,7 +366,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 async def test_a_hung_sync_loader_does_not_prevent_process_exit() -> None:
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", HANGS, stdout=asyncio.subprocess.PIPE)
     try:

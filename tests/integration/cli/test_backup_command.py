@@ -29,7 +29,6 @@ def store(port, *arguments):
     return json.loads(piped("-p", port, "-t", "60", "store", *arguments, within=120).out)
 
 
-@pytest.mark.slow
 def test_a_backup_moves_to_another_ring_through_files_and_pipes(ports, tmp_path):
     one, two = ports
     assert store(one, "list")["data"] == {"stores": []}

@@ -371,7 +371,6 @@ def test_a_node_that_gets_sigterm_leaves_within_two_seconds(start: Starter) -> N
     assert [each["name"] for each in members(seed.port)] == ["seed"]
 
 
-@pytest.mark.slow
 def test_a_node_leaves_within_12_seconds_though_a_peer_hangs(start: Starter) -> None:
     seed = start("seed")
     hung, node = (start(name, "--seed", seed.address) for name in ("hung", "leaver"))
@@ -471,7 +470,6 @@ def test_start_waits_for_a_seed_that_comes_up_later(start: Starter) -> None:
         node.says("late joined")
 
 
-@pytest.mark.slow
 def test_a_closed_output_pipe_does_not_stop_a_node(three: list[Started]) -> None:
     node = subprocess.Popen(
         [*COMMAND, "start", "unread@127.0.0.1:0", "--ring", "alone"], env=environment(), stdout=subprocess.PIPE

@@ -501,7 +501,6 @@ def test_the_output_format_is_detected_or_set_by_option_or_variable(nodes: Nodes
     assert (done.code, done.out, len(done.err.splitlines())) == (2, "", 2)
 
 
-@pytest.mark.slow
 def test_colours_are_shown_on_a_terminal_unless_disabled(nodes: Nodes) -> None:
     def raw(*arguments: object, **more: str) -> bytes:
         ours, theirs = pty.openpty()
@@ -557,7 +556,6 @@ def test_a_client_side_error_is_not_reported_as_a_node_error(other: Started) -> 
 # -- start
 
 
-@pytest.mark.slow
 def test_a_node_starts_from_a_config_file(nodes: Nodes, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(f'address = "filed@127.0.0.1:0"\nring = "test"\nseed = ["{nodes[0].address}"]\njoin-timeout = 3\n')

@@ -107,8 +107,9 @@ async def test_monitor_fails_over_to_another_node_of_the_group(folder: Path) -> 
 
 
 async def test_a_group_folder_accessible_to_other_users_is_refused(folder: Path) -> None:
-    folder.mkdir()
-    folder.chmod(0o755)
+    folder.mkdir(mode=0o700)
+    (folder / "chat").mkdir()
+    (folder / "chat").chmod(0o755)
     [refused] = await typed(folder, "--group chat ping")
     assert (refused.code, "mode 0700" in refused.out) == (1, True)
 

@@ -68,6 +68,7 @@ QUESTIONS = {
     "store list": "carts",
     "store watch": "carts --count 1",
     "store status": "",
+    "store create": "",
     "store recover": "",
     "locks": "",
     "monitor": "--count 1",
@@ -96,8 +97,10 @@ LASTING = {"start", "dashboard", "demo", "shell", "cache serve", "portal", "agen
 WITH_FILES = {"store export", "store import"}
 """Commands that write or read an archive: see test_backup_command.py."""
 
-OF_JOBS = {f"jobs {name}" for name in ("list", "show", "retry", "cancel", "purge", "pause", "resume", "schedules")}
-"""Commands that need stored jobs: see test_jobs_command.py."""
+OF_JOBS = {
+    f"jobs {name}" for name in ("list", "show", "retry", "cancel", "purge", "pause", "resume", "send", "schedules")
+} | {"jobs schedule", "jobs unschedule"}
+"""Commands that need stored jobs: see test_jobs_command.py and test_saved_schedules.py."""
 
 OF_AN_APP = {"actor call", "actor state", "actor alarms", "subscribe"}
 """Commands that need actors by key or a publisher: see test_operator_commands.py."""

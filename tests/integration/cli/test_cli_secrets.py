@@ -30,7 +30,6 @@ def issued(folder: Path, by: Authority, *names: str) -> Files:
 # -- certificates
 
 
-@pytest.mark.slow
 def test_nodes_join_and_answer_queries_over_tls(start: Starter, tmp_path: Path) -> None:
     foo, bar, nobody = issued(tmp_path, OURS, "foo"), issued(tmp_path, OURS, "bar"), issued(tmp_path, OURS)
     seed = start("foo", *foo.options)

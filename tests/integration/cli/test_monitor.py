@@ -80,7 +80,6 @@ async def _terminal(tmp_path: Path) -> AsyncIterator[Terminals]:
         yield opened
 
 
-@pytest.mark.slow
 async def test_in_a_pipe_each_event_is_a_json_line(tmp_path: Path, three: ProcessCluster) -> None:
     async with monitor(tmp_path, three, "monitor") as told:
         await told.until("Connected", "alpha")

@@ -219,7 +219,6 @@ async def test_membership_changes_are_printed_above_the_input_line(terminal: Ter
     assert await prompt.ends() == 0
 
 
-@pytest.mark.slow
 async def test_the_prompt_survives_losing_its_node_and_reconnects(terminal: Terminals, three: ProcessCluster) -> None:
     prompt = await opened(terminal, three)
     three["alpha"].kill()
@@ -242,7 +241,7 @@ async def test_the_prompt_keeps_retrying_an_unreachable_node(terminal: Terminals
         prompt = terminal("-p", bound.getsockname()[1], cookie=COOKIE)
         await prompt.sees(f"* nothing listens on {where} (connection refused); trying again", f"clusterkit {where}>")
         await prompt.enters("version")
-        await prompt.sees("clusterkit")
+        await prompt.sees("wire protocol", f"clusterkit {where}>")  # the answer, and then the next prompt
         await prompt.types(CTRL_D)
         assert await prompt.ends() == 0
         assert prompt.text.count("trying again") == 1

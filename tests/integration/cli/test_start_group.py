@@ -59,7 +59,6 @@ def test_invalid_option_combinations_exit_with_2(settings_of, line):
     assert raised.value.exit_code == 2
 
 
-@pytest.mark.slow
 async def test_the_command_joins_a_group_and_reports_a_misspelt_variable(folder):
     environ = os.environ | {"CLUSTERKIT_SEED": "web1"}
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}

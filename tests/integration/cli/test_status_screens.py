@@ -50,7 +50,6 @@ def _without_loops(screen: str) -> str:
     return re.sub(r"^\w+ +event loop.*\n(?: .*\n)*", "", screen.partition("\n\n")[0] + "\n", flags=re.MULTILINE)
 
 
-@pytest.mark.slow
 def test_documented_screens_before_and_after_a_crash_match_the_output(three: dict[str, Started]) -> None:
     alpha = three["alpha"]
     eventually(lambda: shows(status(alpha), HEALTHY), f"this screen: {HEALTHY}")

@@ -72,7 +72,6 @@ async def test_a_signal_ends_top_and_restores_the_terminal(
         assert shown.is_as_before
 
 
-@pytest.mark.slow
 async def test_top_reports_a_lost_node_and_reconnects(terminal: Terminals, three: ProcessCluster) -> None:
     shown = terminal("-p", port(three), "-t", "30", "top", "--interval", "0.2", cookie=three.cookie, columns=140)
     await shown.sees("3/3 alive")

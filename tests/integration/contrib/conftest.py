@@ -6,7 +6,22 @@ import pytest
 
 from clusterkit.contrib import django_process
 from clusterkit.contrib.access import Access
+from clusterkit.contrib.broadcast import Listener
+from clusterkit.sync import loop
+from clusterkit.sync.groups import groups
 from tests.integration.support.web_servers import isolate_group
+
+
+def instances_of(kind, monkeypatch):
+    """Return a list that gets each new instance of a class."""
+    instances, init = [], kind.__init__
+
+    def remember(self, *arguments, **settings):
+        init(self, *arguments, **settings)
+        instances.append(self)
+
+    monkeypatch.setattr(kind, "__init__", remember)
+    return instances
 
 
 @pytest.fixture
@@ -15,16 +30,19 @@ async def group(tmp_path, monkeypatch):
     for name in ("CLUSTERKIT_DATABASE", "CLUSTERKIT_ROLE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(django_process._serving, "has_begun", False)
-    accesses, init = [], Access.__init__
+    accesses, listeners = instances_of(Access, monkeypatch), instances_of(Listener, monkeypatch)
+    yield (name := f"g{uuid4().hex[:8]}")
 
-    def remember(self, *arguments, **settings):
-        init(self, *arguments, **settings)
-        accesses.append(self)
+    async def close():
+        for listener in listeners:  # first, because each would open a new node a moment later
+            listener.close()
+        for access in accesses:
+            await access.aclose()
+        if (left := groups.by_name.pop(name, None)) is not None:  # by a `sync.Node` that nobody has closed
+            await left.aclose()
 
-    monkeypatch.setattr(Access, "__init__", remember)
-    yield f"g{uuid4().hex[:8]}"
-    for access in accesses:
-        await access.aclose()
+    if accesses or name in groups.by_name:
+        await loop.arun(close())
 
 
 @pytest.fixture

@@ -22,7 +22,6 @@ def make_cache(request, group, database):
     return lambda params=(), **options: Cache(group, {"OPTIONS": settings | options, **dict(params)})
 
 
-@pytest.mark.slow
 async def test_the_oldest_entries_are_evicted_and_locks_are_not(make_cache):
     make_cache().set("from before the limit", 1, None)
     cache = make_cache(max_size=100_000)
@@ -168,9 +167,27 @@ for changes in (
 """
 
 
-@pytest.mark.slow
 def test_django_warns_when_sessions_are_only_in_memory():
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}
     done = subprocess.run([sys.executable, "-c", CHECK], env=environment, capture_output=True, text=True, check=True)
     assert "clusterkit.W001" in done.stderr  # even though the package is not in INSTALLED_APPS
     assert done.stdout.splitlines()[-4:] == ["['clusterkit.W001']", "[]", "[]", "[]"]
+
+
+@pytest.mark.parametrize("value", [1, bytes(1_100_000)], ids=["small", "large"])
+async def test_nx_and_xx_write_only_missing_or_existing_keys(make_cache, value):
+    cache = make_cache()
+    assert (cache.set("k", value, xx=True), "k" in cache) == (False, False)
+    assert sorted(await asyncio.gather(*(cache.aset("k", value, nx=True) for _ in range(2)))) == [False, True]
+    assert (cache.set("k", 2, nx=True), cache.set("k", 2, 0, nx=True), cache.get("k") == value) == (False, False, True)
+    assert (await cache.aset("k", 3, None, xx=True), cache.get("k"), cache.ttl("k")) == (True, 3, None)
+    assert (cache.set("k", 4, 0, xx=True), "k" in cache) == (True, False)
+    with pytest.raises(ConfigError, match="exclude"):
+        cache.set("k", 5, nx=True, xx=True)
+
+
+async def test_delete_many_counts_the_keys_that_existed(make_cache):
+    cache = make_cache()
+    cache.set_many({"a": None, "b": bytes(1_100_000), "c": 3})
+    assert [cache.delete_many(iter(["a", "a", "b", "missing"])), cache.delete_many([])] == [2, 0]
+    assert await cache.adelete_many(["b", "c"]) == 1

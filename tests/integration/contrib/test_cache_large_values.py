@@ -104,7 +104,6 @@ async def test_a_value_that_an_earlier_release_left_incomplete_can_be_added_agai
     assert cache.get_or_set("page", "new") == cache.get("page") == "new"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cache", ["sqlite", "client"], indirect=True)
 async def test_rewriting_large_values_reuses_their_space(cache, tmp_path):
     for number in range(24):

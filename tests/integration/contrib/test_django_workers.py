@@ -107,6 +107,17 @@ async def test_the_task_back_end_passes_the_tests_of_a_project_without_touching_
     assert list(tmp_path.glob("shop.db*")) == []
 
 
+async def test_tasks_are_unique_and_expire_and_key_functions_use_the_orm(project):
+    await project.run("test", "shop.check_unique")
+
+
+@pytest.mark.parametrize("processes", ["1", "2"] if HAS_TASKS else ["1"])
+async def test_the_test_runner_runs_jobs_when_they_are_enqueued(project, tmp_path, processes):
+    runner = "--testrunner=clusterkit.testing.django_runner.JobsRunner"
+    await project.run("test", "shop.check_eager", runner, "--parallel", processes)
+    assert list(tmp_path.glob("shop.db*")) == []
+
+
 @needs_tasks
 async def test_the_files_of_the_guide_make_a_project_that_works(project):
     Path("shop/tasks.py").unlink()
@@ -117,9 +128,35 @@ async def test_the_files_of_the_guide_make_a_project_that_works(project):
                 file.write(block.text)
     assert "Ran 1 test" in await project.run("test", "shop.tests")
     await project.run("migrate", "--run-syncdb")
-    await project.run("shell", "-c", "from shop.orders import place_order; place_order()")
+    await project.run("shell", "-c", "from shop import orders, tasks; orders.place_order(); tasks.count_soon()")
     output = await project.run("clusterkit_worker", "--burst")
-    assert re.search("schedule count_orders.* done +django:default:default", output, re.DOTALL)
+    assert re.search(
+        "schedule count_orders.* done +django:default:default \\w+ shop.tasks.send_receipt", output, re.DOTALL
+    )
+
+
+async def test_the_files_of_the_page_for_celery_users_make_a_project_that_works(project):
+    Path("shop/tasks.py").unlink()
+    Path("shop/urls.py").write_text("urlpatterns = []")
+    Path("shop/apps.py").write_text(
+        "from django.apps import AppConfig as Base\n"
+        "class Shop(Base):\n    name = 'shop'\n    def ready(self):\n        import shop.signals\n"
+    )
+    logged = "{'version': 1, 'handlers': {'h': {'class': 'logging.StreamHandler'}}, 'loggers': {'shop': {'handlers': ['h'], 'level': 1}}}"
+    with Path("shop/settings.py").open("a") as file:
+        file.write(f"del TASKS\nBASE_DIR = os.getcwd()\nINSTALLED_APPS = ['shop']\nLOGGING = {logged}\n")
+    for block in blocks_of(ROOT / "docs/start/celery.md"):
+        if block.text.startswith("# shop/"):
+            with Path(block.text.split()[1]).open("a") as file:
+                file.write(block.text)
+    assert "Ran 1 test" in await project.run("test", "shop.tests")
+    assert not Path("jobs.db").exists()
+    await project.run("migrate", "--run-syncdb")
+    enqueue = "orders.place_order(); orders.get_node().jobs.enqueue(tasks.consume, [1, 2])"
+    await project.run("shell", "-c", f"from shop import orders, tasks; {enqueue}")
+    output = await project.run("clusterkit_worker", "--burst", "--concurrency", "4")
+    assert re.search("done +index.* done +consume", output, re.DOTALL)
+    assert re.search("schedule count_orders.*starting send_receipt.* done +send_receipt", output, re.DOTALL)
 
 
 async def test_the_chat_example_sends_a_reminder(project, database, monkeypatch):
@@ -240,3 +277,25 @@ async def test_a_site_works_through_a_database_restart_a_deploy_bad_jobs_and_kil
             assert await workers[0].wait() == 0
             assert (await server.stop())[0] == 0
         await until(lambda: not project.processes())
+
+
+FRESH_TASK = """
+
+@task(backend="fresh")
+def look():
+    return [Order.objects.count(), "clusterkit_worker" in str(sys.modules)]
+"""
+
+
+@needs_tasks
+async def test_a_task_runs_in_a_fresh_interpreter_with_django_set_up(project):
+    with Path("shop/settings.py").open("a") as file:
+        file.write('TASKS["fresh"] = {"BACKEND": BACKEND, "OPTIONS": {**GROUP, "process": "spawn"}}\n')
+    with Path("shop/tasks.py").open("a") as file:
+        file.write(f"import sys{FRESH_TASK}")
+    await project.run("migrate", "--run-syncdb")
+    shell = "shell", "--no-imports", "-c"
+    result_id = (await project.run(*shell, "from shop.tasks import look; print(look.enqueue().id)")).strip()
+    await project.run("clusterkit_worker", "--burst")
+    read = f"from shop.tasks import look; print(look.get_result({result_id!r}).return_value)"
+    assert (await project.run(*shell, read)).strip() == "[0, False]"

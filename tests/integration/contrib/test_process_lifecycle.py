@@ -24,9 +24,7 @@ def run(tmp_path, monkeypatch):
     return run
 
 
-@pytest.mark.slow
-def test_children_and_grandchildren_of_a_fork_without_hooks_open_their_own_nodes(run):
-    assert run("""
+FORK_FROM_C = """
         import ctypes, os, sys, threading
         import clusterkit.sync
         from clusterkit.sync import loop
@@ -47,7 +45,13 @@ def test_children_and_grandchildren_of_a_fork_without_hooks_open_their_own_nodes
             if child := ctypes.PyDLL(None).fork():
                 gate.set()
             return child
+"""
 
+
+@pytest.mark.slow
+def test_children_and_grandchildren_of_a_fork_without_hooks_open_their_own_nodes(run, monkeypatch):
+    monkeypatch.delenv("CLUSTERKIT_DATABASE")
+    program = """
         def report():
             print(counters.increment("uses"), node.id.name, flush=True)
 
@@ -64,10 +68,26 @@ def test_children_and_grandchildren_of_a_fork_without_hooks_open_their_own_nodes
             sys.exit()
         os.wait()
         report()
-    """) == ["1", "shop-1", "2", "shop-2", "3", "shop-3", "4", "shop-1"]
+    """
+    assert run(FORK_FROM_C + program) == ["1", "shop-1", "2", "shop-2", "3", "shop-3", "4", "shop-1"]
 
 
 @pytest.mark.slow
+def test_the_child_of_a_fork_without_hooks_is_refused_the_sqlite_file_that_its_parent_has_open(run):
+    program = """
+        counters.increment("uses")
+        if not fork_from_c():
+            try:
+                counters.increment("uses")
+            except clusterkit.StoreError as error:
+                print("forked" in str(error), flush=True)
+            sys.exit()
+        os.wait()
+        print(counters.increment("uses"))
+    """
+    assert run(FORK_FROM_C + program) == ["True", "2"]
+
+
 @pytest.mark.parametrize("before", ["pass", "use(); import multiprocessing.util"], ids=["first use", "later use"])
 def test_the_node_closes_after_all_atexit_functions(run, before, tmp_path):
     printed = run(f"""
@@ -110,7 +130,6 @@ def test_keys_live_in_real_time_while_the_program_freezes_its_own(run, database)
     """) == ["2", "3"]
 
 
-@pytest.mark.slow
 def test_gevent_is_refused_every_time(run):
     assert (
         run("""

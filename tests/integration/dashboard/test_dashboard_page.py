@@ -106,6 +106,8 @@ async def test_an_operator_uses_the_page(tmp_path):
             job = await node.jobs.enqueue("charge", ODD, id=MARKUP)
             with suppress(JobFailed):
                 await job.result()
+            await node.jobs.submit("late", id="late", unique_key=MARKUP, expires=0.001)
+            await node.jobs.submit("late", id="queued", queue="bulk")
             async with node.topic("news").subscribe(name=MARKUP), node.lock(MARKUP):
                 await every_view_shows_markup_as_text_and_fits_a_phone(page)
             await a_key_is_found_with_the_keyboard(page)
@@ -150,6 +152,10 @@ async def every_view_shows_markup_as_text_and_fits_a_phone(page):
         ("value", {"store": "notes", "key": ODD}, "b'<img"),
         ("topics", {"topic": "news"}, MARKUP),
         ("locks", {}, MARKUP),
+        ("jobs", {"state": "expired"}, "JobExpired"),
+        ("job", {"id": "late"}, MARKUP),
+        ("jobs", {"state": "waiting"}, "no worker for the queue bulk"),
+        ("job", {"id": "queued"}, "Queuebulk"),
         ("jobs", {}, MARKUP),
         ("job", {"id": MARKUP}, f"ValueError: {SHOWN}"),
         ("events", {}, "joined"),

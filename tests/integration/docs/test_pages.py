@@ -98,7 +98,6 @@ def test_the_first_program_of_a_guide_runs_as_a_plain_file(guide, tmp_path):
     run_as_file(next(block for block in BLOCKS if block.page.stem == guide and block.kind == "python"), tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", [b for b in BLOCKS if b.page == TRACING and b.kind == "python"], ids=str)
 def test_a_program_about_traces_runs_in_a_process_of_its_own(block, tmp_path):
     """These programs install hooks, a tracer and Sentry for their whole process."""

@@ -1,4 +1,4 @@
-"""The ways to install of the README work. Its program runs in `test_pages.py`."""
+"""The ways to install of the README work. So do its programs."""
 
 import os
 import re
@@ -48,8 +48,19 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
         own.unlink()
 
 
-def test_the_cart_survives_its_process(tmp_path: Path) -> None:
+def test_the_job_charges_once_and_ships(tmp_path: Path) -> None:
     program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    (tmp_path / "order.py").write_text(program)
+    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    command = [sys.executable, "order.py"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=True
+    )
+    assert (done.stdout, done.stderr) == ("charging order 7\nshipped order 7\n", "")
+
+
+def test_the_cart_survives_its_process(tmp_path: Path) -> None:
+    program = README.read_text(encoding="utf-8").split("```python\n")[2].split("```")[0]
     (tmp_path / "cart.py").write_text(program)
     environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
     command = [sys.executable, "cart.py"]
@@ -58,10 +69,10 @@ def test_the_cart_survives_its_process(tmp_path: Path) -> None:
 
 
 def test_the_ring_program_names_an_owner_among_three_members(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[2].split("```")[0]
+    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True, timeout=120)
     assert output == "c owns ada; the members are ['a', 'b', 'c']\n"
 
 
 def test_the_page_stays_short() -> None:
-    assert len(README.read_text(encoding="utf-8").splitlines()) < 140
+    assert len(README.read_text(encoding="utf-8").splitlines()) < 160

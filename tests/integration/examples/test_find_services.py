@@ -88,7 +88,6 @@ async def test_the_services_start_in_any_order(
         assert await game.play("bob", 7) == "at gate2: 0 before, 7 now"
 
 
-@pytest.mark.slow
 async def test_each_service_is_found_again_after_it_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with game_of(tmp_path, monkeypatch) as game:
         told: list[ServiceEvent] = []

@@ -1,4 +1,4 @@
-"""examples/call_from_javascript.mjs, a Node.js client, follows the protocol in docs/reference/wire.md."""
+"""examples/call_from_javascript.mjs, a Node.js client, follows the protocol in docs/contributing/wire.md."""
 
 import asyncio
 import hashlib
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.skipif(not NODE_JS, reason="node.js is not installed")
 ROOT = Path(__file__).parents[3]
 CLIENT, PAGE = (
     ROOT / "examples" / "call_from_javascript.mjs",
-    (ROOT / "docs/reference/wire.md").read_text(encoding="utf-8"),
+    (ROOT / "docs/contributing/wire.md").read_text(encoding="utf-8"),
 )
 SECRET = bytes(range(32))
 
@@ -116,7 +116,6 @@ def turned(whole: str, bit: int) -> str:
     return f"{int(whole, 16) ^ 1 << bit:0{len(whole)}x}"
 
 
-@pytest.mark.slow
 async def test_the_client_sends_and_accepts_the_bytes_in_the_wire_specification() -> None:
     whole, guest = block("11. A whole session of a client"), {"role": 2, "ring": ""}
     ring, version, cli = ({key: OTHERS.get(each + key, FIRST[key]) for key in FIRST} for each in PREFIXES)
@@ -208,7 +207,6 @@ class Desk(GenServer):
         return data
 
 
-@pytest.mark.slow
 async def test_ping_members_and_ask_work_against_a_ring_of_two(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b, desk = await start_node("b", seeds=(a,)), Desk()
@@ -230,7 +228,6 @@ async def test_ping_members_and_ask_work_against_a_ring_of_two(start_node: NodeF
     assert a.stats()["dead_letters"] == 0  # and had acknowledged
 
 
-@pytest.mark.slow
 async def test_the_client_reports_the_cause_of_each_failure(start_node: NodeFactory) -> None:
     port = (await start_node("a")).id.port
     with socket.socket() as bound:  # and not listening: nobody else can take the port meanwhile

@@ -151,3 +151,26 @@ async def test_nodes_with_addresses_meet_through_their_sqlite_file(tmp_path):
             await a.ring.join("shop")
         await b.ring.join("shop")
         await eventually(lambda: len(a.ring) == len(b.ring) == 2, timeout=30)
+
+
+async def test_any_number_of_services_with_their_own_folders_join_on_one_machine(on_machine, port):
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for service in ("site", "worker", "scheduler", "mailer", "reports"):
+            on_machine("web", service)
+            listen = f"127.0.0.1:{0 if nodes else port}"
+            node = Node("shop", seeds=[f"127.0.0.1:{port}"], listen=listen, cookie=COOKIE)
+            nodes.append(await stack.enter_async_context(node))
+        await eventually(lambda: all(len(node.ring.alive) == 5 for node in nodes))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+async def test_machines_that_announce_the_same_address_are_told_to_advertise(on_machine, port, caplog):
+    settings = {"advertise": f"127.0.0.1:{port}", "cookie": COOKIE, "config": Config(expected_machines=2)}
+    on_machine("web1")
+    async with Node("shop", listen=f"127.0.0.2:{port}", **settings):
+        on_machine("web2")
+        async with Node("shop", listen=f"127.0.0.3:{port}", seeds=[f"127.0.0.2:{port}"], **settings) as second:
+            await eventually(lambda: "CLUSTERKIT_ADVERTISE" in second.why_not_ready)
+            assert "expected_machines" not in second.why_not_ready
+    assert any("CLUSTERKIT_ADVERTISE" in message for message in caplog.messages)

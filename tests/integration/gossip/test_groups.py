@@ -103,6 +103,7 @@ async def test_bad_settings_are_named(folder: Path) -> None:
     with pytest.raises(ConfigError, match="CLUSTERKIT_COOKIE"):
         await Node("chat", seeds=["127.0.0.1"]).open()
     folder.mkdir(mode=0o700, exist_ok=True)
-    os.chmod(folder, 0o755)  # noqa: PTH101
+    (folder / "chat").mkdir(exist_ok=True)
+    os.chmod(folder / "chat", 0o755)  # noqa: PTH101
     with pytest.raises(StateError, match="0700"):
         await Node("chat").open()

@@ -28,7 +28,6 @@ def warnings(caplog):
     return [record.getMessage() for record in caplog.records if "last member" in record.getMessage()]
 
 
-@pytest.mark.slow
 async def test_the_survivors_continue_down_to_one_process(workers):
     processes = [await workers.process(None) for _ in range(3)]
     async with continuous_writes(node := await workers.node(None)):

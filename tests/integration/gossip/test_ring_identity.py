@@ -54,7 +54,6 @@ async def test_a_clone_in_its_own_ring_cannot_meet_or_be_inserted(ring: RealRing
     assert await ring.told("abc", *CHANGES) == told
 
 
-@pytest.mark.slow
 async def test_a_paused_node_whose_name_was_taken_over_gets_a_name_conflict(ring: RealRing) -> None:
     await ring.start_all("abc")
     first = ring["b"]
@@ -130,7 +129,6 @@ async def are_one(ring: RealRing) -> None:
     assert await ring.told("abcxyz", "MemberDown", "MemberRemoved", "MemberLeft") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["meet", "insert"])
 async def test_two_islands_become_one_ring(ring: RealRing, way: str) -> None:
     await start_islands(ring)
@@ -138,7 +136,6 @@ async def test_two_islands_become_one_ring(ring: RealRing, way: str) -> None:
     await are_one(ring)
 
 
-@pytest.mark.slow
 async def test_a_node_with_seeds_in_two_islands_merges_them(ring: RealRing) -> None:
     await start_islands(ring)
     await ring.start("m", [ring["a"].place, ring["x"].place])
@@ -225,7 +222,6 @@ async def test_a_node_restarted_at_another_address_rejoins_promptly(ring: RealRi
 # -- clocks
 
 
-@pytest.mark.slow
 async def test_wall_clocks_that_differ_by_an_hour_change_nothing(ring: RealRing) -> None:
     await ring.start_all("ab")
     await ring.start("f", [ring["a"].place], ahead=HOUR)

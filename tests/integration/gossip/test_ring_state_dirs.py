@@ -48,7 +48,6 @@ async def test_a_killed_node_finds_its_ring_without_seeds(ring: RealRing, tmp_pa
     assert (await ring["b"].view()).incarnation > before
 
 
-@pytest.mark.slow
 async def test_a_ring_that_was_killed_as_a_whole_is_back_without_seeds(ring: RealRing, tmp_path: Path) -> None:
     await ring["a"].order("update", "b", weight=4)
     await ring.agrees("abc", alive("abc"))
@@ -68,7 +67,6 @@ async def test_a_node_restarted_with_an_earlier_clock_gets_a_higher_incarnation(
     assert (await ring["b"].view()).incarnation > before
 
 
-@pytest.mark.slow
 async def test_an_old_copy_of_a_directory_does_no_harm(ring: RealRing, tmp_path: Path) -> None:
     ring["b"].child.kill()
     await ring["b"].child.ended()

@@ -144,6 +144,51 @@ async def test_a_coroutine_of_the_node_inside_a_result_fails_the_job(node):
     made[0].close()
 
 
+@BLOCKING
+@pytest.mark.parametrize("kind", [ValueError, RuntimeError, TypeError])
+@pytest.mark.parametrize("drops", [False, True])
+async def test_the_own_exception_of_a_job_that_uses_the_node_decides_its_retries(node, process, kind, drops):
+    @job(process=process, retries=1, retry_on=(kind,), backoff=0)
+    def talk() -> None:
+        if (own := current_job().node) and drops:
+            own.store("s").put("k", 1)
+        raise kind("a coroutine on the event loop")
+
+    handle = await start(node, talk)
+    with pytest.raises(JobFailed) as raised:
+        await handle.result(WAIT)
+    assert (await handle.info()).attempts == 2
+    own, _, hint = raised.value.error.partition(" (")
+    assert own == f"{kind.__name__}: a coroutine on the event loop"
+    assert ("current_job().sync" in hint) is (drops or kind is TypeError)
+
+
+async def test_a_coroutine_that_outlives_the_function_gets_only_the_warning(node, caplog):
+    kept = []
+
+    @job(retries=0)
+    def hoarder() -> None:
+        kept.append(current_job().node.store("s").put("k", 1))
+
+    for _ in range(2):
+        await (await start(node, hoarder)).result(WAIT)
+        kept.pop().close()
+    [warning] = [message for message in caplog.messages if "hoarder" in message]
+    assert "current_job().sync" in warning
+
+
+async def test_a_dropped_coroutine_of_the_program_is_left_to_python(node):
+    async def own() -> None: ...
+
+    @job(retries=0)
+    def forgetful() -> None:
+        assert current_job().node is node
+        own()
+
+    with pytest.warns(RuntimeWarning, match="own.* never awaited"):
+        await (await start(node, forgetful)).result(WAIT)
+
+
 async def test_a_plain_function_may_still_run_a_coroutine_of_the_node(node):
     loop = asyncio.get_running_loop()
 
@@ -188,6 +233,16 @@ async def test_a_requested_retry_uses_an_attempt_and_ignores_the_backoff(node, m
     with pytest.raises(JobFailed, match="not yet"):
         await handle.result(WAIT)
     assert (await handle.info()).attempts == 3
+
+
+@pytest.mark.parametrize(("reason", "error"), [("", "in 0 s (after OSError: no route)"), ("no route", ": no route")])
+async def test_the_error_of_a_requested_retry_names_its_cause_once(node, make_job, reason, error):
+    def postpone():
+        raise RetryJob(0, reason) from OSError("no route")
+
+    with pytest.raises(JobFailed) as failed:
+        await (await start(node, make_job(postpone, retries=0))).result(WAIT)
+    assert failed.value.error.endswith(error)
 
 
 async def test_a_job_waits_for_the_given_time_without_using_an_attempt(node, make_job):

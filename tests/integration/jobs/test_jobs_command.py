@@ -42,8 +42,11 @@ async def test_jobs_are_shown_as_text_and_changed(tmp_path, monkeypatch):
         for command, state in (("cancel", "cancelled"), ("retry", "waiting")):
             await run(command, "z")
             assert (await waiting.info()).state == state
+        await node.jobs.submit("unknown", id="late", expires=0.001)
+        assert "EXPIRED" in await run()
+        assert "JobExpired" in await run("list", "--state", "expired")
         await run("purge", "--all")
-        assert [info.id async for info in node.jobs.list(state="failed")] == []
+        assert [info.id async for info in node.jobs.list()] == ["z"]
         for member in (node, other):  # at least one of these requests is forwarded
             answer = await run("show", ID, options=("-d", member.kernel.id.name), code=ExitCode.REFUSED)
             assert json.loads(answer)["error"]["code"] == "not-found"

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import GenServer, JobFailed, Node, NoQuorum, call, current_job, job
-from clusterkit.jobs.table import JobTable
+from clusterkit.jobs.storage.table import JobTable
 from tests.integration.support.store_members import unpack_release
 from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK, eventually

@@ -121,12 +121,24 @@ async def test_a_burst_runs_the_selected_jobs_and_their_retries(start, tmp_path)
     ] == [1, 1, 1]
 
 
+@pytest.mark.parametrize(("options", "expected"), [((), "abc"), (("--order", "turns"), "acb")])
+async def test_the_order_of_one_slot_is_an_option(start, tmp_path, options, expected):
+    (tmp_path / "tasks.py").write_text("from clusterkit import job\n@job\ndef mail(): ...\n@job\ndef bill(): ...")
+    async with Node("shop", database=DATABASE) as node:
+        for name, job_id in [("mail", "a"), ("mail", "b"), ("bill", "c")]:
+            await node.jobs.enqueue(name, id=job_id)
+        worker = await start(*WORK, "tasks.py", "--database", DATABASE, "--burst", "--concurrency", "1", *options)
+        assert await worker.code() == 0
+        starts = sorted([(info.started_at, info.id) async for info in node.jobs.list()])
+    assert "".join(job_id for _, job_id in starts) == expected
+
+
 async def test_a_burst_waits_for_a_parent_that_is_woken_late(start, tmp_path):
     (tmp_path / "tasks.py").write_text(
         dedent("""
         import asyncio
         from clusterkit import current_job, job
-        from clusterkit.jobs.family import Families
+        from clusterkit.jobs.storage.family import Families
 
         async def settle_late(self, ids, settle=Families.settle):  # as after thousands of children
             await asyncio.sleep(1.5)

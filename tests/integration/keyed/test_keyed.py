@@ -59,7 +59,6 @@ async def all_copies(node: Node) -> None:
         await asyncio.sleep(0.5)
 
 
-@pytest.mark.slow
 async def test_forty_users_lose_nothing_while_the_processes_are_killed_in_turn() -> None:
     users, ledger = [f"user-{number}" for number in range(40)], Ledger()
     async with ProcessCluster("abc", app=APP) as cluster, cluster.observer(config=QUICK) as node:

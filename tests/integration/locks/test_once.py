@@ -3,7 +3,7 @@
 import asyncio
 import contextvars
 import threading
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 
@@ -196,3 +196,71 @@ async def test_a_function_that_fails_for_lack_of_a_loop_is_not_called_again(clus
         await cluster["a"].once("bill", billing.unseen)
     assert billing.invoices == ["March"]
     assert await cluster["b"].locks.state("bill") == "free"
+
+
+def where_it_runs(seen):
+    seen.append("loop" if threading.current_thread() is threading.main_thread() else "thread")
+
+
+def may_start_a_task(seen, starts=False):
+    where_it_runs(seen)
+    if starts:
+        asyncio.ensure_future(asyncio.sleep(0))  # noqa: RUF006
+
+
+async def test_the_option_thread_decides_where_a_plain_function_runs(cluster, caplog):
+    seen = []
+    for number, job in enumerate([where_it_runs, may_start_a_task]):
+        await cluster["a"].once(f"thread-{number}", partial(job, seen), thread=True)
+        await cluster["a"].once(f"loop-{number}", partial(job, seen), thread=False)
+    assert seen == ["thread", "loop"] * 2
+    assert "thread=" not in caplog.text
+
+
+async def test_a_function_that_was_sent_to_a_thread_keeps_its_error_and_learns_of_the_option(cluster):
+    with pytest.raises(RuntimeError, match="thread=False") as caught:
+        await cluster["a"].once("job", lambda: asyncio.get_running_loop().time(), thread=True)
+    assert type(caught.value) is RuntimeError
+
+
+async def test_a_guess_for_the_loop_is_logged_once_with_the_name_of_the_function(cluster, caplog):
+    for name in "xy":
+        await cluster["a"].once(name, partial(may_start_a_task, []))
+    [text] = [text for text in caplog.messages if "thread=False" in text]
+    assert "may_start_a_task" in text
+
+
+@pytest.mark.parametrize(("job", "thread"), [(partial(asyncio.sleep, 0), True), (print, "yes"), (print, 1)])
+async def test_a_wrong_option_thread_is_refused_before_the_job_runs(cluster, job, thread):
+    with pytest.raises(UsageError, match="thread"):
+        await cluster["a"].once("job", job, thread=thread)
+    assert await cluster["a"].locks.state("job") == "free"
+
+
+async def test_a_plain_wrapper_of_an_async_function_runs_in_a_thread(cluster):
+    mailer = Mailer()
+    blocking = wraps(mailer.send)(lambda to: asyncio.run(mailer.send(to)))
+    passing = wraps(mailer.send)(lambda to: mailer.send(to))  # noqa: PLW0108
+    assert await cluster["a"].once("blocking", partial(blocking, "ada"))
+    assert await cluster["a"].once("passing", partial(passing, "bob"))
+    assert mailer.sent == ["ada", "bob"]
+
+
+async def test_the_words_in_an_error_of_the_job_do_not_replace_it(cluster):
+    def job():
+        raise RuntimeError("no running event loop was found in the report")
+
+    with pytest.raises(RuntimeError, match="report"):
+        await cluster["a"].once("job", job)
+    with pytest.raises(UsageError, match="thread=False"):
+        await cluster["a"].once("job", asyncio.get_event_loop_policy().get_event_loop)
+
+
+@pytest.mark.parametrize("history", [0, 3])
+async def test_a_lambda_can_be_the_first_to_publish(cluster, history):
+    a = cluster["a"]
+    assert await a.once("first", lambda: a.topic("news", history=history).publish("first"))
+    async with cluster["b"].topic("news").subscribe(history=3) as messages:
+        assert await a.once("second", lambda: a.topic("news").publish_nowait("second"))
+        expected = ["first", "second"] if history else ["second"]
+        assert [(await anext(messages)).value for _ in expected] == expected

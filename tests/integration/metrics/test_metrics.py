@@ -316,7 +316,6 @@ def is_free(port: int) -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_a_forked_child_does_not_keep_the_port_of_a_killed_process() -> None:
     environment = {**os.environ, "CLUSTERKIT_COOKIE": COOKIE, "PYTHONWARNINGS": "ignore"}
     with subprocess.Popen(
@@ -379,7 +378,6 @@ async def test_the_others_count_a_killed_node_as_down(tmp_path: Path) -> None:
         await until(2, 1, urls)
 
 
-@pytest.mark.slow
 async def test_start_with_the_metrics_option_serves_metrics() -> None:
     command = ("start", "a@127.0.0.1:0", "--ring", "r", "--metrics", "127.0.0.1:0")
     environment = {**os.environ, "CLUSTERKIT_COOKIE": COOKIE}
@@ -410,7 +408,6 @@ def test_the_command_line_names_a_missing_package(monkeypatch: pytest.MonkeyPatc
     assert failed.value.hint == "pip install prometheus-client"
 
 
-@pytest.mark.slow
 def test_a_missing_package_is_named() -> None:
     program = "import sys; sys.modules['prometheus_client'] = None; import clusterkit.metrics"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=SOON, check=False)

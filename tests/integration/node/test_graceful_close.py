@@ -158,7 +158,6 @@ async def test_a_close_under_load_delivers_all_accepted_casts() -> None:
         assert both.a.downs[-1].why == "left"
 
 
-@pytest.mark.slow
 async def test_a_close_with_connection_resets_delivers_all_accepted_casts() -> None:
     """The connection is slow and breaks repeatedly during the close, so the node has to redial."""
     slow = Plan(delay=(0.005, 0.005))

@@ -84,10 +84,11 @@ async def test_an_actor_can_stop_itself_but_cannot_close_its_node(start_node: No
 
 async def test_a_cancelled_start_leaves_no_actor(start_node: NodeFactory) -> None:
     a = await start_node("a")
+    actors = len(a.inspect())
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await a.start(Odd(slow=True), name="odd")
-    await eventually(lambda: a.whereis("odd") is None)
+    await eventually(lambda: a.whereis("odd") is None and len(a.inspect()) == actors)
     await a.start(Odd(), name="odd")
 
 

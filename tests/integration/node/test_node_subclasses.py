@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit import CacheGroup, Child, GenServer, Node, Supervisor, UsageError, call
+from clusterkit.actors.subclasses import host_of
 
 COOKIE = "the cookie of a subclass"
 FIRST_RELEASE = {
@@ -108,3 +109,20 @@ async def test_overridden_methods_are_still_called() -> None:
         assert type(app) is App
     assert calls == ["enter", "close"]
     assert "closed" in repr(app)
+
+
+@pytest.mark.parametrize("name", ["aclose", "inspect", "ref", "stats", "stop", "whereis", "start", "ping", "lock"])
+def test_the_library_sees_the_overrides_of_six_methods_and_no_others(name: str) -> None:
+    def override(self: Node) -> None: ...
+
+    app = type("App", (Node,), {name: override})("app@127.0.0.1:0", cookie=COOKIE)
+    assert getattr(app, name).__func__ is override
+    assert (name in vars(host_of(app))) == (name not in ("start", "ping", "lock"))
+
+
+def test_a_subclass_is_a_node_although_node_is_not_its_direct_base() -> None:
+    class App(Node):
+        pass
+
+    [base] = App.__bases__
+    assert (base.__bases__, issubclass(App, Node), App in Node.__subclasses__()) == ((Node,), True, False)

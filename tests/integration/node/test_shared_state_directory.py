@@ -50,7 +50,6 @@ def voters_seen(node):
 # -- one machine
 
 
-@pytest.mark.slow
 async def test_data_outlives_all_workers_whatever_their_number(workers):
     expected = {}
     for run, number in enumerate((4, 1, 3)):
@@ -64,7 +63,6 @@ async def test_data_outlives_all_workers_whatever_their_number(workers):
         await asyncio.gather(*(node.aclose(leave=run != 0) for node in nodes))
 
 
-@pytest.mark.slow
 async def test_the_directory_passes_from_worker_to_worker_under_writes(workers):
     killed, stopped = await workers.process(), await workers.process()
     async with continuous_writes(script := await workers.node(None)):
@@ -120,7 +118,6 @@ async def test_a_worker_writes_while_it_closes_after_the_holder(workers):
     assert await contents(await workers.node()) == {"saved": "at the end"}
 
 
-@pytest.mark.slow
 async def test_workers_with_a_directory_each_may_swap_their_names(workers):
     nodes = [await workers.node(name) for name in "abc"]
     async with continuous_writes(nodes[0]) as written:
@@ -160,7 +157,6 @@ async def test_a_deleted_state_directory_is_not_taken_over(workers, tmp_path, ca
 # -- several machines
 
 
-@pytest.mark.slow
 async def test_each_machine_keeps_one_replica_and_one_vote_across_holder_changes(workers):
     a1, a2, b1, b2, c1 = [await workers.on(machine, voters=VOTERS) for machine in "aabbc"]
     tokens = []
@@ -181,7 +177,6 @@ async def test_each_machine_keeps_one_replica_and_one_vote_across_holder_changes
             assert lock.token > tokens[1] > tokens[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_holder_gone_first", [False, True])
 async def test_the_last_worker_of_a_machine_hands_its_replicas_over(workers, has_holder_gone_first):
     *leaving, survivor = [await workers.on(machine) for machine in "aaab"]
@@ -191,7 +186,6 @@ async def test_the_last_worker_of_a_machine_hands_its_replicas_over(workers, has
         await asyncio.gather(*(node.aclose() for node in order))
 
 
-@pytest.mark.slow
 async def test_a_new_worker_on_the_machine_ends_the_replica_handover(workers, monkeypatch, caplog):
     old, other = await workers.on("a"), await workers.on("b")
     async with continuous_writes(other):

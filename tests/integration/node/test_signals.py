@@ -26,7 +26,6 @@ asyncio.run(main())
 AS_FIRST = "import os, signal; os.getpid = lambda: 1; signal.signal(signal.SIGTERM, signal.SIG_IGN)\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "code"), [("", -signal.SIGTERM), (AS_FIRST, 128 + signal.SIGTERM)], ids=["any", "1"]
 )

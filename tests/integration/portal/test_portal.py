@@ -277,3 +277,38 @@ async def test_with_tls_strangers_get_no_answer(store: LocalStore) -> None:
             assert await client.read() is None
         await client.aclose()
     assert await store.get("key") is None
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+async def test_the_requests_to_a_local_store_await_at_most_one_future_and_need_no_task(has_file, tmp_path) -> None:
+    async with LocalStore(tmp_path / "store" if has_file else None) as store:
+        loop = asyncio.get_running_loop()
+        for work in store.put("key", "value"), store.get("key"), store.item("key"), store.delete("key"):
+            done = loop.create_future()
+
+            def step(waited=None, work=work, done=done):
+                try:
+                    future = work.send(None)
+                    assert waited is None
+                    future.add_done_callback(step)
+                except StopIteration:
+                    done.set_result(None)
+                except Exception as error:
+                    done.set_exception(error)
+
+            loop.call_soon(step)
+            await done
+
+
+async def test_a_subclass_of_the_local_store_may_await_anything() -> None:
+    class Limited(LocalStore):
+        async def put(self, *args, **options):
+            async with asyncio.timeout(HUNG):
+                await asyncio.sleep(0)
+                return await super().put(*args, **options)
+
+    async with Limited() as store, Portal(store, "127.0.0.1:0") as portal:
+        client = await Client.of(portal)
+        answer = await client.ask(proto.PutRequest(id=1, key="key", value="value"))
+        await client.aclose()
+        assert (type(answer), await store.get("key")) == (proto.PutResponse, "value")

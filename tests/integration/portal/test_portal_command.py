@@ -75,7 +75,6 @@ async def test_a_standalone_portal_keeps_its_keys_in_a_file(start: Starter, tmp_
     assert (tmp_path / "portal.sqlite").exists()
 
 
-@pytest.mark.slow
 async def test_a_watch_goes_on_when_its_portal_is_killed(start: Starter) -> None:
     ring = ["--ring", "portals"]
     portals: dict[str, Serving] = {}

@@ -213,7 +213,6 @@ Fault = Callable[[Registries, str], Awaitable[None]]
 HERE: list[Fault] = [kill, kill_and_start, stop_and_go_on]
 
 
-@pytest.mark.slow
 async def test_registries_of_three_processes_are_correct_after_each_fault() -> None:
     async with Registries() as ring:
         await ring.start_all(NAMES)

@@ -118,7 +118,6 @@ async def the_old_cookie_opens_nothing(them: Cluster) -> None:
     assert sum(after.values()) - sum(before.values()) == refused + 3
 
 
-@pytest.mark.slow
 async def test_rotation_at_run_time_fails_no_call_and_loses_no_message() -> None:
     async with asyncio.timeout(200), cluster() as them:
         seen = [await them.some_load()]
@@ -239,7 +238,6 @@ async def test_withdrawing_a_cookie_reconnects_the_link_and_keeps_its_session() 
         assert (both.a.letters, both.b.letters) == ([], [])
 
 
-@pytest.mark.slow
 async def test_a_peer_that_does_not_know_our_cookie_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     """A rotation step is skipped, so the nodes share no cookie. Queued messages arrive once that is fixed."""
     caplog.set_level(logging.DEBUG)

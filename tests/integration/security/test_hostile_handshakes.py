@@ -69,7 +69,6 @@ def test_an_untampered_handshake_opens_the_link_and_agrees_on_keys() -> None:
     assert len(bits_of_the_handshake(said)) == 8 * (2 * 37 + 2 * 57 + 2 * 53)
 
 
-@pytest.mark.slow
 def test_any_flipped_bit_in_the_six_handshake_messages_is_rejected() -> None:
     said = meet(*pair(Random(1)))
     for step, bit in bits_of_the_handshake(said):

@@ -79,7 +79,6 @@ class Link:
         return end.delivered
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scale", SCALES)
 def test_a_corrupted_record_and_all_later_records_are_rejected(scale: int) -> None:
     done = dict.fromkeys(MUTATIONS, 0)
@@ -103,7 +102,6 @@ def test_a_corrupted_record_and_all_later_records_are_rejected(scale: int) -> No
     assert refused > 0.8 * sum(done.values())  # the others wait for the end of a record that is said to be longer
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scale", SCALES)
 async def test_a_running_node_rejects_corrupted_records(scale: int, tmp_path: Path) -> None:
     async with besieged(tmp_path) as siege:

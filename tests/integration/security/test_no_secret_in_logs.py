@@ -124,7 +124,6 @@ async def forge(siege: Siege) -> None:
 # -- real logs contain no secret
 
 
-@pytest.mark.slow
 async def test_a_node_logs_no_secret_during_attacks_failures_and_rotation(tmp_path: Path) -> None:
     """Covers its own links, its dials, refused connections, and asyncio's debug log."""
     async with besieged(tmp_path, tapped=True, debug=True) as siege:

@@ -43,6 +43,24 @@ async def test_a_client_with_an_address_is_checked_too(make_storage, tmp_path):
     assert not (tmp_path / "typo.db").exists()
 
 
+async def test_only_a_missing_file_in_the_variable_is_not_checked(make_storage, tmp_path, monkeypatch, caplog):
+    await make_storage("sqlite").start()
+    url = f"sqlite:///{tmp_path}/elsewhere.db"
+    (tmp_path / "settings.toml").write_text(f'database = "{url}"')
+    with monkeypatch.context() as patch:
+        patch.setenv("CLUSTERKIT_CONFIG", str(tmp_path / "settings.toml"))
+        with pytest.raises(WrongDatabase):
+            await connect("shop")
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", url)
+    for _ in range(2):
+        async with connect("shop", config=QUICK) as client:
+            assert await client.store("prices").get("pear") is None
+    with pytest.raises(WrongDatabase):
+        await connect("shop", database=url)
+    assert sum("elsewhere.db" in message for message in caplog.messages) == 1
+    assert not list(tmp_path.glob("elsewhere*"))
+
+
 async def test_members_without_a_database_are_refused(make_storage):
     await make_storage("memory").start()
     with pytest.raises(WrongDatabase, match="has no database"):

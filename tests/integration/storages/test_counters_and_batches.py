@@ -44,7 +44,6 @@ async def test_increments_are_exact_and_keep_the_first_ttl(storage):
     assert await a.get("once") == 12
 
 
-@pytest.mark.slow
 async def test_put_many_and_get_many_handle_large_batches_and_fences(storage):
     a, b, _ = (node.store("things") for node in await storage.start(3))
     values = {f"k{number}": number for number in range(600)} | {"none": None, "x": bytes(900_000), "y": bytes(900_000)}

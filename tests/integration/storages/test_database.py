@@ -22,7 +22,6 @@ async def until_true(check):
             await asyncio.sleep(0.02)
 
 
-@pytest.mark.slow
 async def test_many_workers_create_the_tables_together(database):
     nodes = [Node("shop", config=QUICK, database=database.url) for _ in range(8)]
     database.nodes += nodes
@@ -123,7 +122,7 @@ async def test_a_plan_is_not_committed_when_what_it_read_has_changed(database):
 
     async def commits(kind, meanwhile, **fields):
         operation = KeyOperation(kind, 0, "s\0key", b"\x01", request=opened.new_request(), **fields)
-        made = plan.Plan([operation], await opened._load(plan.keys_to_read([operation]), []))
+        made = plan.Plan([operation], await opened._batches.load(plan.keys_to_read([operation]), []))
         assert made.changes
         await meanwhile()
         return await opened._dialect.commit(made, Attempt(opened.new_request()))

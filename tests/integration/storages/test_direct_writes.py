@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
@@ -15,7 +16,7 @@ from clusterkit import Conflict, KeyPut, StoreError, Synced, UsageError
 from clusterkit.contrib.django import Cache
 from clusterkit.disk.writers import WriterLock
 from clusterkit.store.sql import sqlite
-from clusterkit.store.sql.direct import Mode
+from clusterkit.store.sql.direct import DirectWrites, Mode, Write
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
 from tests.integration.support.store_members import release_environment, unpack_release
@@ -218,6 +219,25 @@ def test_an_interrupt_reaches_the_caller_and_releases_every_lock(node, path, mon
     with closing(WriterLock(path)) as lock, lock.held(60):
         pass
     assert in_threads(lambda: node.store("s").increment("n")) == [1]
+
+
+def test_every_write_of_a_failed_commit_names_the_cause():
+    class FullDisk:
+        def commit_blocking(self, _keys, _plan, attempt, **_):
+            attempt.begin()
+            raise StoreError("the disk is full", executed="maybe")
+
+    writes = DirectWrites(FullDisk(), print)
+    writes._leader = threading.get_ident()  # so the other thread waits for this one's commit
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(writes.run, [Write(print, ["a"])], UNSYNCED)
+        while not writes._waiting:
+            wait([waiting], 0.01)
+        with pytest.raises(StoreError, match="full"):
+            writes._commit()
+        with pytest.raises(StoreError, match="the disk is full") as caught:
+            waiting.result(30)
+    assert caught.value.executed == "maybe"
 
 
 def test_a_running_event_loop_and_a_closed_node_are_still_refused(node):

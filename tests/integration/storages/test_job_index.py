@@ -8,8 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from clusterkit import connect, current_job, hooks, job
-from clusterkit.jobs import backlog
-from clusterkit.jobs.records import JobRecord
+from clusterkit.jobs.model import backlog
+from clusterkit.jobs.model.records import JobRecord
+from clusterkit.jobs.storage import index
+from clusterkit.runtime import wall_time
 from clusterkit.store.sql.postgres_tables import ddl
 from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import QUICK
@@ -96,6 +98,22 @@ async def test_counts_listings_and_bulk_changes_follow_every_write(database):
     assert (await node.jobs.purge(), await numbers(node.jobs)) == (451, {"report": (0, 2, 0, 0, 0)})
 
 
+async def test_a_dispatcher_reloads_when_the_update_of_another_member_has_made_a_job_ready(database, monkeypatch):
+    [node] = await database.start()
+    await node.jobs.submit("mail", delay=3_600)
+    dispatchers, others = index.DatabaseIndex(node.database), index.DatabaseIndex(node.database)
+    for member in (dispatchers, others):
+        assert await member.is_usable()
+        await member.complete()
+    dispatchers.needs_reload = False
+    await others.update()
+    assert (await dispatchers.update(takes_due=True), dispatchers.needs_reload) == ([], False)
+
+    monkeypatch.setattr(index, "wall_time", lambda: wall_time() + 7_200)
+    await others.update()  # the job's record does not change, so the log says nothing about it
+    assert (await dispatchers.update(takes_due=True), dispatchers.needs_reload) == ([], True)
+
+
 @pytest.mark.slow
 async def test_the_index_is_rebuilt_after_writes_that_it_has_missed(database):
     [node] = await database.start()
@@ -125,7 +143,6 @@ async def test_the_index_is_rebuilt_after_writes_that_it_has_missed(database):
     assert await node.jobs.handle("missed").result() == "found"
 
 
-@pytest.mark.slow
 async def test_a_role_that_may_not_create_the_index_keeps_it_in_memory(make_storage, postgres, caplog):
     storage = make_storage("postgresql")
     name = database_name(storage.url)

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from clusterkit import JobCancelled, LockTimeout, Synced, current_job, job
-from clusterkit.jobs.constants import STORE
-from clusterkit.jobs.records import WORKER, member_of
+from clusterkit.jobs.model.constants import STORE
+from clusterkit.jobs.model.records import WORKER, member_of
 from tests.support.nodes import QUICK, eventually
 
 SLEEPER = """
@@ -152,7 +152,6 @@ async def test_a_worker_keeps_its_job_schedule_and_locks_when_it_is_removed_and_
     assert (await handle.result(60), work.runs) == ("long", ["long"])
 
 
-@pytest.mark.slow
 async def test_the_job_of_a_killed_process_does_not_wait_for_its_lease(database):
     work = Work(cluster_concurrency=1)
     work.may_finish.set()

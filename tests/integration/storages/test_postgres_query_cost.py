@@ -1,15 +1,17 @@
 """The rows that PostgreSQL visits for a statement do not grow with the tables or with their trimmed history."""
 
+from math import inf
 from pathlib import Path
 
 import asyncpg
 import pytest
 
 from clusterkit import Config
-from clusterkit.keyed.cache_lease import _WRITERS
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.opening import open_database
-from clusterkit.store.sql.postgres_tables import COMMIT, translate
+from clusterkit.store.sql.polls import POLL
+from clusterkit.store.sql.postgres_functions import ADD, COMMIT, COMMIT_ASSUMED
+from clusterkit.store.sql.postgres_tables import translate
 from clusterkit.store.sql.url import parse_url
 from tests.support.postgres import database_name
 
@@ -27,12 +29,27 @@ def statements(newest):
     yield sql.LOAD, [b"key"], [b"request"]
     yield sql.PAGE, b"jobs", b"jobt"
     yield sql.CHANGES, newest - 1, b"o", b"p"
-    yield _WRITERS, newest - 1, b"o", b"p"
+    yield POLL, newest - 1, b"o", b"p", 1, [b"key"]
     yield sql.COUNT, b"jobs", b"jobt"
     yield sql.USED_REGISTERS, b"\0\0r", b"\0\0s", 10
     yield sql.EXPIRED_SINCE, 0.0
     yield (sql.HISTORY,)
     yield COMMIT, b"attempt", 1e12, [b"key"], [None], *[[]] * 7
+    yield (
+        COMMIT_ASSUMED,
+        b"attempt",
+        [b"key"],
+        [b"key"],
+        [b"version"],
+        [b"key"],
+        [b""],
+        [b"id"],
+        [inf],
+        [False],
+        [True],
+        [],
+    )
+    yield ADD, b"attempt", [b"text"], [b"key"], [b"request"], [None], [1], [1], [1]
 
 
 async def most_visited(database, newest):
@@ -62,6 +79,7 @@ async def test_work_stays_small_after_a_burst_and_during_a_long_transaction(post
     try:
         for table in ("entry", "change", "request"):
             await writer.execute(f"ALTER TABLE clusterkit_{table} SET (autovacuum_enabled = off)")
+        await writer.execute("INSERT INTO clusterkit_entry VALUES ('text', '', NULL, decode('a0', 'hex'))")
         await writer.execute(FILL.format(1, few) + "; ANALYZE")
         for _ in range(7):  # after five runs the server may settle on a plan
             await most_visited(database, few)

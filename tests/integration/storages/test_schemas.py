@@ -8,6 +8,7 @@ import pytest
 import trustme
 
 from clusterkit import ConfigError, Node, StoreError
+from clusterkit.store.detached import DetachedStores
 from tests.support.nodes import QUICK
 from tests.support.postgres import PASSWORD, database_name
 
@@ -62,6 +63,46 @@ async def test_a_ring_keeps_its_tables_when_a_schema_appears_before_them(server)
     await server.visit("shop")
     server.sql("CREATE SCHEMA AUTHORIZATION app")  # "$user" is first in the default search path
     assert (await server.visit("shop"), server.schemas()) == (2, ["public"])
+
+
+async def test_a_ring_does_not_switch_to_tables_that_appear_before_its_own(server):
+    await server.visit("shop")
+    server.sql("CREATE SCHEMA AUTHORIZATION app")
+    with pytest.raises(ConfigError, match="schema=app only after"):
+        await server.visit("blog")
+    assert await server.visit("blog", "&schema=app") == 1
+    with pytest.raises(ConfigError, match="'shop' has used.*schema=public"):
+        await server.visit("shop")
+    assert await server.visit("shop", "&schema=public") == 2
+    assert await server.visit("blog") == 2
+
+
+async def test_neither_does_a_node_that_joins_its_ring_later(server):
+    async def start(parameters=""):
+        async with Node("one@127.0.0.1:0", database=server.url + parameters, config=QUICK, cookie="c" * 32):
+            pass
+
+    await start()
+    server.sql("CREATE SCHEMA AUTHORIZATION app")
+    await start("&schema=app")
+    with pytest.raises(ConfigError, match="has used.*schema=public"):
+        await start()
+
+
+async def test_neither_does_a_running_node(server):
+    async with Node("shop", database=server.url, config=QUICK) as node:
+        store = node.store("s")
+        await store.put("owner", "shop")
+        server.sql("CREATE SCHEMA AUTHORIZATION app")
+        await server.visit("blog", "&schema=app")
+        assert await store.get("owner") == "shop"
+        server.sql(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+            " WHERE datname = current_database() AND pid <> pg_backend_pid()"
+        )
+        assert await store.get("owner") == "shop"
+        with pytest.raises(StoreError, match="other tables"):
+            await DetachedStores.open(node.kernel, node.store.backend)
 
 
 async def test_a_lock_shows_that_an_earlier_release_has_used_the_tables(server):

@@ -1,5 +1,6 @@
 """The secret next to a SQLite database, and the other files that its writers share."""
 
+import asyncio
 import os
 import stat
 import subprocess
@@ -11,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from clusterkit import Node
 from clusterkit.errors import StateError
 from clusterkit.store.sql.secret import read_secret
 from clusterkit.store.sql.url import SqliteUrl
+from tests.support.nodes import eventually
 
 FIRST, SECOND = b"a" * 64, b"b" * 64
 ROOT, WEB, CRON, READER, SHOP = 0, 61001, 61002, 61003, 61000
@@ -144,3 +147,29 @@ def test_a_group_that_only_reads_the_database_cannot_read_the_secret(url):
     assert can_read(WEB, [], secret_file(url))
     assert can_read(READER, [SHOP], url.path)
     assert not can_read(READER, [SHOP], secret_file(url))
+
+
+@pytest.mark.parametrize("content", [FIRST, b""])
+async def test_nodes_that_start_together_replace_an_exposed_secret_once(url, content, monkeypatch, caplog):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(url.path.parent / "local"))
+    secret_file(url).write_bytes(content)
+    secret_file(url).chmod(0o644)
+    nodes = await asyncio.gather(*(Node("shop", database=f"sqlite:///{url.path}").open() for _ in range(4)))
+    try:
+        await eventually(lambda: all(len(node.ring.alive) == 4 for node in nodes))
+        assert read_secret(url, None) not in (FIRST, None)
+        assert sum("has a new secret" in message for message in caplog.messages) == 1
+    finally:
+        await asyncio.gather(*(node.aclose() for node in nodes))
+
+
+async def test_an_exposed_secret_is_refused_while_a_member_uses_it(url, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(url.path.parent / "local"))
+    async with Node("shop", database=f"sqlite:///{url.path}"):
+        used = secret_file(url).read_bytes()
+        secret_file(url).chmod(0o644)
+        with pytest.raises(StateError, match="mode 644"):
+            await Node("shop", database=f"sqlite:///{url.path}").open()
+        assert secret_file(url).read_bytes() == used
+    async with Node("shop", database=f"sqlite:///{url.path}"):
+        assert secret_file(url).read_bytes() != used

@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import unpack
 from tests.support import forked
@@ -62,7 +60,6 @@ os._exit(0)
 """
 
 
-@pytest.mark.slow
 def test_a_killed_process_loses_no_acknowledged_write(tmp_path: Path) -> None:
     path = tmp_path / "store.sqlite"
     acknowledged: dict[str, int] = {}

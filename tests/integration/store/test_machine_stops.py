@@ -34,3 +34,23 @@ async def test_the_directory_does_not_pass_to_a_worker_that_begins_to_close_a_mo
         await asyncio.sleep(0.1)
         await asyncio.gather(closing, sibling.aclose())
         assert not member.machine.duties
+
+
+async def test_without_leave_on_close_a_reload_leaves_no_member_down(workers):
+    old = [await workers.on("a", leave_on_close=False) for _ in range(2)]
+    await old[0].store("carts").put("ada", 1)
+    new = await workers.on("a", leave_on_close=False)
+    await asyncio.gather(*(node.aclose() for node in old))
+    await eventually(lambda: len(new.ring) == 1)
+    assert await new.store("carts").get("ada") == 1
+
+
+@pytest.mark.slow
+async def test_without_leave_on_close_machines_whose_workers_stop_in_turn_keep_their_replicas(workers):
+    machines = {name: [await workers.on(name, leave_on_close=False) for _ in range(2)] for name in "abc"}
+    await machines["a"][0].store("carts").put("ada", 1)
+    await wait_until_replicated(machines["a"][0])
+    for nodes in machines.values():
+        await asyncio.gather(*(node.aclose() for node in nodes))
+    first, _ = [await workers.on(name) for name in "ab"]
+    assert await first.store("carts").get("ada") == 1

@@ -35,7 +35,6 @@ async def read(changes: RingWatch, last: StoreEvent) -> list[StoreEvent]:
     return events
 
 
-@pytest.mark.slow
 async def test_items_come_in_order_from_all_partitions(
     start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,6 @@ def restore(snapshot, directory):
     shutil.copytree(snapshot, directory)
 
 
-@pytest.mark.slow
 async def test_cloned_machines_become_separate_replicas_and_their_workers_stay_one(workers, tmp_path):
     first = await workers.on("a")
     await first.store("carts").put("ada", 1)

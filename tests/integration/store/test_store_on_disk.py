@@ -84,7 +84,6 @@ async def read(node: Node) -> list[Any]:
     return await asyncio.gather(*(node.store("carts").get(key) for key in KEYS))
 
 
-@pytest.mark.slow
 async def test_all_members_stop_and_start_again_with_all_values(start: Start) -> None:
     nodes = await three(start)
     await fill(nodes[0], 1)
@@ -105,7 +104,6 @@ async def test_all_members_stop_and_start_again_with_all_values(start: Start) ->
     assert 3500 < item.ttl <= 3600
 
 
-@pytest.mark.slow
 async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,7 +142,6 @@ def tips(*nodes: Node) -> dict[int, Any]:
     return {part: led.replica.last for node in nodes for part, led in member(node).leaders.items()}
 
 
-@pytest.mark.slow
 async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start: Start, tmp_path: Path) -> None:
     nodes = await three(start)
     await fill(nodes[0], 1)
@@ -227,7 +224,6 @@ def keys_in(directory: Path) -> int:
         file.close()
 
 
-@pytest.mark.slow
 async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(start: Start, tmp_path: Path) -> None:
     a, b, c = await three(start)
     await fill(a, 1)
@@ -246,7 +242,6 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
     assert keys_in(tmp_path / "c") == 0
 
 
-@pytest.mark.slow
 async def test_leaving_in_turn_shrinks_the_replica_sets_to_the_last_member(start: Start) -> None:
     a, b, c = await three(start)
     await fill(a, 1)

@@ -251,7 +251,6 @@ async def test_old_directories_that_are_opened_alone_first_form_one_store(tmp_pa
         await members.check_all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("storeless", "others"), [("pq", "x"), long("p", "xyz"), long("pqr", "xy")])
 async def test_members_without_stores_do_not_hinder_the_others(tmp_path, storeless, others):
     release = unpack_release("02fea87", tmp_path / "release")

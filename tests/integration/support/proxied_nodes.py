@@ -156,6 +156,7 @@ async def pair(
         await a.node.ring.join("test")
         await b.node.ring.join("test", [a.node.id.address])
         await eventually(lambda: "b" in a.node.ring and a.link("b").open and b.link("a").open)
+        await eventually(lambda: not len(a.link("b").session) + len(b.link("a").session))  # those of the join
         both = Pair(a, b)
         if send_buffer is not None:
             both.shrink(send_buffer)

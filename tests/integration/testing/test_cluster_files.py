@@ -37,7 +37,6 @@ async def test_each_local_cluster_remembers_its_own_jobs(config):
         assert not await (await one.restart("a")).once("job", job)
 
 
-@pytest.mark.slow
 async def test_a_process_cluster_shares_its_locks_only_with_its_observer():
     for _ in range(2):
         async with ProcessCluster(1, app=APP) as cluster, cluster.observer() as node:

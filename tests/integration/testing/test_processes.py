@@ -137,7 +137,6 @@ async def test_start_raises_outside_the_block_or_for_a_running_name() -> None:
             await processes.start("a", FLOOD, 0)
 
 
-@pytest.mark.slow
 def test_a_child_ends_when_its_parent_is_gone() -> None:
     command = [sys.executable, "-m", "clusterkit.testing.child", FLOOD, "0"]
     done = subprocess.run(command, input=b"", timeout=20, check=False, env={**os.environ})

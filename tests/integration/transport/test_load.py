@@ -42,7 +42,6 @@ class Worker:
         self.stdin.write(text.encode() + b"\n")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [2.0, pytest.param(10.0, marks=pytest.mark.long)])
 async def test_three_processes_under_load_run_each_call_exactly_once(seconds: float) -> None:
     workers: list[Worker] = []

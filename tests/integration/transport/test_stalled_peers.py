@@ -152,7 +152,6 @@ async def test_a_peer_paused_for_30_seconds_at_most_doubles_latency_to_other_pee
     assert during <= 2 * before
 
 
-@pytest.mark.slow
 async def test_a_reader_that_stalls_is_cut_and_loses_nothing(start_node: NodeFactory) -> None:
     patient = replace(QUICK, write_stall=0.4, ping_after=30.0, cut_after=60.0, handshake_timeout=0.5, proof_timeout=0.5)
     async with asyncio.timeout(60), pair(patient, send_buffer=64 << 10) as both:

@@ -45,7 +45,6 @@ async def test_a_stream_has_subscribed_when_it_sends_its_first_line(start_node) 
         assert "hello" in await anext(stream)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(3 * TIMEOUT)
 async def test_applications_of_all_frameworks_share_a_topic_and_stop_with_browsers_connected() -> None:
     async with AsyncExitStack() as stack, asyncio.timeout(2 * TIMEOUT):

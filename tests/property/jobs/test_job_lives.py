@@ -6,10 +6,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from clusterkit.errors import ValueUnreadable
-from clusterkit.jobs import transitions
-from clusterkit.jobs.cron import following, latest
-from clusterkit.jobs.family import Step
-from clusterkit.jobs.records import (
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.cron import following, latest
+from clusterkit.jobs.model.records import (
     CANCELLED,
     DONE,
     FAILED,
@@ -22,6 +21,7 @@ from clusterkit.jobs.records import (
     job_key,
     load,
 )
+from clusterkit.jobs.storage.family import Step
 from clusterkit.keyed.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 from clusterkit.store.limits import pack, unpack
 from clusterkit.wire.payload import encode

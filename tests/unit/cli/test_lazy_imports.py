@@ -26,12 +26,12 @@ for line in json.loads(sys.argv[1]):
 print(json.dumps(sorted(sys.modules)))
 """
 OF_THE_ROOT = {
-    *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors", "moved"),
-    *("core.units", "exports"),
+    *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors"),
+    *("core.contexts", "core.units", "importing", "importing.exports", "importing.moved"),
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
 LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "core.toml_text"}
-SECRETS = {"core.foreign_errors", "core.identity", "wire", "wire.cookies", "wire.proof"}
+SECRETS = {"core.foreign_errors", "core.identity", "core.redaction", "wire", "wire.cookies", "wire.proof"}
 
 
 def loaded(folder: Path, *lines: list[str]) -> set[str]:
@@ -85,7 +85,8 @@ def test_local_commands_import_no_event_loop(tmp_path: Path, line: list[str]) ->
 def test_keygen_imports_asyncio_but_no_node(tmp_path: Path) -> None:
     found = loaded(tmp_path, ["keygen"])
     assert own(found) == OF_THE_ROOT | LOCAL | SECRETS | {
-        *("cli.ask.cookie", "forks", "runtime", "signals", "transport", "transport.secret_files"),
+        *("cli.ask.cookie", "runtime", "transport", "transport.secret_files"),
+        *("system", "system.forks", "system.signals"),
     }
     assert found & HEAVY <= {"asyncio", "ssl"}
 

@@ -10,6 +10,7 @@ from clusterkit.core.foreign_errors import (
     UnprintableError,
     add_note,
     args_of,
+    cause_of,
     dict_of,
     is_own_name,
     module_of,
@@ -57,7 +58,7 @@ def test_an_exception_that_refuses_everything_takes_attributes_notes_and_a_cause
     assert args_of(error) == ("b",)
     assert notes_of(error) == ["one", "two"]
     assert (module_of(error), name_of(error)) == (__name__, "HostileError")
-    assert BaseException.__dict__["__cause__"].__get__(error) is cause
+    assert BaseException.__dict__["__cause__"].__get__(error) is cause_of(error) is cause
 
 
 def test_unprintable_exception_is_replaced_by_a_printable_stand_in() -> None:

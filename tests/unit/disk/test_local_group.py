@@ -2,9 +2,11 @@
 
 import errno
 import os
+import shutil
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -82,10 +84,32 @@ def test_forked_child_does_not_keep_the_slot(environ: dict[str, str]) -> None:
     os.waitpid(child, 0)
 
 
-def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path, environ: dict[str, str]) -> None:
-    (tmp_path / "local").mkdir(mode=0o755)
-    (tmp_path / "local").chmod(0o755)
-    with pytest.raises(StateError, match="mode 0700"):
+@pytest.mark.parametrize("mode", [0o755, 0o777, 0o2770])
+def test_a_folder_that_others_may_enter_gets_a_private_one_inside(tmp_path, environ, mode):
+    (mounted := tmp_path / "local").mkdir()
+    mounted.chmod(mode)
+    with closing(LocalGroup.open("chat", COOKIE, environ)) as first:
+        first.announce("chat-1@127.0.0.1:1")
+        assert [path.stat().st_mode & 0o777 for path in mounted.iterdir()] == [0o700]
+        assert running_nodes("chat", environ) == (["chat-1@127.0.0.1:1"], COOKIE.encode())
+        mounted.chmod(0o700)
+        with closing(LocalGroup.open("chat", "another", environ)) as second:
+            assert (second.number, second.cookie) == (2, first.cookie)
+        assert running_groups(environ) == ["chat"]
+
+
+def test_a_folder_that_was_opened_to_others_while_its_group_runs_is_refused(tmp_path, environ):
+    with closing(LocalGroup.open("chat", COOKIE, environ)):
+        (tmp_path / "local").chmod(0o755)
+        with pytest.raises(StateError, match="mode 0700"):
+            LocalGroup.open("chat", COOKIE, environ)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to act as other users")
+def test_a_cookie_of_another_user_is_refused(tmp_path, environ):
+    LocalGroup.open("chat", COOKIE, environ).close()
+    os.chown(tmp_path / "local/chat/cookie", 61001, 61001)
+    with pytest.raises(StateError, match="another user"):
         LocalGroup.open("chat", COOKIE, environ)
 
 
@@ -135,13 +159,14 @@ def test_listing_groups_takes_no_slot_and_creates_no_folder(tmp_path: Path, envi
 
 
 def test_listing_refuses_an_insecure_or_invalid_folder(tmp_path: Path, environ: dict[str, str]) -> None:
-    (tmp_path / "local").mkdir()
-    (tmp_path / "local").chmod(0o755)
+    (tmp_path / "local").mkdir(mode=0o700)
+    (tmp_path / "local/chat").mkdir()
+    (tmp_path / "local/chat").chmod(0o755)
     with pytest.raises(StateError, match="mode 0700"):
         running_nodes("chat", environ)
     with pytest.raises(ConfigError, match="group"):
         running_nodes("../x", environ)
-    (tmp_path / "local").rmdir()
+    shutil.rmtree(tmp_path / "local")
     (tmp_path / "local").touch()
     with pytest.raises(StateError, match="must be a folder"):
         running_nodes("chat", environ)

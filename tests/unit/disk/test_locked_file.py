@@ -3,7 +3,7 @@
 import os
 
 from clusterkit.disk.local_group import LockedFile
-from clusterkit.forks import keep_from_children
+from clusterkit.system.forks import keep_from_children
 
 
 def test_forked_child_keeps_a_file_that_reuses_a_closed_locks_descriptor(tmp_path):

@@ -145,3 +145,20 @@ def test_a_member_that_has_announced_stalls_is_suspected_for_longer() -> None:
     assert [watcher.ring.claim(name).rank for name in metas] == [Rank.SUSPECT, Rank.DOWN, Rank.DOWN]
     watcher.pass_time(12.0)
     assert watcher.ring.claim("patient").rank is Rank.DOWN
+
+
+def test_only_a_small_ring_probes_on_the_beat():
+    def delay_in(members: int) -> float:
+        ring = RingState(Actor("a", 10))
+        sync = AntiEntropy(ring, {}, lambda: 0.0, print)
+        detection = Detection(ring, sync, Broadcast("a", 10), Random(1), TIMERS, print, print)
+        detection.on_beat = lambda _: 0.125
+        for number in range(members):
+            ring.insert(f"m{number}", "10.0.0.1", 7022, 0.0)
+        detection.liveness.step(liveness.Watch("m0"), 0.0)
+        time = detection.liveness.next_deadline
+        detection.liveness.step(liveness.Tick(), time)
+        return detection.liveness._next_probe - time
+
+    assert round(delay_in(16), 3) == 0.125
+    assert delay_in(17) > TIMERS.probe_interval - 1

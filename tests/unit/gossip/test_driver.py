@@ -175,9 +175,11 @@ async def test_closed_driver_ignores_events() -> None:
     async with Floors() as floors:
         kernel = await floors.kernel("a")
         async with driving(kernel) as driver:
+            driver.step(Insert(NodeId("before", "10.0.0.8", PORT)))
             await driver.aclose(save=False)
             driver.step(Insert(NodeId("x", "10.0.0.9", PORT)))
-            assert "x" not in driver.membership.members
+            assert set(driver.membership.members) == {"a", "before"}
+            assert kernel.links.get("x") is None
 
 
 async def test_permanent_refusal_by_a_peer_is_logged(caplog: pytest.LogCaptureFixture) -> None:

@@ -13,9 +13,13 @@ from clusterkit.gossip.formation import (
     missing_machines,
     missing_seeds,
     missing_workers,
+    overridden_seeds,
+    rejecting_seeds,
+    shared_address,
+    stopped_seeds,
 )
 
-STATES = {"m": SeedState.MEMBER, "r": SeedState.REFUSES, "?": SeedState.UNKNOWN}
+STATES = {"m": SeedState.MEMBER, "r": SeedState.REFUSES, "?": SeedState.UNKNOWN, "x": SeedState.REJECTS}
 
 
 def seeds(states):
@@ -58,7 +62,38 @@ def test_only_named_nodes_on_loopback_imitate_machines():
     assert count_machines(local, is_group=True) == count_machines(remote, is_group=False) == 1
 
 
-def test_expected_machines_ignore_the_seeds():
+@pytest.mark.parametrize("states", ["mmm", "mmmrrr", "mmm??", "mmmmr??"])
+def test_expected_machines_are_enough_with_a_majority_or_without_silence(states):
+    assert missing_machines(3, 3, seeds(states)) == missing_machines(3, 3, None) == ""
+
+
+@pytest.mark.parametrize("states", ["mmm???", "mmmrr?", "???"])
+def test_silent_seeds_block_the_expected_machines(states):
+    assert "clusterkit store create" in missing_machines(3, 3, seeds(states))
+
+
+@given(st.lists(st.booleans(), min_size=1, max_size=9), st.integers(2, 5))
+def test_two_sides_of_a_split_never_both_have_their_expected_machines(sides, expected):
+    views = ["".join("m" if side is own else "?" for side in sides) for own in (True, False)]
+    assert any(missing_machines(view.count("m"), expected, seeds(view)) for view in views)
+
+
+def test_a_seed_that_refuses_the_cookie_is_named():
+    assert "(seed4)" in rejecting_seeds(seeds("mmmmx?"))
+    assert rejecting_seeds(seeds("mr?")) == rejecting_seeds(None) == ""
+
+
+def test_only_missing_evidence_is_overridden():
+    assert "seed1: why" in overridden_seeds(seeds("m?"))
+    assert overridden_seeds(seeds("mm?")) == overridden_seeds(seeds("mrr")) == overridden_seeds(None) == ""
+
+
+def test_stopped_seeds_are_a_doubt_unless_a_majority_has_met():
+    assert "seed3: why" in stopped_seeds(seeds("mmmrrr"))
+    assert stopped_seeds(seeds("mmmrr")) == stopped_seeds(seeds("")) == stopped_seeds(None) == ""
+
+
+def test_one_expected_machine_ignores_silent_seeds():
     assert "2 of the 3" in missing_machines(2, 3, seeds("mmr"))
     assert missing_machines(1, 1, seeds("???")) == ""
 
@@ -76,3 +111,11 @@ def test_unmet_workers_are_named_up_to_a_limit():
     assert missing_workers([]) == ""
     reason = missing_workers([f"shop-{number}" for number in range(1, 8)])
     assert "shop-5; and 2 more" in reason
+
+
+def test_members_that_announce_one_address_are_named_unless_they_are_runs_of_one_node():
+    members = [NodeId("a", "172.17.0.2", 7022, 1), NodeId("a", "172.17.0.2", 7022, 2), NodeId("b", "172.17.0.2", 7023)]
+    assert shared_address(members) == ""
+    problem = shared_address([*members, NodeId("c", "172.17.0.2", 7022)])
+    assert "a and c at 172.17.0.2:7022" in problem
+    assert "CLUSTERKIT_ADVERTISE" in problem

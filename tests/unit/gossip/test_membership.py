@@ -496,17 +496,19 @@ def test_member_reachable_only_through_helpers_stays_alive() -> None:
     assert mesh.views() == {name: all_alive("a", "b", "c") for name in "abc"}
 
 
-def test_reconnected_member_comes_up_and_other_down_members_are_dialled_at_once() -> None:
+def test_reconnected_member_refutes_and_other_down_members_are_dialled_at_once() -> None:
     mesh = Mesh("a", "b", "c")
     for name in "bc":
         mesh.unlink("a", name)
     mesh.wait(10)
     assert mesh.views(["a"]) == {"a": {"a": State.ALIVE, "b": State.DOWN, "c": State.DOWN}}
+    verdict = mesh["a"].ring.claim("b")
     mesh.forget()
     mesh.link("a", "b")
     mesh.run()
     assert mesh.of("a", DialNow) == [DialNow("c")]
     mesh.wait(1)
+    assert mesh["a"].ring.claim("b") == mesh["b"].ring.claim("b") == Claim(10, verdict.inc + 1, Rank.ALIVE, True)
     assert mesh.told("a")[:1] == ["Up b"]
     assert mesh.of("a", SetVerdict)[0] == SetVerdict("b", None)
     mesh.link("a", "c")
@@ -691,11 +693,14 @@ def test_members_that_remove_each_other_both_stop() -> None:
     assert mesh["a"].stopped is mesh["b"].stopped is Verdict.REMOVED
 
 
-def test_closed_message_from_a_member_this_node_removed_stops_this_node() -> None:
+def test_members_that_learn_from_closed_messages_that_they_removed_each_other_both_stop() -> None:
     mesh = Mesh("a", "b")
     mesh.step("a", Remove("b"))
+    mesh.step("b", Remove("a"))
+    assert (mesh["a"].stopped, mesh["b"].stopped) == (None, None)
     mesh.hear("a", B, Closed(10, 10))
-    assert mesh["a"].stopped is Verdict.REMOVED
+    mesh.hear("b", A, Closed(10, 10))
+    assert (mesh["a"].stopped, mesh["b"].stopped) == (Verdict.REMOVED, Verdict.REMOVED)
 
 
 # -- leaving
@@ -790,7 +795,9 @@ def test_goodbye_from_an_earlier_boot_or_a_non_member_is_ignored() -> None:
 def test_duplicate_goodbye_is_ignored() -> None:
     mesh = Mesh("a", "b")
     mesh.unlink("a", "b")
+    mesh.forget()
     mesh.step("a", GoodbyeReceived("b", 10, False))
+    assert mesh.told("a") == ["Down b"]
     mesh.forget()
     assert mesh.step("a", GoodbyeReceived("b", 10, False)) == []
     assert mesh.told("a") == []
@@ -802,11 +809,12 @@ def test_lost_link_to_a_non_member_has_no_effect() -> None:
     assert mesh.step("a", LinkLost("x")) == []
 
 
-def test_goodbye_received_while_leaving_does_not_stop_the_node() -> None:
+def test_goodbye_received_while_leaving_changes_nothing() -> None:
     mesh = Mesh("a", "b")
     mesh.step("a", Leave())
+    before = mesh["a"].ring.full()
     mesh.step("a", GoodbyeReceived("b", 10, True))
-    assert mesh["a"].stopped is None
+    assert (mesh["a"].stopped, mesh["a"].ring.full()) == (None, before)
 
 
 # -- forged state
@@ -883,3 +891,11 @@ def test_new_members_wait_for_their_turn_to_be_dialled_until_this_node_leaves() 
     assert [name for name in names if mesh["a"].is_waiting(name)] == names[4:]
     mesh.step("a", Leave())
     assert not any(map(mesh["a"].is_waiting, names))
+
+
+def test_the_times_between_probes_can_be_shortened() -> None:
+    mesh, asked = Mesh("a", "b"), list[float]()
+    mesh["a"].probe_on_beat(lambda interval: asked.append(interval) or interval / 2)
+    mesh.now += 0.5
+    mesh.step("a", Tick())
+    assert asked[0] >= 0.5

@@ -68,12 +68,13 @@ async def test_unreachable_seed_or_seed_without_a_ring_is_retried_indefinitely()
         await eventually(lambda: dialer._kernel.links.get("nobody") is not None, timeout=20)
 
 
-async def test_seed_in_another_ring_is_dropped() -> None:
+@pytest.mark.parametrize(("ring", "name", "refusal"), [("other", "b", WrongRing), ("test", "c", WrongNode)])
+async def test_seed_that_refuses_permanently_is_dropped(ring: str, name: str, refusal: type[Exception]) -> None:
     async with Floors() as floors, seeking(floors) as me:
-        await floors.node("b", ring="other")
-        dialer = me.add([floors.address("b")])
+        await floors.node("b", ring=ring)
+        dialer = me.add([f"{name}@{floors.address('b').rpartition('@')[2]}"])
         await eventually(lambda: not dialer.searching)
-        assert isinstance(dialer.refusal, WrongRing)
+        assert isinstance(dialer.refusal, refusal)
         assert dialer.fatal is None
 
 

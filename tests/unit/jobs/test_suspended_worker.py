@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from clusterkit.errors import NoQuorum
-from clusterkit.jobs.lease import WorkerLease
+from clusterkit.jobs.working.lease import WorkerLease
 
 HOUR = 3_600.0
 

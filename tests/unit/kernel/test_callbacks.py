@@ -119,7 +119,10 @@ async def test_close_cancels_running_callbacks_and_drops_later_events() -> None:
 
     async def hang(event: str) -> None:
         seen.append(event)
-        await asyncio.Event().wait()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            seen.append("cancelled")
 
     callback = Callback(owner, hang, unexpected)
     callback("one")
@@ -127,7 +130,7 @@ async def test_close_cancels_running_callbacks_and_drops_later_events() -> None:
     await owner.aclose(soon(0.01))
     callback("three")
     await asyncio.sleep(0)
-    assert seen == ["one"]
+    assert seen == ["one", "cancelled"]
 
 
 @pytest.mark.simulation

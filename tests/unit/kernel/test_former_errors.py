@@ -3,8 +3,8 @@
 import pytest
 
 from clusterkit import errors
+from clusterkit.importing.moved import FORMER_ERRORS
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
-from clusterkit.moved import FORMER_ERRORS
 
 
 @pytest.mark.parametrize(("name", "former_name"), FORMER_ERRORS.items())

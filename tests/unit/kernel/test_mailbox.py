@@ -596,7 +596,7 @@ async def test_remove_on_a_closed_mailbox_returns_false() -> None:
 async def test_number_of_room_callbacks_is_bounded() -> None:
     box = Box(1, overflow="block")
     box.put("a")
-    assert not box.inbox.has_room
     for _ in range(4_096):
+        assert not box.inbox.has_room
         box.inbox.when_room(lambda: None)
     assert box.inbox.has_room, "who asks now is answered at once, and refused what is too much"

@@ -96,11 +96,11 @@ async def test_refusal_by_one_server_is_not_raised_for_another() -> None:
         assert await flood(pair, "full", 1) == 1
 
 
-async def test_table_of_full_servers_is_bounded() -> None:
+async def test_table_of_full_servers_forgets_the_oldest_at_its_limit() -> None:
     async with linked() as pair:
         for number in range(1_100):
             pair.a.pushback.note_refused(pair.link, number, "mailbox_full", 1)
-        assert len(pair.a.pushback.refused[pair.link]) == 1_024
+        assert list(pair.a.pushback.refused[pair.link]) == list(range(1_100 - 1_024, 1_100))
         assert pair.a.counters["refused_there"] == 1_100
 
 
@@ -109,6 +109,7 @@ async def test_session_end_clears_the_recorded_refusals() -> None:
         open_inbox(pair.b, "srv", limit=1)
         await flood(pair, "srv", 3)
         await asyncio.sleep(SOON)
+        assert pair.a.pushback.refused
         pair.link.end_session("a test")
         assert await flood(pair, "srv", 1) == 0
         assert not pair.a.pushback.refused

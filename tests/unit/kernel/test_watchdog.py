@@ -26,6 +26,8 @@ from tests.conftest import eventually
 
 LIMIT = 0.1
 BLOCK = 0.3  # seconds that a handler holds the loop; a tick comes up to LIMIT / 4 after it began
+NODE = "watched"  # no other test has a node of this name
+THREAD = f"clusterkit/{NODE}/watchdog"
 ACTOR = "node/a/accounts"  # what the task of the actor is called here
 
 
@@ -47,7 +49,7 @@ class Watched:
         self.threads: list[int] = []
         telemetry = Telemetry()
         telemetry.attach(LOOP_LAG, lambda event, took, meta: self._told(took["seconds"], dict(meta)))
-        self.dog = Watchdog(limit, "a", telemetry, find)
+        self.dog = Watchdog(limit, NODE, telemetry, find)
         self.dog.start()
 
     def _told(self, seconds: float, meta: dict[str, Any]) -> None:
@@ -103,7 +105,8 @@ def blocks() -> None:
 
 
 def watchdogs() -> list[str]:
-    return [thread.name for thread in threading.enumerate() if thread.name.endswith("watchdog")]
+    """Return the threads of this file's watchdogs. Other tests of the process may have nodes on a background loop."""
+    return [thread.name for thread in threading.enumerate() if thread.name == THREAD]
 
 
 async def test_the_handler_that_blocks_is_logged_at_once_with_its_stack(caplog: pytest.LogCaptureFixture) -> None:
@@ -118,7 +121,7 @@ async def test_the_handler_that_blocks_is_logged_at_once_with_its_stack(caplog: 
 
     with watched() as it:
         await it.blames(work)
-    assert re.search(r"node a blocked for \d\d?\.\d\d s", while_blocked[-1])
+    assert re.search(r"node watched blocked for \d\d?\.\d\d s", while_blocked[-1])
     assert "in accounts.withdraw" in while_blocked[-1]
     assert "time.sleep(BLOCK)" in while_blocked[-1]
     assert "Handle._run" not in while_blocked[-1]
@@ -234,7 +237,7 @@ async def test_stall_unseen_by_the_thread_is_classified_by_processor_time(
         [(seconds, meta)] = it.lags
     assert (round(seconds), meta["cause"], meta["handler"], meta["stack"]) == (1, cause, None, "")
     assert it.dog.stalls == (cause == "gil")  # a process that was stopped has no blocked loop
-    assert ("process of node a paused for 1.0" in caplog.text) is (cause == "stopped")
+    assert ("process of node watched paused for 1.0" in caplog.text) is (cause == "stopped")
 
 
 async def test_stall_that_ends_during_inspection_is_reported_without_a_handler() -> None:
@@ -345,11 +348,12 @@ async def test_nodes_on_one_loop_share_a_thread_and_a_warning_but_each_gets_the_
         assert watchdogs() == []
 
 
-async def test_close_stops_the_watchdog_thread() -> None:
+async def test_close_stops_the_thread_and_the_timer() -> None:
     with watched() as it:
-        assert watchdogs() == ["clusterkit/a/watchdog"]
+        assert watchdogs() == [THREAD]
+        assert (timer := it.dog._timer) is not None
     it.dog.close()
-    assert watchdogs() == []
+    assert (watchdogs(), timer.cancelled()) == ([], True)
 
 
 def test_time_between_two_runs_of_a_loop_is_not_a_stall(caplog: pytest.LogCaptureFixture) -> None:

@@ -38,9 +38,20 @@ class Release:
         if stored is not None:
             snapshot = unpack_snapshot(stored)
             self.unknown = self.schema.restore(self.actor, snapshot.fields, snapshot.types)
-            self.types = self.unknown.types | self.types
+            self.types = self.schema._restorer.types_to_save(self.unknown)
             self.save()
 
     def save(self, **values: Any) -> bytes:
         vars(self.actor).update(values)
         return pack_snapshot(ActorSnapshot(1, self.schema.pack(self.actor, self.unknown), self.types, {}))
+
+
+def set_in_init(make: Any) -> dict[str, Any]:
+    return {"__init__": lambda self: setattr(self, "thing", make())}
+
+
+def warnings_for(value: Any, hint: Any = Any) -> list[str]:
+    release = Release(None, {"thing": None}, thing=hint)
+    for _ in range(2):
+        release.save(thing=value)
+    return release.schema.take_warnings()

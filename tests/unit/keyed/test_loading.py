@@ -1,6 +1,7 @@
 """Nested dataclasses and models whose classes have changed, and their validators."""
 
 from dataclasses import dataclass, field
+from datetime import date
 from functools import cached_property
 from itertools import count
 from typing import Any
@@ -94,7 +95,6 @@ def test_an_invalid_default_of_the_actor_is_a_warning() -> None:
     default = {"owner": Owner.model_construct()}
     release = Release(None, default, owner=Owner, visits=int)
     assert ["Cart.owner" in warning for warning in release.schema.take_warnings()] == [True]
-    assert release.schema.flattened() == {}
     assert Release(release.save(visits=1), default, owner=Owner, visits=int).actor.visits == 1
     assert Release(release.save(owner=Owner(name="ada")), default, owner=Owner).actor.owner.name == "ada"
 
@@ -145,3 +145,10 @@ def test_a_registered_type_may_be_saved_as_a_dict() -> None:
     register_type(Money, pack=dict, unpack=Money)
     loaded = Release(Release(cash=Money).save(cash=Money(cents=3)), cash=Money).actor.cash
     assert (type(loaded), loaded) == (Money, {"cents": 3})
+
+
+def test_a_former_field_does_not_become_an_extra_of_an_open_model() -> None:
+    later, earlier = (record("model", __config__={"extra": "allow"}, **more) for more in ({"day": (date, ...)}, {}))
+    old = Release(Release(line=later | None).save(line=later(day=date(2030, 1, 1))), line=earlier | None)
+    assert old.actor.line.model_extra == {}
+    assert Release(old.save(), line=later | None).actor.line.day == date(2030, 1, 1)

@@ -88,3 +88,29 @@ class Tree(TypedDict):
 def test_a_dict_is_not_guessed_to_be_one_of_two_classes() -> None:
     with pytest.raises(ValueError, match="after migrate"):
         migrated({"price": "2"}, Leaf | Branch)
+
+
+def test_migrate_is_not_called_for_a_state_that_fits() -> None:
+    assert Release(Release(count=int).save(count=3), {"migrate": lambda *_: {}}, count=int).actor.count == 3
+
+
+def test_a_plain_value_that_migrate_returns_untouched_must_fit_as_it_is() -> None:
+    keep = {"migrate": lambda _, old: old}
+    assert Release(Release(price=Decimal).save(price=Decimal(2)), keep, price=str).actor.price == "2"
+    with pytest.raises(ValueError, match="after migrate, price"):
+        Release(Release(price=str).save(price="2"), keep, price=Decimal)
+
+
+def test_migrate_may_not_replace_an_outdated_value_by_a_none_that_does_not_fit() -> None:
+    with pytest.raises(ValueError, match="after migrate, count"):
+        Release(Release(count=str).save(count="3"), {"migrate": lambda *_: {"count": None}}, count=int)
+
+
+def test_a_typed_dict_that_migrate_leaves_incomplete_is_reported() -> None:
+    class Address(TypedDict):
+        town: str
+        street: str
+
+    migration = {"migrate": lambda _, old: {"home": {"town": old["home"]}}}
+    [warning] = Release(Release(home=str).save(home="Ulm"), migration, home=Address).schema.take_warnings()
+    assert "lacks the key 'street'" in warning

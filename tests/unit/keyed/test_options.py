@@ -15,6 +15,10 @@ INVALID: dict[str, list[Any]] = {
     "max_memory": ["1GB"],
     "alarm_attempts": [0, 2.5],
     "alarm_backoff": [0, "1s"],
+    "max_overdue": [0, 1.5],
+    "init_timeout": [0, "1s"],
+    "terminate_timeout": [-1],
+    "move_timeout": [-1, None],
     "factory": [object()],
 }
 

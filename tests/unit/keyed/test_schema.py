@@ -113,19 +113,21 @@ def test_attribute_that_is_not_a_field_is_reported_once() -> None:
 
 
 @pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK, (0, 0)])
-def test_default_that_would_lose_its_type_causes_a_warning(value: Any) -> None:
-    attributes: dict[str, Any] = {"__init__": lambda self: setattr(self, "thing", value)}
-    assert schema_of(attributes).flattened() == {"thing": type(value)}
-    assert schema_of(attributes, thing=type(value)).flattened() == {}
-    (schema := schema_of(attributes)).pack_defaults()
-    assert len(schema.take_warnings()) == 1
+def test_default_without_an_annotation_keeps_its_type(value: Any) -> None:
+    schema = schema_of({"__init__": lambda self: setattr(self, "thing", value)})
+    schema.pack_defaults()
+    loaded = restored(schema, schema_of({"__init__": lambda self: setattr(self, "thing", None)}))[0].thing
+    assert (repr(loaded), schema.take_warnings()) == (repr(value), [])
 
 
 def test_assigned_value_that_would_lose_its_type_causes_one_warning() -> None:
+    class Visits(Counter):
+        pass
+
     schema = schema_of(visits=dict[str, int])
     cart = schema.new()
     for letters in ("a", "ab"):
-        cart.visits = Counter(letters)
+        cart.visits = Visits(letters)
         schema.pack(cart, {})
     assert ["Cart.visits" in warning for warning in schema.take_warnings()] == [True]
 

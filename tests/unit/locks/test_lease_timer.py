@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from clusterkit.jobs.lease import WorkerLease
+from clusterkit.jobs.working.lease import WorkerLease
 from clusterkit.locks.lease_timer import LeaseTimer
 from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks, now, wait_for_event

@@ -10,6 +10,7 @@ from clusterkit.locks import voter_file
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voting import Ballot, Slot
+from clusterkit.store.protocol.lineage import Lineage, Run
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-voter-1.sqlite"
 FREE = Versioned(0, None)
@@ -95,3 +96,37 @@ def test_a_deleted_register_keeps_its_version_and_its_promise(tmp_path: Path) ->
         assert voter.answer("promise", "free", Ballot(1, 9, "a"), FREE)[1].seen == Versioned(7, None)
         assert voter.answer("peek", "held", Ballot(), FREE)[1].seen == Versioned(9, b"x")
         voter.close()
+
+
+def test_a_sample_with_marks_opens_with_its_lineage(tmp_path: Path) -> None:
+    shutil.copy(SAMPLE.with_name("locks-voter-marks.sqlite"), tmp_path / voter_file.FILE)
+    file = VoterFile.open(tmp_path, "run3")
+    assert file.lineage == Lineage((Run(0, "5a"), Run(1, "run2"), Run(2, "run3")), 2)
+    assert file.marks == {"b 5b": (Lineage((Run(0, "5b"),), 7),)}
+    assert file.answer("peek", "x", Ballot(), FREE)[1].seen == Versioned(1, b"one")
+    file.close()
+
+
+def test_a_copy_with_as_many_votes_lacks_those_of_its_original(tmp_path: Path) -> None:
+    lineages = []
+    for name in ("original", "copy"):
+        (folder := tmp_path / name).mkdir()
+        shutil.copy(SAMPLE, folder / voter_file.FILE)
+        file = VoterFile.open(folder, name)
+        for _ in range(2):  # a refusal changes nothing, and is not counted
+            file.answer("promise", "new", Ballot(9, 1, "a"), FREE)
+        lineages.append(file.lineage)
+        file.close()
+    original, copy = lineages
+    assert original.commits == copy.commits == 1
+    assert not copy.contains(original)
+
+
+def test_a_file_that_is_admitted_under_a_new_id_drops_its_own_slots(tmp_path: Path) -> None:
+    file = VoterFile.open(tmp_path, "5a")
+    file.answer("accept", "deleted since", Ballot(1, 1, "a"), Versioned(1, b"held"))
+    file.enter(2, {"a": "5b"}, [], "5b")
+    file.close()
+    file = VoterFile.open(tmp_path, "unused")
+    assert (file.id, file.keys("", 9)) == ("5b", [])
+    file.close()

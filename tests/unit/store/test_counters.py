@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from clusterkit import ConfigError, LocalStore, MessageTooLarge, StaleToken, UsageError
-from clusterkit.store.counters import Receipt, add, check_amount
+from clusterkit.store.counters import Receipt, add, check_amount, fits_addition, sums
+from clusterkit.store.limits import pack
 from clusterkit.testing import simulate
 
 
@@ -57,3 +58,13 @@ async def test_many_local_values_are_written_together_or_not_at_all(tmp_path):
     async with LocalStore(tmp_path / "s") as store:
         assert list((await store.get_many(iter("cbab"))).items()) == [("b", 2), ("a", None)]
         assert (await store.item("a")).ttl > 0
+
+
+def test_only_plain_numbers_whose_sums_stay_exact_fit_an_addition():
+    assert all(map(fits_addition, [0, -0.5, 2**42 - 1, 1 - 2**42]))
+    assert not any(map(fits_addition, [None, True, 2**42, -(2**42), float("nan")]))
+
+
+def test_each_amount_of_an_addition_gets_its_own_running_sum():
+    assert sums(pack(10), [1, -3, 0.5]) == [11, 8, 8.5]
+    assert sums(None, [2, 2]) == [2, 4]

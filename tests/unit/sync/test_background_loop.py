@@ -110,12 +110,13 @@ def test_conflicting_and_invalid_settings_are_refused(tmp_path):
 
 
 def test_a_failed_opening_is_tried_again(tmp_path):
-    (tmp_path / "groups").mkdir()
-    (tmp_path / "groups").chmod(0o777)
+    (tmp_path / "groups").mkdir(mode=0o700)
+    (tmp_path / "groups/shop").mkdir()
+    (tmp_path / "groups/shop").chmod(0o777)
     shared = SharedNode("shop")
     with pytest.raises(StateError):
         shared.run(itself)
-    (tmp_path / "groups").chmod(0o700)
+    (tmp_path / "groups/shop").chmod(0o700)
     assert shared.run(itself).id.name == "shop-1"
     shared.close()
 

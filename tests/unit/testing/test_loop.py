@@ -131,18 +131,16 @@ def test_callback_order_matches_asyncio_under_every_seed(scenario: Scenario) -> 
         assert simulate(run, seed=seed) == expected
 
 
-def test_repeatedly_sleeping_task_does_not_delay_other_timers() -> None:
+@pytest.mark.parametrize("pause", [0.0, 0.25])
+def test_a_task_that_keeps_running_does_not_starve_a_timer_that_is_due(pause: float) -> None:
     async def main() -> float:
-        spinning = asyncio.create_task(spin())
-        await asyncio.sleep(1)
-        spinning.cancel()
-        return asyncio.get_running_loop().time()
+        loop, is_due = asyncio.get_running_loop(), asyncio.Event()
+        loop.call_later(4 * pause, is_due.set)
+        while not is_due.is_set():
+            await asyncio.sleep(pause)
+        return loop.time()
 
-    async def spin() -> None:
-        while True:
-            await asyncio.sleep(0.25)
-
-    assert simulate(main) == 1.0
+    assert 4 * pause <= simulate(main) <= 5 * pause  # virtual time
 
 
 # -- the seed ---------------------------------------------------------------------

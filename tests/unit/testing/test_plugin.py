@@ -194,7 +194,7 @@ def test_a_descriptor_is_a_leak(project: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*descriptor *"])
 
 
-def test_task_of_a_halted_machine_is_reported_as_a_leak(project: pytest.Pytester) -> None:
+def test_task_of_a_halted_machine_is_reported_as_a_leak_and_wound_up(project: pytest.Pytester) -> None:
     source = """
         import asyncio, pytest
         from clusterkit.testing.loop import running_simulation
@@ -203,12 +203,20 @@ def test_task_of_a_halted_machine_is_reported_as_a_leak(project: pytest.Pytester
         @pytest.mark.simulation
         async def test_it():
             machine = Machine("a")
-            machine.spawn(asyncio.sleep(100), name="held")
+            machine.spawn(hold(), name="held")
+            await asyncio.sleep(0)
             running_simulation().halt(machine)
+
+        async def hold():
+            try:
+                await asyncio.sleep(100)
+            finally:
+                open("wound up", "w").close()
     """
     result = run(project, source)
     result.assert_outcomes(passed=1, errors=1)
     result.stdout.fnmatch_lines(["*task held at *"])
+    assert (project.path / "wound up").exists()
 
 
 def test_the_mark_on_a_plain_function_is_refused(project: pytest.Pytester) -> None:

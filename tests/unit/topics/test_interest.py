@@ -73,3 +73,13 @@ def test_names_lists_subscribed_topics_and_matching_patterns() -> None:
     assert list(interest.names("room:2")) == list(interest.names("room:*")) == ["room:*"]
     assert interest.nodes_of("room:*") == {"a": {1: "ada"}}
     assert interest.nodes_of("cellar") == {}
+
+
+def test_a_node_is_listed_until_its_last_subscriber_is_gone():
+    interest = Interest()
+    for node, topic in (("a", "x1"), ("a", "x*"), ("b", "x1")):
+        interest.add(node, topic, 1, None)
+    interest.remove("a", "x1", 1)
+    assert interest.all_nodes() == ["a", "b"]
+    interest.remove("a", "x*", 1)
+    assert interest.all_nodes() == ["b"]

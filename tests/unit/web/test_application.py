@@ -13,7 +13,7 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
 from clusterkit import Node, UsageError
-from clusterkit.errors import AddressError
+from clusterkit.errors import AddressError, ConfigError
 from clusterkit.web import NodeMiddleware, lifespan, until_one_ends
 
 with warnings.catch_warnings():
@@ -55,6 +55,10 @@ def test_an_application_keeps_its_own_lifespan_and_can_start_again(app: Any) -> 
 def test_settings_of_a_node_are_checked_at_once() -> None:
     with pytest.raises(TypeError, match="seed"):
         lifespan("shop", seed=["10.0.0.1"])
+    with pytest.raises(ConfigError, match=r"group=.*NodeMiddleware.*state_dir"):
+        NodeMiddleware(Starlette(), group="shop")
+    with pytest.raises(ConfigError, match="application comes first"):
+        NodeMiddleware("shop", Starlette())
 
 
 def test_middleware_without_a_lifespan_raises_usage_error() -> None:

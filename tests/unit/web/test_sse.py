@@ -91,9 +91,14 @@ async def test_stream_ends_when_a_slow_reader_overflows(node: Node) -> None:
         assert [data(event) async for event in stream] == ["0"]
 
 
-@pytest.mark.parametrize("sent", ["", None, "17", "a:", "a:xyz", "\0:1", "a:" + "f" * 10_000, "ä:1", "," * 9_000])
-def test_malformed_last_event_id_is_tolerated(sent: str | None) -> None:
-    assert Seen(sent).add("a", 1 << 62) or str(Seen(sent)) == "a:ffffffffffffffff"
+@pytest.mark.parametrize("sent", ["", None, "17", "a:", "a:xyz", "\0:1", "ä:1", "," * 9_000])
+def test_malformed_last_event_id_means_that_nothing_was_seen(sent: str | None) -> None:
+    assert str(Seen(sent)) == ""
+    assert Seen(sent).add("a", 0)
+
+
+def test_overlong_stamp_in_the_last_event_id_is_cut() -> None:
+    assert str(Seen("a:" + "f" * 10_000)) == "a:ffffffffffffffff"
 
 
 def test_an_id_stays_short() -> None:

@@ -190,6 +190,7 @@ def test_the_first_rule_that_applies_is_the_verdict(caller: Party, here: Here, s
         (Status.SELF, A, DialledSelf),
         (Status.RING, replace(B, ring=""), NotInRing),
         (Status.RING, replace(B, ring="test"), WrongRing),
+        (Status.RING, B, NotInRing),  # it has left the ring since it accepted the connection
         (Status.OLD_BOOT, B, OldIncarnation),
         (Status.NAME_TAKEN, B, NameConflict),
         (Status.CROSSED, B, CrossedDials),

@@ -1,5 +1,6 @@
 """Objects of marked classes in payloads: they arrive built and checked, or are refused with the path of the bad part."""
 
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -132,6 +133,14 @@ UNSENT: list[tuple[Any, str, str]] = [
     (boxed(MAX_DEPTH), "args[0]" + ".content" * (MAX_DEPTH - 1), "nested deeper than 64"),
     (boxed(MAX_DEPTH - 1, []), "args[0]" + ".content" * (MAX_DEPTH - 1), "nested deeper than 64"),
 ]
+
+
+def test_a_coroutine_is_answered_with_the_missing_await():
+    async def load(): ...
+
+    with closing(load()) as forgotten, pytest.raises(UnsupportedPayload, match="`await`") as caught:
+        encode([forgotten])
+    assert "@message" not in str(caught.value)
 
 
 @pytest.mark.parametrize(("value", "path", "says"), UNSENT)

@@ -1,4 +1,4 @@
-"""The description of payloads in docs/reference/wire.md matches the code."""
+"""The description of payloads in docs/contributing/wire.md matches the code."""
 
 import re
 from dataclasses import dataclass

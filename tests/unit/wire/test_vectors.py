@@ -1,4 +1,4 @@
-"""The vectors of docs/reference/wire.md, section 10, byte for byte, through the real machines."""
+"""The vectors of docs/contributing/wire.md, section 10, byte for byte, through the real machines."""
 
 import hashlib
 from dataclasses import replace

@@ -4,10 +4,10 @@ import { changeButton } from "../changes.js";
 import { h } from "../dom.js";
 import { NONE, capital, clock, count, duration, relative } from "../format.js";
 import { href } from "../route.js";
-import { badge, bar, card, code, empty, facts, keyPager, link, muted, name, table, tally } from "../widgets.js";
+import { badge, bar, card, code, empty, facts, keyPager, link, muted, name, pager, table, tally } from "../widgets.js";
 
-const TONES = { failed: "fail", running: "active", waiting: "", scheduled: "", done: "ok", cancelled: "" };
-const ACTIONS = { failed: "retry", cancelled: "retry", running: "cancel", waiting: "cancel", scheduled: "cancel" };
+const TONES = { failed: "fail", running: "active", waiting: "", scheduled: "", done: "ok", cancelled: "", expired: "warn" };
+const ACTIONS = { failed: "retry", cancelled: "retry", expired: "retry", running: "cancel", waiting: "cancel", scheduled: "cancel" };
 
 const stateBadge = (row) => badge(TONES[row.state], row.state);
 const action = (row) => ACTIONS[row.state] && changeButton(ACTIONS[row.state], row.id);
@@ -24,8 +24,15 @@ function progressOf({ state, progress }) {
 
 function obstacleOf(row) {
   if (row.paused) return "paused";
+  if (row.unserved?.length) return `no worker for the queue ${row.unserved.join(" and ")}`;
   if (!row.workers) return "no worker";
   return row.unfit > 0 && `${count(row.unfit)} waiting for a worker that the arguments fit`;
+}
+
+function queuesOf(row) {
+  return Object.entries(row.queues ?? {})
+    .map(([queue, waiting]) => (waiting ? `${queue} (${count(waiting)})` : queue))
+    .join(", ");
 }
 
 function countsCard(counts, { answer }) {
@@ -36,11 +43,13 @@ function countsCard(counts, { answer }) {
   ];
   const columns = [
     ["Name", (row) => [link(row.name, "jobs", { name: row.name }), obstacleOf(row) && h("small.warn", obstacleOf(row))]],
+    counts.some(queuesOf) && ["Queues", (row) => (queuesOf(row) ? name(queuesOf(row)) : muted(NONE)), "wide"],
     ofState("scheduled", "number wide"),
     ofState("waiting"),
     ofState("running"),
     ofState("done", "number wide"),
     ofState("failed"),
+    counts.some((row) => row.expired) && ofState("expired"),
     ["Longest wait", (row) => (row.oldest_id ? duration(row.oldest_age) : muted(NONE)), "number wide"],
     ["Workers", (row) => tally(row.workers), "number wide"],
     answer.may_change && ["", (row) => changeButton(row.paused ? "resume" : "pause", row.name), "number"],
@@ -60,36 +69,49 @@ function listCard(data, { answer, params, now }) {
       capital(state),
     );
   const text = (row) => (row.waiting_for ? `Waiting for ${row.waiting_for}` : row.error);
+  const taskOf = (row) => row.task && h("small", name(row.task));
+  const queueOf = (row) => row.queue && h("small", "queue ", name(row.queue));
   const note = (row) => progressOf(row) ?? (text(row) && h("bdi.preview", text(row)));
   const columns = [
-    ["Job", (row) => [link(row.id, "job", { id: row.id }), h("small", name(row.name))]],
+    ["Job", (row) => [link(row.id, "job", { id: row.id }), h("small", name(row.name)), taskOf(row), queueOf(row)]],
     ["State", stateBadge, "tight"],
     ["Progress or error", note, "wide third"],
     ["Attempts", (row) => count(row.attempts), "number wide"],
     ["Enqueued", (row) => relative(row.enqueued_at, now), "number wide"],
     answer.may_change && ["", action, "number"],
   ];
+  const hasExpired = data.state === "expired" || data.counts.some((row) => row.expired);
+  const states = Object.keys(TONES).filter((state) => state !== "expired" || hasExpired);
   return card(
     "Jobs",
-    h("nav.tabs", { "aria-label": "States" }, [...Object.keys(TONES), "all"].map(tab)),
+    h("nav.tabs", { "aria-label": "States" }, [...states, "all"].map(tab)),
     data.jobs.length ? table("Jobs", columns, data.jobs, (row) => row.id) : empty("There are no such jobs."),
     keyPager("jobs", { ...params, state: data.state }, data.more && data.jobs.at(-1)?.id),
   );
 }
 
-function schedulesCard(schedules, now) {
+function schedulesCard(schedules, more, { answer, params, now }) {
+  const idle = (row) => (row.paused ? "paused" : row.saved || row.members ? "unknown" : "no member");
   const next = (row) =>
-    row.next_at === null ? badge("warn", "no member") : [relative(row.next_at, now), h("small", clock(row.next_at))];
+    row.next_at === null ? badge("warn", idle(row)) : [relative(row.next_at, now), h("small", clock(row.next_at))];
+  const actions = (row) =>
+    !row.members && [
+      row.saved && [changeButton(row.paused ? "resume-schedule" : "pause-schedule", row.name), " "],
+      changeButton("remove-schedule", row.name),
+    ];
+  const after = (schedule) => href("jobs", { ...params, schedule });
   const columns = [
     ["Schedule", (row) => [h("strong", name(row.name)), row.job !== row.name && h("small", name(row.job))]],
     ["Cron", (row) => [h("code", row.expression), h("small", row.timezone)], "tight"],
     ["Last job", (row) => (row.last_id ? link(row.last_id, "job", { id: row.last_id }) : muted(NONE)), "wide"],
     ["Next run", next, "number"],
+    answer.may_change && schedules.some((row) => !row.members) && ["", actions, "number"],
   ];
   return card(
     "Schedules",
     null,
     table("Schedules", columns, schedules, (row) => row.name),
+    pager("", ["First", params.schedule && after("")], ["Next", more && after(schedules.at(-1).name)]),
   );
 }
 
@@ -109,9 +131,17 @@ function stepsCard({ steps, more }, now) {
   const child = ([id, state]) => h("small", link(id, "job", { id }), " ", h("span", { class: TONES[state] }, state));
   const counted = (counts) => Object.entries(counts).map(([state, number]) => `${count(number)} ${state}`);
   const outcome = (row) => {
+    const error = row.error && h("bdi.preview.fail", row.error);
+    const until = row.until && `Until ${clock(row.until)}`;
     if (row.job)
-      return [name(row.job), `: ${counted(row.counts).join(", ") || NONE}`, Object.entries(row.children).map(child)];
-    return row.until ? `Until ${clock(row.until)}` : h("bdi.preview", row.result[0]);
+      return [
+        name(row.job),
+        `: ${counted(row.counts).join(", ") || NONE}`,
+        (error || until) && h("small", error || until),
+        Object.entries(row.children).map(child),
+      ];
+    if (error) return error;
+    return row.kind === "step" || row.has_result ? h("bdi.preview", row.result[0]) : until || muted("No value yet");
   };
   const columns = [
     ["Step", (row) => [h("strong", name(row.name)), h("small", row.kind)]],
@@ -138,7 +168,7 @@ export const jobs = {
     return [
       threads.length > 0 && threadsCard(threads),
       counts.length > 0 && countsCard(counts, page),
-      schedules.length > 0 && schedulesCard(schedules, page.now),
+      (schedules.length > 0 || page.params.schedule) && schedulesCard(schedules, data.more_schedules, page),
       listCard(data, page),
     ];
   },
@@ -155,18 +185,22 @@ export const job = {
         answer.may_change && action(data),
         facts(
           ["Name", link(data.name, "jobs", { name: data.name })],
+          ["Task", data.task && name(data.task)],
           ["State", stateBadge(data)],
           ["Waiting for", data.waiting_for && h("bdi", data.waiting_for)],
           ["Progress", progressOf(data)],
           ["Error", data.error && h("bdi.fail", data.error.slice(0, 1000))],
           ["Attempts", count(data.attempts)],
+          ["Queue", data.queue && name(data.queue)],
           ["Priority", data.priority || null],
           ["Worker", data.worker && name(data.worker)],
           ["Schedule", data.schedule && name(data.schedule)],
           ["Parent", data.parent && link(data.parent, "job", { id: data.parent })],
           ["Key", data.key && name(data.key)],
+          ["Unique key", data.unique_key && name(data.unique_key)],
           ["Enqueued", moment(data.enqueued_at)],
           ["Due", data.state === "scheduled" ? moment(data.due_at) : null],
+          ["Start by", data.started_at ? null : moment(data.expires_at)],
           ["Started", moment(data.started_at)],
           ["Finished", moment(data.finished_at)],
         ),

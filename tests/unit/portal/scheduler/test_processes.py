@@ -103,11 +103,12 @@ def test_reused_pid_is_not_signalled() -> None:
 
 def test_guard_kills_all_workers_when_the_lease_ends(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
-    start(processes, a=FAMILY)
-    child = child_of(processes, "a")
+    start(processes, a=FAMILY, b=FAMILY)
+    children, ended = [child_of(processes, name) for name in "ab"], dict[str, int]()
     processes.extend("agent 1", time.monotonic())
-    until(lambda: processes.take_ended() == {"a": -signal.SIGKILL})
-    until(lambda: not is_running(child, started_at(child) or ""))
+    until(lambda: ended.update(processes.take_ended()) or len(ended) == 2)
+    assert ended == dict.fromkeys("ab", -signal.SIGKILL)
+    until(lambda: not any(is_running(child, started_at(child) or "") for child in children))
     processes.extend("agent 1", time.monotonic() + FAR)
     start(processes, a=Task(("sleep", "600")))  # the guard has the next lease
     assert processes.take_ended() == {}

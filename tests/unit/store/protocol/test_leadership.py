@@ -151,7 +151,7 @@ def test_a_follower_without_a_vote_is_not_asked_about_reads():
     assert {request.to for request in cluster.sent} == {B, C}
 
 
-def test_write_from_a_non_voter_is_committed_while_followers_rest():
+def test_a_sender_without_a_vote_does_not_take_the_place_of_a_voter():
     cluster, token = Cluster(A, B, C, D).create(A, B, C, part=0), object()
     for _ in range(20):  # until the followers that no commit needs are resting
         cluster.put("ada", part=0)

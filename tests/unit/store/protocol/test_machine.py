@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.errors import UsageError
-from clusterkit.store.protocol.events import CatalogChanged, Discovered, Forget, Invite
+from clusterkit.store.protocol.events import CatalogChanged, Departed, Discovered, Forget, Invite
 from clusterkit.store.protocol.messages import Peek, ReadStatus, Survey
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.records import unpack_entry
@@ -96,3 +96,11 @@ def test_a_replica_that_was_replaced_is_saved_with_the_writes_that_it_remembers(
     cluster.start(A)
     cluster.run()
     assert list(cluster.members[A].disk.load()[PART].requests) == [b"kept"]
+
+
+def test_a_member_that_has_left_serves_stale_reads_only_where_it_leads(cluster):
+    for member in (A, B):
+        assert cluster.machine(member).readable(PART) is not None
+        cluster.step(member, Departed())
+    assert cluster.machine(A).readable(PART) is cluster.replica(A)
+    assert cluster.machine(B).readable(PART) is None

@@ -87,6 +87,18 @@ def test_down_voter_keeps_its_replica_but_down_members_get_no_new_replicas():
     assert seen.wanted(PART, 2, ((A, B, C),)) == (A,)  # with B they would be no quorum
 
 
+def test_a_new_partition_fills_its_free_places_with_stopped_disks_while_they_are_a_minority():
+    seen = Belief((A, B, C, X), down=(C, X)).view(A)  # D has left the ring
+    assert seen.with_stopped(PART, (A, B), (C, A, B)) == (A, B, C)
+    assert seen.with_stopped(PART, (A, B), (A, B, D)) == (A, B, D)
+    assert seen.with_stopped(parts_of(5)[0], (A, B), (A, B, C, D)) == (A, B, C)
+    assert seen.with_stopped(parts_of(2)[0], (A, B), (A, B, C)) == (A, B)
+    assert seen.with_stopped(PART, (A,), (A, C)) == (A,)
+    assert seen.with_stopped(PART, (A, B), (A, B, X)) == (A, B)
+    assert Belief((A, B), given_up=(C,)).view(A).with_stopped(PART, (A, B), (A, B, C)) == (A, B)
+    assert Belief((X, Y)).view(X).with_stopped(PART, (X, Y), (C,)) == (X, Y)
+
+
 def test_memory_members_get_no_replicas_once_a_disk_member_exists():
     assert Belief((X, A, Y)).view(X).wanted(PART, 3, ()) == (A,)
     assert Belief((X, Y)).view(X).wanted(PART, 3, ((A,),)) == ()

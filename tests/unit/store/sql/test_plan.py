@@ -2,6 +2,8 @@
 
 from math import inf
 
+import pytest
+
 from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation
 from clusterkit.store.sql.plan import (
     ANY_VERSION,
@@ -15,6 +17,7 @@ from clusterkit.store.sql.plan import (
     RowChange,
     Snapshot,
     keys_to_read,
+    register_state,
 )
 
 NOW = 100.0
@@ -112,3 +115,35 @@ def test_the_version_of_a_register_never_goes_back():
     assert [outcome[:3] for outcome in removed.outcomes[1:]] == [(OK, None, "2"), (CONFLICT, None, "2")]
     repeated = plan(op(CHANGE_REGISTER, LOCK, b"held", version="0"), rows=free, applied=(b"r",))
     assert (repeated.outcomes[0][:3], repeated.changes) == ((OK, b"held", "1"), [])
+
+
+def test_a_put_that_keeps_the_expiry_time_depends_on_the_exact_row():
+    made = plan(op("put", "soon", b"x", ttl=-1))
+    assert (made.changes, made.guards) == ([RowChange(b"soon", b"x", b"r", 105.0)], {b"soon": b"\x02"})
+
+
+def test_a_deletion_writes_no_value_and_reports_no_version():
+    made = plan(op("delete", "live", b"ignored"))
+    assert (made.changes, made.outcomes) == ([RowChange(b"live", None, b"r")], [(OK, None, "", None, None)])
+
+
+@pytest.mark.parametrize("key", ["none", "past"])
+@pytest.mark.parametrize("kind", ["put", "delete"])
+def test_a_write_over_a_version_of_a_missing_key_is_a_conflict(kind, key):
+    made = plan(op(kind, key, b"x", version="03"))
+    assert (made.outcomes, made.changes) == ([(CONFLICT, None, "", None, None)], [])
+
+
+def test_a_token_that_equals_the_fence_mark_does_not_write_it_again():
+    made = plan(op("put", "a", b"x", fence=("mark", 5)), rows={"mark": Row(b"5", b"m", None)})
+    assert made.changes == [RowChange(b"a", b"x", b"r")]
+
+
+def test_a_register_with_the_expected_version_but_another_value_is_a_conflict():
+    rows = {LOCK: Row((1).to_bytes(8) + b"held after a failover", b"v", None)}
+    for value, code in ((b"held", CONFLICT), (None, CONFLICT), (b"held after a failover", OK)):
+        assert codes(plan(op(CHANGE_REGISTER, LOCK, b"x", version=register_state(1, value)), rows=rows)) == [code]
+
+
+def test_a_free_register_keeps_its_row_for_an_hour():
+    assert plan(op(CHANGE_REGISTER, LOCK, None, version="0")).changes[0].expires == NOW + 3_600

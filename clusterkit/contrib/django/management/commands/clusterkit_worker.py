@@ -1,70 +1,172 @@
 """``manage.py clusterkit_worker``: runs Django's tasks, and the jobs in each application's ``tasks`` module."""
 
-import os
 from argparse import ArgumentParser
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-from django.apps import apps
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import BaseCommand, CommandError, SystemCheckError
 from django.db import connections
-from django.utils.module_loading import module_has_submodule
 
 from clusterkit.contrib import django as back_ends
-from clusterkit.errors import ClusterError
-from clusterkit.jobs.declarations import DEFAULT_CONCURRENCY
-from clusterkit.jobs.definition import job_type
-from clusterkit.sync.django_settings import configured_backends
-from clusterkit.sync.shared import SharedNode
-from clusterkit.sync.worker import jobs_in, run_worker
+from clusterkit.contrib.django.checks import problems_of_setting
+from clusterkit.contrib.django.discovery import Found, find_jobs
+from clusterkit.contrib.django.worker_node import NODE_OPTIONS, WorkerNode
+from clusterkit.core.contexts import contextmanager
+from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.jobs.declaring.definition import job_type
+from clusterkit.jobs.model.queues import DEFAULT, is_queue_name
+from clusterkit.settings.fields import read_file
+from clusterkit.settings.variables import entries_of_command
+from clusterkit.sync.django_settings import project_settings
+from clusterkit.sync.reloading import Reloader, under_reloader
+from clusterkit.sync.worker import path_of, run_worker
+from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
+
+_ALL_JOBS = Option(("--all-jobs",), "Also run the jobs of tasks packages, and of every module that is imported.")
+_MODULES = Option(("modules",), "More modules whose jobs are to run.", "MODULE", repeats=True)
+_OWN = (*WORKER_OPTIONS, _ALL_JOBS)
+_UNKNOWN_TO_NODE = (*_OWN, _MODULES, *(option for option in NODE_OPTIONS if option.name in ("metrics", "join_timeout")))
 
 
 class Command(BaseCommand):
-    """The worker of a Django project. It joins the group with the settings of the project's back ends."""
+    """The worker of a Django project. It joins the group with the project's settings."""
 
     help = "Run Django's tasks and the @job functions in each application's tasks.py, until SIGTERM or Ctrl-C."
 
+    _node: WorkerNode
+    _reloader: Reloader | None = None
+    _has_imported = False
+
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
-        add = parser.add_argument
-        add("--group", help="The group to join. The default is the one that the settings name, or CLUSTERKIT_GROUP.")
-        add("--concurrency", type=int, default=DEFAULT_CONCURRENCY, help="How many run at a time (%(default)s).")
-        add("--queue", action="append", default=[], help="Run only the tasks of this queue. May be repeated.")
-        add("--only", action="append", default=[], metavar="JOB", help="Run only this job. May be repeated.")
-        add("--burst", action="store_true", help="Exit when the queue is empty.")
-        add("--reload", action="store_true", help="Restart when a source file changes, for development.")
+        parser.add_argument("modules", nargs="*", metavar=_MODULES.metavar, help=_MODULES.help)
+        for option in (*_OWN, *NODE_OPTIONS):
+            more: dict[str, Any] = {"action": "store_true"} if option.is_flag else {"metavar": option.metavar}
+            if option.repeats:
+                more |= {"action": "append", "default": []}
+            if option.choices:
+                more |= {"choices": option.choices, "type": str.lower}
+            if option.number is not None:
+                more["type"] = int
+            default = "" if option.number is None else f"  [default: {option.number}]"
+            parser.add_argument(*option.flags, help=option.help + default, **more)
 
-    def handle(self, *, group: str | None, queue: list[str], only: list[str], **options: Any) -> None:
+    def execute(self, *args: Any, **options: Any) -> Any:
+        """Start the reloader and describe the node before the system checks, which import the project's modules."""
+        with _as_command_error():
+            options |= _defaults(options)
+        self._reloader = under_reloader() if options["reload"] else None
+        with self._reloader or nullcontext():
+            if problems := problems_of_setting(only_invalid=True):
+                raise CommandError(problems[0])
+            with _as_command_error():
+                self._node = WorkerNode(options)
+            try:
+                return super().execute(*args, **options)
+            except (Exception, SystemExit) as error:
+                is_usage = isinstance(error, CommandError) and not isinstance(error, SystemCheckError)
+                if self._reloader is not None and not self._has_imported and not is_usage:
+                    self._reloader.broken(error)
+                raise
+
+    def handle(self, *, queue: list[str], only: list[str], **options: Any) -> None:
         """Run the worker until it stops."""
-        names = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
-        jobs = jobs_in([import_module(name) for name in names])
+        shared = self._node.shared
+        found = self._find(options["modules"], only, all_jobs=options["all_jobs"])
+        self._has_imported = True
         connections.close_all()  # this thread needs none of those that the checks and imports have opened
+        with _as_command_error():
+            tasks = {job_type(function).name: (name, function) for name, function in _queues(shared.group, queue)}
+            default = self._check_queues(queue, {name for name, _ in tasks.values()}, found.jobs, only)
+            only = [*only, *(job for job, (name, _) in tasks.items() if name in queue)]
+            jobs = [*found.jobs, *(function for job, (_, function) in tasks.items() if job in only or not queue)]
+            chosen = {option.name: options[option.name] for option in WORKER_OPTIONS if option.name in options}
+            chosen |= {"queue": [*filter(is_queue_name, queue)], "default_queue": default}
+            del chosen["reload"]
+            prepare = partial(self._node.prepare, self._say)
+            run_worker(shared, jobs, only=only, say=self._say, prepare=prepare, reloader=self._reloader, **chosen)
+
+    def _check_queues(
+        self, wanted: list[str], of_tasks: set[str], jobs: Sequence[Callable[..., Any]], only: list[str]
+    ) -> str:
+        """Refuse an unknown queue, and return the one of the jobs that name none.
+
+        They are in none if Django's tasks have the default queue, because ``--queue default`` has always left them out there.
+        """
+        shared = self._node.shared
+        kinds = [*map(job_type, jobs), *(kind for pool in shared.declared.slots.values() for kind in pool.kinds)]
+        known = {*of_tasks, *(kind.options.queue or DEFAULT for kind in kinds), *project_settings().get("queues", ())}
+        if unknown := set(wanted) - known:
+            raise CommandError(
+                f"no back end of the group {shared.group!r} has the queue {min(unknown)!r} in TASKS, and no @job names it."
+                " List a queue that only submit(queue=) uses in CLUSTERKIT['queues']"
+            )
+        left_out = sorted({kind.name for kind in kinds if not kind.options.queue} - {*only})
+        if DEFAULT in of_tasks and DEFAULT in wanted and left_out and not only:
+            text = (
+                f"note: --queue default leaves out the jobs {', '.join(left_out)}: add them with @job(queue='default')"
+            )
+            self._say(one_line(text))
+        return "" if DEFAULT in of_tasks else DEFAULT
+
+    def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
+        settings = project_settings()
+        modules = [*settings.get("modules", ()), *modules]
         try:
-            shared = SharedNode(group or _default_group())
-            queues = list(_queues(shared.group, queue))
-            if unknown := set(queue) - {name for name, _ in queues}:
-                raise CommandError(f"no back end of the group {shared.group!r} has the queue {min(unknown)!r} in TASKS")
-            jobs += [function for _, function in queues]
-            only = [*only, *(job_type(function).name for name, function in queues if name in queue)]
-            chosen = {name: options[name] for name in ("concurrency", "burst", "reload")}
-            run_worker(shared, jobs, only=only, say=self._say, **chosen)
-        except ClusterError as error:
-            raise CommandError(str(error)) from error
+            found = find_jobs(modules, only, all_jobs=all_jobs or settings.get("all_jobs", False))
+        except ModuleNotFoundError as error:
+            if any(f"{module}.".startswith(f"{error.name}.") for module in modules):
+                raise CommandError(f"cannot import the jobs of a module: {error}") from error
+            raise
+        pools = self._node.shared.declared.slots.values()
+        running = {path_of(kind.function) for pool in pools for kind in pool.kinds if kind.function}
+        for warning in found.warnings(running, is_decided=bool(only) or "all_jobs" in settings):
+            self.stderr.write(one_line(f"warning: {warning}"), self.style.WARNING)
+        return found
 
     def _say(self, line: str) -> None:
         self.stdout.write(line)
         self.stdout.flush()
 
 
-def _default_group() -> str:
-    groups = {str(group) for path, group, _ in configured_backends() if path.startswith("clusterkit.") and group}
-    if len(groups) == 1:
-        return groups.pop()
-    if group := os.environ.get("CLUSTERKIT_GROUP"):
-        return group
-    raise CommandError(f"the settings name {' and '.join(sorted(groups)) or 'no group'}: choose one with --group")
+@contextmanager
+def _as_command_error() -> Iterator[None]:
+    try:
+        yield
+    except ClusterError as error:
+        raise CommandError(str(error)) from error
+
+
+def _defaults(options: dict[str, Any]) -> dict[str, Any]:
+    """Return values for the options that were not given, from the ``--config`` file or the table."""
+    entries = read_file(options["config"], "--config") if options["config"] else {}
+    values: dict[str, Any] = {}
+    for option in _UNKNOWN_TO_NODE:
+        value: Any = option.number
+        for name in entries.keys() & {flag.removeprefix("--") for flag in option.flags}:
+            value = _checked(option, entries[name], f"{name} in --config {options['config']}")
+            entries_of_command.add(name)
+        given = options[option.name]
+        if value is not None and (given is None or given is False or given == []):
+            values[option.name] = value
+    return values
+
+
+def _checked(option: Option, value: Any, origin: str) -> Any:
+    if option.repeats:
+        fits, kind = isinstance(value, list) and all(isinstance(item, str) for item in value), "a list of strings"
+    elif option.is_flag:
+        fits, kind = isinstance(value, bool), "true or false"
+    else:
+        fits, kind = type(value) in (str, int, float), "a string or a number"
+    if not fits:
+        raise ConfigError(f"{origin} must be {kind}, not {value!r:.80}")
+    return value
 
 
 def _queues(group: str, wanted: list[str]) -> Iterator[tuple[str, Callable[..., Any]]]:

@@ -1,0 +1,67 @@
+"""The requests about schedules, which are commands of `clusterkit.admin.jobs`.
+
+- ``schedules``, with the ``name`` of a job, ``prefix``, ``after`` and ``limit``, answers with ``schedules``, which has the
+  fields of each `ScheduleInfo` without the arguments, and with ``more``.
+- ``schedule``, with a ``name`` and ``changes``, answers with that one in ``schedules``, and perhaps with a ``warning``.
+- ``unschedule``, with a ``name``, answers with ``changed``: 1, or 0 if a member declares it.
+
+``changes`` are those of ``change_schedule``. With a ``job`` and a timing they also create a schedule.
+"""
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from clusterkit.admin.arguments import checked_count, checked_text, show
+from clusterkit.admin.replies import JobsReply
+from clusterkit.errors import ConfigError, UnknownSchedule, UsageError
+from clusterkit.jobs.model.cron_rules import misleading_step
+from clusterkit.wire.payload import encode
+
+if TYPE_CHECKING:
+    from clusterkit.jobs.member import Jobs
+    from clusterkit.jobs.model.info import ScheduleInfo
+
+SCHEDULE_COMMANDS = ("schedules", "schedule", "unschedule")
+_MAX_ROWS = 1_000
+
+
+async def answer_schedules(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> JobsReply:
+    """Answer one request in at most ``room`` bytes. Raises `ConfigError`, `UsageError`, `UnknownSchedule` and `NoQuorum`."""
+    if command == "schedules":
+        return await _list(jobs, options, room)
+    name, changes = checked_text(options.get("name"), "name"), options.get("changes", {})
+    if not isinstance(changes, dict):
+        raise ConfigError(f"changes is {show(changes)}: it must be a map")
+    if command == "unschedule":
+        await jobs.schedule(name)
+        return {"changed": int(await jobs._remove_stored_schedule(name))}  # noqa: SLF001 - the member's own code stays
+    if not changes:
+        return {"schedules": [_fields(await jobs.schedule(name))]}
+    try:
+        info = await jobs.change_schedule(name, **changes)
+    except (UnknownSchedule, UsageError):
+        if "job" not in changes or not changes.keys() & {"expression", "every"}:
+            raise
+        info = await jobs.save_schedule(name, **changes)
+    warning = misleading_step(info.expression) if "expression" in changes else None
+    if "job" in changes and not any(info.job in worker.jobs for worker in (await jobs._workers()).values()):  # noqa: SLF001
+        warning = warning or f"no running worker has a job named {info.job!r}"
+    if info.members:
+        warning = f"it applies only when no running member declares that name, as {info.members[0]} does"
+    return {"schedules": [_fields(info)], "warning": warning}
+
+
+async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> JobsReply:
+    limit = checked_count(options.get("limit", _MAX_ROWS), "limit", _MAX_ROWS)
+    prefix, after = options.get("prefix") or "", options.get("after") or ""
+    found, rows = await jobs.schedules(prefix, job=options.get("name"), after=after, limit=limit + 1), []
+    for info in found[:limit]:
+        row = {field: value for field, value in _fields(info).items() if field not in ("args", "kwargs")}
+        if (room := room - len(encode(row))) < 0:
+            break
+        rows.append(row)
+    return {"schedules": rows, "more": len(found) > len(rows)}
+
+
+def _fields(info: "ScheduleInfo") -> dict[str, Any]:
+    return asdict(info) | {"next_at": info.next_at and info.next_at.timestamp()}

@@ -1,0 +1,165 @@
+"""Which state directories the nodes of a group on one machine use, and whether another one belongs with them.
+
+A group has only its name, so a test, a second checkout or a staging site finds the real one. Each node with a state directory
+therefore keeps a locked file ``site-...`` in the group's folder. Its last complete line is a `Site` in JSON.
+
+`SiteFile.enter` and `SiteFile.restore` block while another process has the folder's lock.
+"""
+
+import hashlib
+import json
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from clusterkit.disk.local_group import LockedFile, wait_for_lock
+from clusterkit.errors import StateError
+from clusterkit.system.forks import keep_from_children, no_fork
+
+
+class Program(NamedTuple):
+    """The process of a node."""
+
+    pid: int
+    parent: int
+    is_test: bool = False
+    """Whether pytest runs it, or has started it."""
+    script: str = ""
+    digest: str = ""
+    """Of the script's file name and text. Empty if it has no file, or is an installed tool that many programs use."""
+
+    def is_foreign_to(self, other: "Program") -> str:
+        """Return the evidence that two programs are separate sites, or an empty string."""
+        if self.pid in (other.pid, other.parent) or self.parent == other.pid:
+            return ""
+        if self.is_test != other.is_test:
+            return "one of the two is a test"
+        if self.digest and self.digest == other.digest and self.script != other.script:
+            return f"{self.script} is a copy of {other.script}"
+        return ""
+
+
+def own_program() -> Program:
+    """Describe this process. It reads the main script."""
+    program = Program(os.getpid(), os.getppid(), "PYTEST_CURRENT_TEST" in os.environ)
+    with suppress(OSError):
+        script = Path(getattr(sys.modules.get("__main__"), "__file__", None) or "").resolve()
+        if not {"site-packages", "dist-packages"}.intersection(script.parts):
+            digest = hashlib.sha256(os.fsencode(script.name) + script.read_bytes()).hexdigest()
+            return program._replace(script=str(script), digest=digest)
+    return program
+
+
+class Site(NamedTuple):
+    """The state directory of a node."""
+
+    key: str
+    """`SharedDirectory.key`."""
+    path: str
+    program: Program
+    stores: Sequence[str] = ()
+    """The identity of its store, and of those that were merged into it. Empty while it has none."""
+
+
+class Verdict(NamedTuple):
+    """Whether a directory may join the running ones. ``other`` is one of them, if they are not known to belong together."""
+
+    is_admitted: bool
+    other: Site | None = None
+
+
+def judge(own: Site, running: Sequence[Site]) -> Verdict:
+    """Decide whether a node may join, given the sites of the group's running nodes.
+
+    Two stores are never merged. A directory without a store may be a new member, or a site that would read the real data and
+    take it along. Members may be any programs in any folders, so it is refused only on evidence, and never in the same folder.
+
+    >>> real = Site("1", "/srv/shop/state", Program(10, 1), ["x"])
+    >>> worker, test = Program(20, 1), Program(20, 1, is_test=True)
+    >>> [judge(Site("2", "/srv/other/state", program), [real]).is_admitted for program in (worker, test)]
+    [True, False]
+    """
+    filled = [site for site in running if site.stores]
+    if any(site.key == own.key or set(site.stores) & set(own.stores) for site in running):
+        return Verdict(True)
+    if own.stores and filled:
+        return Verdict(False, filled[0])
+    if not (running and (own.stores or filled)):
+        return Verdict(True)
+    foreign = [site for site in running if own.program.is_foreign_to(site.program)]
+    if foreign and all(Path(site.path).parent != Path(own.path).parent for site in running):
+        return Verdict(False, foreign[0])
+    return Verdict(True, (filled or running)[0])
+
+
+class SiteFile:
+    """The entry of one node in the folder of its group. ``token`` is a random text."""
+
+    def __init__(self, folder: Path, token: str) -> None:
+        self._path = folder / f"site-{token}"
+        self._file: LockedFile | None = None
+        self._site: Site | None = None
+
+    def enter(self, own: Site, *, knows_stores: bool) -> Verdict | None:
+        """Judge a site, and publish it if it is admitted. Raises `StateError`.
+
+        Without ``knows_stores``, another worker has the directory open. Returns None if the verdict depends on its stores.
+        """
+        try:
+            with no_fork, closing(wait_for_lock(self._path.with_name("lock"))):
+                running = list(self._running())
+                if not knows_stores and running and all(site.key != own.key for site in running):
+                    return None
+                if (verdict := judge(own, running)).is_admitted:
+                    self._publish(own)
+                return verdict
+        except OSError as error:
+            raise StateError(f"cannot use {error.filename or self._path}: {error.strerror or error}") from error
+
+    def _running(self) -> Iterator[Site]:
+        for path in sorted(self._path.parent.glob("site-*")):
+            try:
+                LockedFile(path, create=False).close()
+                path.unlink()  # its process has ended
+            except FileNotFoundError:
+                continue
+            except BlockingIOError:
+                with suppress(FileNotFoundError, ValueError, LookupError, TypeError):
+                    fields = json.loads(path.read_text().split("\n")[-2])
+                    yield Site(fields["key"], fields["path"], Program(*fields["program"]), fields["stores"])
+
+    def _publish(self, site: Site) -> None:
+        file = LockedFile(self._path)
+        keep_from_children(file)
+        former, self._file, self._site = self._file, file, site
+        if former is not None:
+            former.close()
+        self._append()
+
+    def _append(self) -> None:
+        if self._file is not None and self._site is not None:
+            os.write(self._file.fileno(), json.dumps(self._site._asdict()).encode() + b"\n")
+
+    def note_stores(self, stores: Sequence[str]) -> None:
+        """Publish the stores of an admitted site. This is one small write without a sync, and only after a change."""
+        if self._site is not None and stores and list(stores) != list(self._site.stores):
+            self._site = self._site._replace(stores=stores)
+            with suppress(OSError):
+                self._append()
+
+    def restore(self) -> None:
+        """Publish the site again if something has removed its file. Raises `StateError`."""
+        if self._site is not None and self._file is not None and not self._file.is_at(self._path):
+            with suppress(OSError), no_fork, closing(wait_for_lock(self._path.with_name("lock"))):
+                self._publish(self._site)
+
+    def close(self) -> None:
+        """Withdraw the entry. May be called twice."""
+        file, self._file, self._site = self._file, None, None
+        if file is not None and not file.closed:
+            with suppress(OSError):
+                self._path.unlink()
+            file.close()

@@ -1,0 +1,56 @@
+"""Keeps a test, a second checkout or a staging site from joining the real group on its machine (`clusterkit.disk.sites`)."""
+
+import asyncio
+import logging
+from functools import partial
+
+from clusterkit.disk.sites import Site, SiteFile, Verdict, own_program
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.runtime import in_thread, now, uninterrupted
+
+logger = logging.getLogger("clusterkit.ring")
+
+_HOLDER_TIMEOUT = 5.0  # seconds for the worker that holds a directory to be admitted or refused
+_POLL = 0.05  # seconds
+_APART = "If they are separate sites, such as a test and a server, give each its own group name or CLUSTERKIT_LOCAL_DIR"
+
+
+async def check_site(file: SiteFile, directory: StateDirectory) -> None:
+    """Raise `ConfigError` if a node, whose store is open by now, must not join the nodes that run on its machine."""
+    assert directory.shared is not None
+    site = Site(directory.shared.key, str(directory.shared.path), await in_thread(own_program))
+    group, path, deadline = directory.shared.group, site.path, now() + _HOLDER_TIMEOUT
+    while (verdict := await _enter(file, site, directory)) is None:
+        if now() > deadline:  # the holder is of an earlier release, so it has joined already
+            return
+        await asyncio.sleep(_POLL)
+        await directory.take_over()  # which succeeds if the holder was refused
+        if directory.keeps and not directory.stores:  # the holder may not have closed the store's file yet
+            raise ConfigError(
+                f"group {group!r} is running on this machine with another state directory than {path}. {_APART}"
+            )
+    directory.on_stores = file.note_stores
+    file.note_stores(directory.stores)
+    if (other := verdict.other) is None:
+        return
+    if verdict.is_admitted:
+        text = "the state directories %s and %s now belong to one group, %s, and share their data. %s"
+        logger.warning(text, path, other.path, group, _APART)
+    elif directory.stores and other.stores:
+        raise ConfigError(
+            f"group {group!r} is running on this machine with the state directory {other.path}, and {path} has another store."
+            f" {_APART}. To combine their data, use `clusterkit store export` and `clusterkit store import`"
+        )
+    else:
+        raise ConfigError(
+            f"group {group!r} is running on this machine with the state directory {other.path}, and"
+            f" {site.program.is_foreign_to(other.program)}. With {path}, this node would share its data permanently."
+            f" {_APART}. If they belong together, give them the same state_dir, or directories in the same folder; a"
+            " symbolic link is enough"
+        )
+
+
+@uninterrupted  # the thread publishes the site even if the caller is cancelled
+async def _enter(file: SiteFile, site: Site, directory: StateDirectory) -> Verdict | None:
+    return await in_thread(partial(file.enter, site._replace(stores=directory.stores), knows_stores=directory.keeps))

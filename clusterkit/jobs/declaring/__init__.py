@@ -1,0 +1,1 @@
+"""The declarations of a program: jobs, their options and their schedules. Read `definition` first."""

@@ -1,0 +1,92 @@
+"""The exceptions with which a job decides how its attempt ends, and what any exception means for it."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from typing import NamedTuple
+
+from clusterkit.jobs.declaring.definition import Errors, check_seconds
+
+
+class RetryJob(Exception):
+    """Raise this in a job to run it again after ``delay``, in seconds or as a `timedelta`, whatever ``retry_on`` says.
+
+    The attempt counts, so the job fails if it has no retries left. With ``use_attempt=False`` it does not count.
+    A subclass that sets no valid ``delay`` gets the job's backoff.
+    """
+
+    def __init__(self, delay: float | timedelta, reason: str = "", *, use_attempt: bool = True) -> None:
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        self.delay = check_seconds(seconds, "delay", allows_zero=True)
+        self.use_attempt = use_attempt
+        super().__init__(reason or f"the job asked to run again in {self.delay:g} s")
+
+
+class FailJob(Exception):
+    """Raise this in a job to fail it now, even if it has retries left: ``raise FailJob("the card was declined")``."""
+
+
+class SoftTimeout(Exception):
+    """Is raised inside a job that has reached its ``soft_timeout``. Catch it to clean up before the ``timeout``."""
+
+
+class Verdict(NamedTuple):
+    """The meaning of an exception for the attempt that it has ended."""
+
+    error: BaseException
+    """The exception that has decided this, which may be part of a group."""
+    is_retried: bool
+    delay: float | None = None
+    """The seconds until the next attempt; None for the job's backoff."""
+    is_counted: bool = True
+
+
+def judge(error: BaseException, retry_on: Errors) -> Verdict:
+    """Decide how an attempt ends. This does not raise, whatever the class of the exception does.
+
+    The parts of an exception group, as from a ``TaskGroup``, are judged one by one, and the strictest verdict counts: the
+    job fails if one part fails it, the attempt counts if it does for one part, and the longest delay applies.
+    """
+    verdicts = list(_verdicts(error, retry_on))
+    for verdict in verdicts:
+        if not verdict.is_retried:
+            return verdict
+    if len(verdicts) == 1:
+        return verdicts[0]
+    delay = max((verdict.delay for verdict in verdicts if verdict.delay is not None), default=None)
+    return Verdict(
+        verdicts[0].error if asks_for_retry(error) else error, True, delay, any(v.is_counted for v in verdicts)
+    )
+
+
+def asks_for_retry(error: BaseException | None) -> bool:
+    """Return whether an exception is a `RetryJob`, or a group of nothing else."""
+    return error is not None and all(verdict.is_retried for verdict in _verdicts(error, ()))
+
+
+def _verdicts(error: BaseException, retry_on: Errors) -> Iterator[Verdict]:
+    pending = [(error, False)]  # with whether ``retry_on`` names a group that contains it
+    while pending:
+        error, is_named = pending.pop()
+        kind = type(error)
+        with suppress(Exception):  # a metaclass may refuse the check
+            is_named = is_named or isinstance(error, retry_on)
+        if issubclass(kind, RetryJob):
+            yield _requested_retry(error)
+        elif issubclass(kind, FailJob):
+            yield Verdict(error, False)
+        elif issubclass(kind, BaseExceptionGroup):
+            parts = vars(BaseExceptionGroup)["exceptions"].__get__(error)
+            pending += ((part, is_named) for part in reversed(parts))
+        else:
+            yield Verdict(error, is_named)
+
+
+def _requested_retry(error: BaseException) -> Verdict:
+    """Read a `RetryJob`. A subclass, such as a dataclass, may lack its attributes or give them any value."""
+    verdict = Verdict(error, True)
+    with suppress(BaseException):
+        verdict = verdict._replace(delay=check_seconds(getattr(error, "delay"), "delay", allows_zero=True))  # noqa: B009
+    with suppress(BaseException):
+        verdict = verdict._replace(is_counted=bool(getattr(error, "use_attempt", True)))
+    return verdict

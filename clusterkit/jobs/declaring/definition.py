@@ -1,0 +1,496 @@
+"""The ``@job`` decorator, and the packing and checking of a job's arguments and result."""
+
+import inspect
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from functools import cached_property
+from os.path import normpath
+from typing import Any, Literal, NamedTuple, TypeVar, overload
+
+from clusterkit.actors.parameters import signature_of
+from clusterkit.core.checks import Duration
+from clusterkit.errors import ConfigError
+from clusterkit.jobs.declaring.fingerprints import fingerprint_of
+from clusterkit.jobs.declaring.keys import Call, UniqueBy, call_key_function, short_text, unique_key
+from clusterkit.jobs.model.queues import check_queue
+from clusterkit.jobs.model.records import QUEUE, SOFT
+from clusterkit.jobs.model.transitions import Policy
+from clusterkit.wire.annotations import hints_of
+from clusterkit.wire.field_checks import Check, Mismatch, compile_check
+from clusterkit.wire.loaded_classes import defined_as
+from clusterkit.wire.payload import encode
+from clusterkit.wire.signatures import UNTYPED, function_signature
+from clusterkit.wire.stored import decode_stored
+
+logger = logging.getLogger("clusterkit.jobs")
+
+F = TypeVar("F", bound=Callable[..., Any])
+Errors = type[BaseException] | tuple[type[BaseException], ...]
+
+ENQUEUE_OPTIONS = ("id", "delay", "at", "priority")
+MAX_NAME = 100  # bytes
+_MAX_NUMBER = 2**31
+_MEMORY = 1_000_000, 2**50  # bytes; a smaller limit was probably meant in another unit
+_MARK = "__clusterkit_job__"
+
+
+class JobOptions(NamedTuple):
+    """The arguments of ``@job``. A limit of 0 means none."""
+
+    name: str
+    policy: Policy = Policy()
+    timeout: float | None = None
+    retry_on: Errors = BaseException
+    limit: int = 0
+    priority: int = 0
+    process: bool | Literal["spawn"] = False
+    recycle_after: int = 0
+    recycle_above: int = 0
+    rate: tuple[int, float] = (0, 0.0)
+    key: str | Callable[..., object] | None = None
+    key_limit: int = 0
+    unfit_timeout: float = 600.0
+    reset_retries: bool = False
+    unique: UniqueBy = False
+    replace: bool = False
+    expires: float = 0.0
+    on_commit: bool | None = None
+    in_transaction: bool | str = False
+    queue: str = ""
+    soft_timeout: float = 0.0
+
+    @property
+    def needs(self) -> str:
+        """The needs that these options give to each new job."""
+        return " ".join(filter(None, [self.queue and QUEUE + self.queue, SOFT if self.soft_timeout else ""]))
+
+    @property
+    def has_limits(self) -> bool:
+        """Whether an attempt needs a slot of any cluster-wide limit."""
+        return bool(self.limit or self.key_limit or self.rate[0])
+
+
+@overload
+def job(function: F, /) -> F: ...
+@overload
+def job(
+    *,
+    name: str | None = ...,
+    retries: int = ...,
+    backoff: Duration = ...,
+    max_backoff: Duration = ...,
+    retry_on: Errors = ...,
+    timeout: Duration | None = ...,
+    priority: int = ...,
+    cluster_concurrency: int | None = ...,
+    keep_result: Duration = ...,
+    process: bool | Literal["spawn"] = ...,
+    recycle_after: int | None = ...,
+    recycle_above: int | None = ...,
+    rate_limit: tuple[int, Duration] | None = ...,
+    concurrency_key: str | Callable[..., object] | None = ...,
+    key_concurrency: int = ...,
+    unfit_timeout: Duration = ...,
+    reset_retries: bool = ...,
+    unique: bool = ...,
+    unique_key: str | Callable[..., object] | None = ...,
+    replace: bool = ...,
+    expires: Duration | None = ...,
+    enqueue_on_commit: bool | None = ...,
+    enqueue_in_transaction: bool | str = ...,
+    queue: str | None = ...,
+    soft_timeout: Duration | None = ...,
+) -> Callable[[F], F]: ...
+def job(  # noqa: PLR0913 - keyword options
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    retries: int = 3,
+    backoff: Duration = 1.0,
+    max_backoff: Duration = 600.0,
+    retry_on: Errors = BaseException,
+    timeout: Duration | None = None,
+    priority: int = 0,
+    cluster_concurrency: int | None = None,
+    keep_result: Duration = 3_600.0,
+    process: bool | Literal["spawn"] = False,
+    recycle_after: int | None = None,
+    recycle_above: int | None = None,
+    rate_limit: tuple[int, Duration] | None = None,
+    concurrency_key: str | Callable[..., object] | None = None,
+    key_concurrency: int = 1,
+    unfit_timeout: Duration = 600.0,
+    reset_retries: bool = False,
+    unique: bool = False,
+    unique_key: str | Callable[..., object] | None = None,
+    replace: bool = False,
+    expires: Duration | None = None,
+    enqueue_on_commit: bool | None = None,
+    enqueue_in_transaction: bool | str = False,
+    queue: str | None = None,
+    soft_timeout: Duration | None = None,
+) -> Any:
+    """Mark a function as a job: ``@job`` or ``@job(retries=5, timeout=60)``. It can still be called directly.
+
+    An ``async def`` runs on the worker's event loop, and a plain ``def`` in a thread.
+
+    - ``name``: how members and stored jobs refer to it; by default the name of the function, without its module.
+    - ``retries``: how many more attempts follow a failed one.
+    - ``backoff``, ``max_backoff``: the seconds before the first retry. They double each time, up to the maximum.
+    - ``retry_on``: the exceptions that are retried. Any other one fails the job immediately.
+    - ``reset_retries``: each new step or wait restores all retries, so that they count for each step and not for the job.
+    - ``timeout``: the seconds after which an attempt is cancelled and counts as failed.
+    - ``soft_timeout``: the seconds after which `SoftTimeout` is raised inside an ``async`` job or one with a ``process``.
+    - ``queue``: the class of jobs to which it belongs, for workers that take only some; otherwise it is "default".
+    - ``priority``: the default for ``enqueue``. Jobs with a higher number start first.
+    - ``cluster_concurrency``: how many of these jobs may run at the same time in the whole cluster.
+    - ``rate_limit``: how many attempts may start in the whole cluster in any period, as in ``(100, 60)`` for seconds.
+    - ``concurrency_key``, ``key_concurrency``: how many of these jobs may run at the same time for each value of a
+      parameter, or for each result of a function that takes the job's arguments. None is not limited.
+    - ``unique``, ``unique_key``: at most one job waits for equal arguments, or for each value of a parameter, or for each
+      result of a function that takes the job's arguments. None is not unique.
+    - ``replace``: a duplicate gives the waiting job its time and its arguments. With a ``delay``, that debounces it.
+    - ``expires``: a job is dropped unless it starts within so many seconds after it is due.
+    - ``enqueue_on_commit``: inside Django's ``atomic``, the job is stored after the commit, and never after a rollback.
+    - ``enqueue_in_transaction``: it is stored in that transaction instead. An alias selects one of several databases.
+    - ``unfit_timeout``: the seconds for which a job waits for a worker that its arguments fit, before it fails.
+    - ``keep_result``: the seconds for which a job that is done or cancelled stays in the store.
+    - ``process``: run it in a child process of the worker, where it can use a core of its own and can be killed.
+      With True the child is a fork. With "spawn" it is a fresh interpreter, which imports the function's module.
+    - ``recycle_after``, ``recycle_above``: replace that process when it has run this job so many times, or when it uses
+      more than so many bytes of memory after this job.
+
+    Raises `ConfigError` for invalid options.
+    """
+    errors = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+    if not all(isinstance(error, type) and issubclass(error, BaseException) for error in errors):
+        raise ConfigError(f"retry_on is {retry_on!r:.80}: it must be an exception class or a tuple of them")
+    if not isinstance(process, bool) and process != "spawn":
+        raise ConfigError(
+            f"process is {process!r:.80}: it must be True, False or 'spawn'; concurrency sets how many there are"
+        )
+    if not process and (recycle_after, recycle_above) != (None, None):
+        raise ConfigError("recycle_after and recycle_above replace a job's process, so they need process=True")
+    if concurrency_key is None and key_concurrency != 1:
+        raise ConfigError("key_concurrency needs concurrency_key; to limit all of these jobs, use cluster_concurrency")
+    policy = Policy(
+        check_int(retries, "retries", 0),
+        check_seconds(backoff, "backoff", allows_zero=True),
+        check_seconds(max_backoff, "max_backoff", allows_zero=True),
+        check_seconds(keep_result, "keep_result"),
+    )
+    options = JobOptions(
+        "" if name is None else check_name(name, "job name"),
+        policy,
+        None if timeout is None else check_seconds(timeout, "timeout"),
+        retry_on,
+        0 if cluster_concurrency is None else check_int(cluster_concurrency, "cluster_concurrency", 1),
+        check_int(priority, "priority"),
+        process,
+        0 if recycle_after is None else check_int(recycle_after, "recycle_after", 1),
+        0 if recycle_above is None else check_int(recycle_above, "recycle_above, in bytes,", *_MEMORY),
+        (0, 0.0) if rate_limit is None else _check_rate(rate_limit),
+        concurrency_key,
+        0 if concurrency_key is None else check_int(key_concurrency, "key_concurrency", 1),
+        check_seconds(unfit_timeout, "unfit_timeout", allows_zero=True),
+        check_flag(reset_retries, "reset_retries"),
+        unique=check_unique(unique, unique_key, replace),
+        replace=replace,
+        expires=0.0 if expires is None else check_seconds(expires, "expires"),
+        on_commit=None if enqueue_on_commit is None else check_flag(enqueue_on_commit, "enqueue_on_commit"),
+        in_transaction=_check_transaction(enqueue_in_transaction, enqueue_on_commit),
+        queue="" if queue is None else check_queue(queue),
+        soft_timeout=check_soft_timeout(soft_timeout, timeout),
+    )
+
+    def mark(function: F) -> F:
+        _check_function(function)
+        check_interruptible(function, options)
+        _check_key(function, concurrency_key, "concurrency_key")
+        _check_key(function, unique_key, "unique_key")
+        named = options._replace(name=options.name or check_name(function.__name__, "job name"))
+        setattr(function, _MARK, JobType(named, function))
+        return function
+
+    return mark if function is None else mark(function)
+
+
+def _check_rate(rate: Any) -> tuple[int, float]:
+    if not isinstance(rate, tuple | list) or len(rate) != 2:
+        raise ConfigError(f"rate_limit is {rate!r:.80}: give a number of starts and a period, as in (100, 60)")
+    return check_int(rate[0], "the number in rate_limit", 1), check_seconds(rate[1], "the period of rate_limit")
+
+
+def _check_transaction(option: Any, on_commit: bool | None) -> bool | str:
+    if not isinstance(option, bool | str) or option == "":
+        raise ConfigError(f"enqueue_in_transaction is {option!r:.80}: it must be True, False or an alias of DATABASES")
+    if option and on_commit:
+        raise ConfigError("give enqueue_on_commit or enqueue_in_transaction, not both")
+    return option
+
+
+def check_soft_timeout(soft_timeout: Duration | None, timeout: Duration | None) -> float:
+    """Return a soft time limit in seconds; 0.0 for none. Raises `ConfigError`."""
+    seconds = 0.0 if soft_timeout is None else check_seconds(soft_timeout, "soft_timeout")
+    if timeout is not None and seconds >= (hard := check_seconds(timeout, "timeout")):
+        raise ConfigError(
+            f"soft_timeout is {seconds:g} s: it must be less than timeout, {hard:g} s, to leave time to clean up"
+        )
+    return seconds
+
+
+def check_interruptible(function: Callable[..., Any], options: JobOptions) -> None:
+    """Raise `ConfigError` if a function with a soft time limit would run in a thread."""
+    if options.soft_timeout and not (options.process or inspect.iscoroutinefunction(function)):
+        raise ConfigError(
+            f"soft_timeout cannot interrupt {function.__name__}, because a plain def runs in a thread: add process=True, or"
+            " make it an async def. With timeout alone, a thread can look at current_job().is_cancelled"
+        )
+
+
+def check_flag(value: Any, what: str) -> bool:
+    """Return True or False. Raises `ConfigError`."""
+    if not isinstance(value, bool):
+        hint = "; a key is given as unique_key=" if what == "unique" else ""
+        raise ConfigError(f"{what} is {value!r:.80}: it must be True or False{hint}")
+    return value
+
+
+def check_unique(unique: bool, key: str | Callable[..., object] | None, replace: bool) -> UniqueBy:
+    """Return by what a job is unique, given the options of ``@job``. Raises `ConfigError`."""
+    if check_flag(replace, "replace") > (check_flag(unique, "unique") or key is not None):
+        raise ConfigError("replace=True needs unique=True or a unique_key, which say what job to replace")
+    if not (key is None or callable(key) or (key and isinstance(key, str))) or inspect.iscoroutinefunction(key):
+        raise ConfigError(f"unique_key is {key!r:.80}: it must name a parameter, or be a plain function")
+    return unique if key is None else key
+
+
+def _check_function(function: Any) -> None:
+    if not inspect.isfunction(inspect.unwrap(function)) or inspect.ismethod(function):
+        raise ConfigError(f"@job is for a function, not for {function!r:.80}; options are keywords: @job(name=...)")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{function.__name__} is a generator: a job returns one result")
+
+
+def _check_key(function: Any, key: Any, option: str) -> None:
+    is_parameter = isinstance(key, str) and key in signature_of(function).parameters
+    if not (key is None or is_parameter or callable(key)) or inspect.iscoroutinefunction(key):
+        raise ConfigError(
+            f"{option} is {key!r:.80}: it must name a parameter of {function.__name__}, or be a plain function"
+        )
+
+
+def check_name(name: str, what: str, limit: int = MAX_NAME) -> str:
+    """Return a name or an id. Raises `ConfigError` unless it is printable text of a limited size."""
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= limit:
+        raise ConfigError(f"invalid {what} {name!r:.80}: it must be printable text of 1 to {limit} bytes")
+    return str.__str__(name)
+
+
+def check_int(value: int, what: str, least: int = -_MAX_NUMBER, limit: int = _MAX_NUMBER) -> int:
+    """Return a whole number. Raises `ConfigError`."""
+    if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= limit:
+        raise ConfigError(f"{what} is {value!r:.80}: it must be a whole number from {least:,} to {limit:,}")
+    return int(value)
+
+
+def check_seconds(value: Duration, what: str, *, allows_zero: bool = False) -> float:
+    """Return a duration in seconds. Raises `ConfigError`."""
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if not is_number or not 0 <= value <= _MAX_NUMBER or not (value or allows_zero):
+        least = "0 or more" if allows_zero else "greater than 0"
+        raise ConfigError(f"{what} is {value!r:.80}: it must be a number of seconds, {least} and below 68 years")
+    return float(value)
+
+
+class JobType:
+    """A job's options and its function. Without a function only the name is known, and nothing is checked."""
+
+    def __init__(self, options: JobOptions, function: Callable[..., Any] | None = None) -> None:
+        self.name = options.name
+        self.options = options
+        self.function = function
+        self.soft_timeout = options.soft_timeout
+        """The limit that the worker applies to the whole function; 0.0 for none."""
+        self.is_async = inspect.iscoroutinefunction(function)
+        self._codecs = UNTYPED if function is None else function_signature(function)
+        self._warned_options: set[str] = set()
+
+    def check_same_function(self, former: "JobType") -> None:
+        """Raise `ConfigError` if another function has this name. A second import or a notebook may define it again."""
+        assert self.function is not None
+        assert former.function is not None
+        old, new = inspect.unwrap(former.function), inspect.unwrap(self.function)
+        is_same_file = normpath(old.__code__.co_filename) == normpath(new.__code__.co_filename)
+        if old.__qualname__ != new.__qualname__ or not (is_same_file or old.__module__ == new.__module__):
+            both = " and ".join(f"{function.__module__}.{function.__qualname__}" for function in (old, new))
+            raise ConfigError(f"{both} are both named {self.name!r}: give one another name with @job(name=...)")
+
+    def has_name_of(self, other: "JobType") -> bool:
+        """Return whether the functions of two jobs have the same name in the same module."""
+        old, new = (inspect.unwrap(kind.function) for kind in (other, self) if kind.function)
+        return (old.__module__, old.__qualname__) == (new.__module__, new.__qualname__)
+
+    def redefines(self, former: "JobType") -> bool:
+        """Return whether this job has taken the place of another in its module, as in a notebook or after a reload."""
+        assert self.function is not None
+        written = inspect.unwrap(self.function)
+        is_newest = defined_as(written.__module__, written.__qualname__) is self.function
+        return is_newest and inspect.unwrap(former.function or written) is not written and self.has_name_of(former)
+
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        assert self.function is not None
+        return signature_of(self.function)
+
+    @cached_property
+    def _positional(self) -> list[str]:
+        """The names of the parameters, if each takes one argument by position; otherwise none."""
+        parameters = self._signature.parameters
+        return [*parameters] if all(one.kind < one.VAR_POSITIONAL for one in parameters.values()) else []
+
+    def _bind(self, args: Any, kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        return self._signature.bind(*args, **kwargs).arguments
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        return hints_of(self.function, {})
+
+    @cached_property
+    def _checks(self) -> dict[str, Check]:
+        """The checks of the parameters whose annotations can be checked."""
+        checks = {}
+        for name, parameter in self._signature.parameters.items():
+            hint: Any = self._hints.get(name, Any)
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                hint = list[hint]
+            elif parameter.kind is parameter.VAR_KEYWORD:
+                hint = dict[str, hint]
+            with suppress(TypeError, ValueError):
+                checks[name] = compile_check(hint, _has_instances)
+        return checks
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """A short text that differs between versions of the function that accept different arguments."""
+        return fingerprint_of(self._signature, self._hints)
+
+    def check(self, args: Any, kwargs: Mapping[str, Any]) -> None:
+        """Raise `TypeError` unless the function accepts these arguments."""
+        if self.function is None:
+            return
+        try:
+            is_plain = not kwargs and len(args) == len(self._positional) > 0  # binding takes longer than the checks
+            bound = dict(zip(self._positional, args, strict=True)) if is_plain else self._bind(args, kwargs)
+        except TypeError as error:
+            raise TypeError(f"the arguments do not fit {self.name}{self._signature}: {error}") from error
+        for name, value in bound.items():
+            try:
+                if name in self._checks and value is not self._signature.parameters[name].default:
+                    self._checks[name](value)
+            except Mismatch as error:
+                raise TypeError(f"argument {name}{error.path} of {self.name}: {error.reason}") from error
+
+    def check_option(self, option: str, positional: int) -> None:
+        """Raise `TypeError` if an option of ``enqueue`` could also be meant for a parameter of the function.
+
+        If it could be meant for ``**kwargs``, this only warns, once.
+        """
+        parameters = {} if self.function is None else self._signature.parameters
+        if option in parameters and (
+            parameters[option].kind is inspect.Parameter.KEYWORD_ONLY
+            or (
+                option in list(parameters)[positional:]
+                and parameters[option].kind is inspect.Parameter.POSITIONAL_OR_KEYWORD
+            )
+        ):
+            raise TypeError(
+                f"{option}= is an option of enqueue and also a parameter of {self.name}: pass the parameter by position,"
+                " or use submit(job, args, kwargs)"
+            )
+        if self._any_keywords and option not in parameters and option not in self._warned_options:
+            self._warned_options.add(option)
+            logger.warning(
+                "enqueue has taken %s= as its own option, so job %s does not get it in **%s. Use submit(job, args, kwargs,"
+                " **options), which keeps arguments and options apart",
+                *(option, self.name, self._any_keywords),
+            )
+
+    @cached_property
+    def _any_keywords(self) -> str:
+        """The name of the function's ``**kwargs``; empty without any."""
+        parameters = () if self.function is None else self._signature.parameters.values()
+        return next((parameter.name for parameter in parameters if parameter.kind is parameter.VAR_KEYWORD), "")
+
+    def key_of(self, args: Any, kwargs: Mapping[str, Any]) -> str:
+        """Return the ``concurrency_key`` of some arguments that fit, as short printable text; empty if there is none."""
+        if (key := self.options.key) is None:
+            return ""
+        if isinstance(key, str):
+            bound = self._signature.bind(*args, **kwargs)
+            bound.apply_defaults()
+        value = (
+            bound.arguments[key] if isinstance(key, str) else call_key_function(key, "concurrency_key", args, kwargs)
+        )
+        return "" if value is None else short_text(str(value))
+
+    def key_in(self, args: bytes, kwargs: bytes) -> str:
+        """Return the ``concurrency_key`` of packed arguments. Raises what unpacking and the key's function raise."""
+        return self.key_of(*self.unpack_arguments(args, kwargs))
+
+    def unique_key_of(self, by: UniqueBy, args: Any, kwargs: Mapping[str, Any], packed: tuple[bytes, bytes]) -> str:
+        """Return the unique key of some arguments that fit; empty if there is none."""
+        return unique_key(by, Call(None if self.function is None else self._signature, args, kwargs, *packed))
+
+    def pack_arguments(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
+        """Check and pack arguments. Raises `TypeError`, of which `UnsupportedPayload` is a subclass."""
+        self.check(args, kwargs)
+        named = encode(kwargs, "kwargs", self._codecs.named) if kwargs else b""
+        return encode(args, "args", self._codecs.arguments), named
+
+    def unpack_arguments(self, args: bytes, kwargs: bytes) -> tuple[Any, dict[str, Any]]:
+        """Unpack and check arguments. Raises `TypeError` and `PayloadError`."""
+        positional = decode_stored(args, "args", self._codecs.arguments)
+        named = decode_stored(kwargs, "kwargs", self._codecs.named) if kwargs else {}
+        self.check(positional, named)
+        return positional, named
+
+    def pack_result(self, result: Any) -> bytes:
+        """Pack a result. Raises `UnsupportedPayload`."""
+        return encode(result, "result", self._codecs.result)
+
+    def unpack_result(self, packed: bytes) -> Any:
+        """Unpack a result. Raises `PayloadError`."""
+        return decode_stored(packed, "result", self._codecs.result)
+
+
+def _has_instances(kind: type) -> bool:
+    """Return whether `isinstance` works with a class; it does not with most protocols and with typed dicts."""
+    try:
+        isinstance(None, kind)
+    except TypeError:
+        return False
+    return True
+
+
+def job_type(function: Any) -> JobType:
+    """Return the type of a function that is marked with `job`, or of a job's name. Raises `ConfigError`."""
+    if isinstance(function, str):
+        return JobType(JobOptions(check_name(function, "job name")))
+    marked = getattr(function, _MARK, None)
+    if not isinstance(marked, JobType):
+        if inspect.iscoroutine(function):
+            function.close()
+            raise ConfigError(f"give the function and its arguments separately, as in ({function.__name__}, ...)")
+        raise ConfigError(f"{function!r:.80} is not a job: decorate the function with @job")
+    if inspect.ismethod(function):
+        raise ConfigError(f"{function.__name__} is a method: a job is a function, since the object cannot be stored")
+    if marked.function is not function:  # a decorator above @job has copied the mark, and must run too
+        marked = JobType(marked.options, function)
+        setattr(function, _MARK, marked)
+    return marked

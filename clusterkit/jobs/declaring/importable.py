@@ -1,0 +1,52 @@
+"""How a fresh interpreter finds the function of a job with ``process="spawn"``."""
+
+import pickle
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from clusterkit.errors import ConfigError
+
+FINDER = "__clusterkit_find__"
+"""The attribute of a function that has no name in a module: something that can be pickled, and that returns it."""
+
+
+class Importable(NamedTuple):
+    """A function by its name. Import ``module`` before `load`."""
+
+    module: str
+    packed: bytes
+    is_finder: bool
+
+    def load(self) -> Any:
+        """Return the function."""
+        found = pickle.loads(self.packed)  # noqa: S301 - from the worker that has started this process
+        return found() if self.is_finder else found
+
+
+def importable(function: Callable[..., Any]) -> Importable:
+    """Refer to the function of a job. Raises `ConfigError` if another process could not import it."""
+    finder = getattr(function, FINDER, None)
+    try:
+        packed = pickle.dumps(finder or function)
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        raise ConfigError(
+            f'{function.__qualname__} has process="spawn", so its process has to import it by name: define it at the top'
+            " level of a module, and keep it under its own name"
+        ) from error
+    if function.__module__ == "__main__" and not main_module():
+        raise ConfigError(
+            f'{function.__qualname__} has process="spawn", and its process cannot import it from an interactive session or'
+            " a package's __main__.py: move it into a module"
+        )
+    return Importable(function.__module__, packed, finder is not None)
+
+
+def main_module() -> dict[str, str]:
+    """Return how `multiprocessing.spawn.prepare` imports the main module again; empty if it cannot."""
+    main = sys.modules["__main__"]
+    if (spec := getattr(main, "__spec__", None)) is not None:
+        return {} if spec.name.rpartition(".")[2] == "__main__" else {"init_main_from_name": spec.name}
+    file = getattr(main, "__file__", None)
+    return {"init_main_from_path": str(Path(file).absolute())} if file and Path(file).is_file() else {}

@@ -1,0 +1,192 @@
+"""Checks the arguments and options of a new job, and makes its record. It needs no node."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from types import MappingProxyType
+from typing import Any, NamedTuple, TypedDict, cast
+
+from clusterkit.errors import ConfigError, MessageTooLarge
+from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_flag, check_int, check_seconds
+from clusterkit.jobs.declaring.keys import KeyNeedsThread, UniqueBy, given_key
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.queues import check_queue, in_queue
+from clusterkit.jobs.model.records import NOT_UNIQUE, UNIQUE, WAITING, JobRecord
+from clusterkit.runtime import wall_time
+
+_LAST_YEAR = 9_000
+SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection")
+KNOWN_KEYS = "_keys"
+"""An option that is not for programs: the `Keys` that `with_keys` has computed, by packed arguments."""
+
+
+class Timing(TypedDict, total=False):
+    """The options that say when a job starts."""
+
+    delay: float | timedelta | None
+    at: datetime | None
+    priority: int | None
+
+
+class Options(Timing, total=False):
+    """The options of one job."""
+
+    id: str | None
+
+
+class ManyOptions(Timing, total=False):
+    """The options of ``enqueue_many``. None stands for what ``@job`` says."""
+
+    unique: bool | None
+    unique_key: object
+    replace: bool | None
+    expires: float | timedelta | datetime | None
+    queue: str | None
+    connection: object
+
+
+class SubmitOptions(Options, ManyOptions, total=False):
+    """The options of ``submit``."""
+
+
+class Keys(NamedTuple):
+    """The keys of a new job, each empty if it has none."""
+
+    concurrency: str | None
+    """None if a worker has to compute it."""
+    unique: str
+
+
+def check_call(args: object, kwargs: object, options: Iterable[str], known: Sequence[str]) -> None:
+    """Raise `TypeError` unless these are positional arguments, named arguments and known options."""
+    if not isinstance(args, list | tuple) or not isinstance(kwargs, Mapping):
+        raise TypeError(f"args is {args!r:.80} and kwargs is {kwargs!r:.80}: they must be a list or tuple and a dict")
+    for option in options:
+        if option not in known and option != KNOWN_KEYS:
+            raise TypeError(f"{option}= is not an option here: these are {', '.join(known)}")
+
+
+def call_in(arguments: object) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Return the positional and named arguments in one element for ``enqueue_many``. Raises `TypeError`."""
+    if type(arguments) in (tuple, list, dict):  # not a named tuple, which is more likely meant as one argument
+        return ((), arguments) if isinstance(arguments, dict) else (cast("Sequence[Any]", arguments), {})
+    raise TypeError(f"the arguments of a job are {arguments!r:.80}: give a tuple, such as (value,), or a dict by name")
+
+
+def prepare(
+    kind: JobType,
+    args: Any,
+    kwargs: Mapping[str, Any],
+    headers: Mapping[str, str],
+    max_payload: int,
+    options: Mapping[str, Any] = MappingProxyType({}),
+) -> JobRecord:
+    """Return the record of a new job. The options and the errors are those of ``submit``.
+
+    On an event loop it raises `KeyNeedsThread` if a ``unique_key`` function queries Django's database.
+    """
+    wall, priority = wall_time(), options.get("priority")
+    priority = kind.options.priority if priority is None else check_int(priority, "priority")
+    due = _due(options.get("delay"), options.get("at"), wall)
+    packed, named = pack_arguments(kind, args, kwargs, max_payload, kind.name)
+    record = JobRecord(kind.name, WAITING, packed, named, priority, wall, due, keep=kind.options.policy.keep)
+    if kind.options.queue or kind.options.soft_timeout:
+        record = record._replace(needs=kind.options.needs)
+    if options.get("queue") is not None:
+        record = in_queue(record, check_queue(options["queue"]))
+    if options or kind.options.key_limit or kind.options.unique or kind.options.expires:
+        record = _with_deadline(_with_keys(record, kind, args, kwargs, options), kind, options.get("expires"))
+    return record._replace(headers=headers) if headers else record
+
+
+def has_key_function(kind: JobType) -> bool:
+    """Return whether enqueueing a job calls a function of the program."""
+    return callable(kind.options.key) or callable(kind.options.unique)
+
+
+def with_keys(
+    kind: JobType, calls: Iterable[tuple[Any, Mapping[str, Any]]], options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Compute the keys of some jobs in this thread, where they may query a database, and add them to the options."""
+    known = {}
+    for args, kwargs in calls:
+        packed = kind.pack_arguments(args, kwargs)
+        known[packed] = _keys(kind, args, kwargs, packed, options)
+    return {**options, KNOWN_KEYS: known}
+
+
+def _keys(
+    kind: JobType, args: Any, kwargs: Mapping[str, Any], packed: tuple[bytes, bytes], options: Mapping[str, Any]
+) -> Keys:
+    concurrency: str | None = None
+    if kind.options.key_limit:
+        seen = args, kwargs
+        with suppress(Exception):
+            seen = kind.unpack_arguments(*packed)  # as a worker sees them
+        with suppress(KeyNeedsThread):
+            concurrency = kind.key_of(*seen)
+    if options.get("unique_key") is not None:
+        return Keys(concurrency, given_key(options["unique_key"]))
+    by = _unique_by(kind, options)
+    return Keys(concurrency, kind.unique_key_of(by, args, kwargs, packed) if by else "")
+
+
+def _unique_by(kind: JobType, options: Mapping[str, Any]) -> UniqueBy:
+    if options.get("unique") is None:
+        return kind.options.unique
+    return check_flag(options["unique"], "unique") and (kind.options.unique or True)
+
+
+def _with_keys(
+    record: JobRecord, kind: JobType, args: Any, kwargs: Mapping[str, Any], options: Mapping[str, Any]
+) -> JobRecord:
+    replaces, is_unique = options.get("replace"), _unique_by(kind, options)
+    if options.get("unique") is False and options.get("unique_key") is not None:
+        raise ConfigError("give unique=False or a unique_key, not both")
+    if replaces is not None and check_flag(replaces, "replace") and not (is_unique or "unique_key" in options):
+        raise ConfigError("replace=True needs unique=True or a unique_key, which say what job to replace")
+    packed = record.args, record.kwargs
+    keys = options.get(KNOWN_KEYS, {}).get(packed) or _keys(kind, args, kwargs, packed, options)
+    if keys.concurrency is not None:
+        record = record._replace(key=keys.concurrency, has_no_key=not keys.concurrency)
+    if keys.unique:
+        replaces = kind.options.replace if replaces is None else replaces
+        return transitions.require(record._replace(unique=keys.unique, replaces=replaces), UNIQUE)
+    return record._replace(unique=NOT_UNIQUE) if kind.options.unique else record
+
+
+def _with_deadline(record: JobRecord, kind: JobType, expires: float | timedelta | datetime | None) -> JobRecord:
+    """Give a job its deadline. One that has passed is no error, since the job is then dropped visibly."""
+    if isinstance(expires, datetime):
+        return transitions.expiring(record, max(_timestamp(expires, "expires"), 1.0))
+    seconds = kind.options.expires if expires is None else check_seconds(expires, "expires")
+    return transitions.expiring(record, record.ready_at + seconds) if seconds else record
+
+
+def pack_arguments(kind: JobType, args: Any, kwargs: Mapping[str, Any], limit: int, owner: str) -> tuple[bytes, bytes]:
+    """Check and pack the arguments of ``owner``. Raises `TypeError` and `MessageTooLarge`."""
+    packed, named = kind.pack_arguments(args, kwargs)
+    if (size := len(packed) + len(named)) > limit:
+        raise MessageTooLarge(
+            f"the arguments of {owner} have {size:,} bytes when packed, and the maximum is {limit:,}:"
+            " store the data elsewhere, and pass its key or path"
+        )
+    return packed, named
+
+
+def _due(delay: float | timedelta | None, at: datetime | None, wall: float) -> float:
+    """Return the time before which a job must not start; 0.0 if it may start now."""
+    if delay is not None and at is not None:
+        raise ConfigError("give delay= or at=, not both")
+    if delay is not None:
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        return wall + seconds if check_seconds(seconds, "delay", allows_zero=True) else 0.0
+    if at is None:
+        return 0.0
+    return time if (time := _timestamp(at, "at")) > wall else 0.0
+
+
+def _timestamp(at: datetime, option: str) -> float:
+    if not isinstance(at, datetime) or at.utcoffset() is None or at.year > _LAST_YEAR:
+        raise ConfigError(f"{option} is {at!r:.80}: it must be a datetime with a time zone, such as datetime.now(UTC)")
+    return at.timestamp()

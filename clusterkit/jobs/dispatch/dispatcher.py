@@ -1,0 +1,456 @@
+"""The dispatcher, which offers waiting jobs to workers, and how workers find one.
+
+Members that run jobs announce in their ring entries since when they do. Workers ask the most senior one that is up. Without
+a database the second one also follows the store, so that it can take over without reading all jobs first. Dispatchers recover
+the jobs of lost workers, enqueue cron occurrences, drop overdue jobs, and settle those that have steps or a parent. Any other member becomes a
+dispatcher for as long as it is asked.
+
+A worker's request waits at the dispatcher until there is a job for it, so nobody polls the store.
+
+Members that share a database but cannot reach each other have a dispatcher on each side.
+"""
+
+import asyncio
+import logging
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import astuple
+from itertools import islice
+from math import inf
+from typing import Any
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import call, cast
+from clusterkit.actors.host import Host
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import CallError, ClusterError, NoQuorum, StoreError
+from clusterkit.jobs.dispatch.follower import MAX_SLEEP, RETRY, Follower
+from clusterkit.jobs.dispatch.liveness import Liveness
+from clusterkit.jobs.dispatch.mirror import Mirror
+from clusterkit.jobs.dispatch.recovery import EXIT_CHECK, Recovery
+from clusterkit.jobs.dispatch.schedules import Schedules
+from clusterkit.jobs.model.backlog import Demand, Offer, Terms, comes_alone, is_suspect
+from clusterkit.jobs.model.info import JobCounts, count_jobs
+from clusterkit.jobs.model.records import CANCELLED, RUNNING, JobRecord, dump, load, member_of
+from clusterkit.jobs.storage.adding import tidy_pointers_forever
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.family import Families
+from clusterkit.jobs.storage.index import DatabaseIndex
+from clusterkit.jobs.storage.table import BATCH, JobTable
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.runtime import Tasks, now, wait_for_event, wall_time
+from clusterkit.store.sql.database import database_of
+
+logger = logging.getLogger("clusterkit.jobs")
+
+SERVER = "clusterkit.jobs"
+"""The name of the actor, and the key in the metadata of members that run jobs."""
+_WANTED = 120.0  # seconds for which another member follows the store after it was asked, if that is costly to begin
+_MARGIN = 2.0  # seconds for the reply to a request
+_PAUSE_WAIT, _PAUSE_TICK = 1.0, 0.005  # seconds
+_MANY = 2_000  # jobs, up to which a listing reads the records instead of an index that may be a moment behind
+_OFFER_SIZE = 4_096  # bytes, at most
+_MAX_OFFERS = 256  # in one reply
+
+
+class _Request:
+    """A worker's request for up to ``count`` jobs."""
+
+    def __init__(self, demand: Demand, count: int) -> None:
+        self.demand = demand
+        self.count = count
+        self.offers: list[Offer] = []
+        self.answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def answer(self) -> None:
+        if not self.answered.done():
+            self.answered.set_result(None)
+
+
+class Dispatcher:
+    """Follows the store while ``is_senior()``, or for a while after `want`."""
+
+    def __init__(
+        self,
+        node: Host,
+        table: JobTable,
+        liveness: Liveness,
+        is_senior: Callable[[], bool],
+        parent: Tasks,
+        on_outbox: Callable[[str], None],
+    ) -> None:
+        database = database_of(node)
+        self._expiry = Expiry(table)
+        self._follower = Follower(
+            table, database, liveness, self._changed, self._job_changed, self._expiry.notice, on_outbox
+        )
+        self._stored = None if database is None else DatabaseIndex(database)  # it also answers while not following
+        self._kernel = node.kernel
+        self._ring = node.ring
+        self._table = table
+        self._liveness = liveness
+        self._is_senior = is_senior
+        self._tasks = Tasks(f"dispatcher/{node.kernel.id.name}", parent)
+        self._lease = node.kernel.config.lock_lease
+        self._requests: dict[_Request, None] = {}
+        self._wanted_until = 0.0
+        self._needs_review = asyncio.Event()
+        self._needs_settling = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_running = self._is_serving = self._is_closed = False
+        self.is_settling = False
+        """Whether it is working through ended children, and so may be about to wake their parents."""
+        self._is_idle = False  # whether the next review would be too late to notice the exit of a worker
+
+    @property
+    def mirror(self) -> Mirror | None:
+        """What it knows of the store, while it follows that."""
+        return self._follower.mirror
+
+    def want(self, seconds: float = _WANTED) -> None:
+        """Follow the store for a while, even if this member is not senior."""
+        self._wanted_until = max(self._wanted_until, now() + seconds)
+        self.start()
+
+    def start(self) -> None:
+        """Begin to follow the store, unless it does already."""
+        if not self._is_running and not self._is_closed:
+            self._is_running = True
+            self._tasks.spawn(self._run(), "review")
+
+    def member_changed(self) -> None:
+        """Offer again what was offered to members that are down now, and look for lost workers."""
+        if self.mirror is not None:
+            self.mirror.backlog.withdraw(self._is_out)
+            self._serve_soon()
+        self._needs_review.set()  # also while it starts: members that start together all think themselves senior at first
+
+    def _is_out(self, worker: str) -> bool:
+        member = self._ring.member(member_of(worker))
+        return (member is not None and member.is_out) or (self.mirror is not None and self.mirror.is_dead(worker))
+
+    # -- following the store
+
+    async def _run(self) -> None:
+        recovery, schedules = Recovery(self._table, self._lease), Schedules(self._table)
+        families = Families(self._table)
+        tasks = [
+            self._tasks.spawn(self._follower.run(self._tasks), "watch"),
+            self._tasks.spawn(self._settle(families), "settle"),
+            self._tasks.spawn(families.sweep_forever(), "sweep"),
+            self._tasks.spawn(self._expiry.sweep_forever(), "expiry"),
+            self._tasks.spawn(tidy_pointers_forever(self._table), "pointers"),
+        ]
+        try:
+            while (is_senior := self._is_senior()) or self._requests or now() < self._wanted_until:
+                self._needs_review.clear()
+                delay = MAX_SLEEP if is_senior else max(_MARGIN, self._wanted_until - now())
+                if (mirror := self.mirror) is not None and mirror.is_synced:
+                    self._liveness.warn_of_other_rings(mirror.leases)
+                    for review in (recovery.review, schedules.review):
+                        try:
+                            delay = min(delay, await review(mirror))
+                        except ClusterError as error:
+                            logger.debug("the dispatcher will try again: %s", error)
+                            delay = min(delay, RETRY)
+                self._is_idle = self._liveness.sessions is not None and delay > EXIT_CHECK
+                await wait_for_event(self._needs_review, min(max(delay, 0.0), MAX_SLEEP) + 0.001)
+        finally:
+            for task in tasks:
+                task.cancel()
+            self._is_running = self.is_settling = False
+
+    async def _settle(self, families: Families) -> None:
+        while True:
+            await self._needs_settling.wait()
+            self._needs_settling.clear()
+            self.is_settling = True
+            while self.mirror is not None and (unsettled := self.mirror.backlog.unsettled):
+                for job_id in (ids := list(islice(unsettled, BATCH))):
+                    del unsettled[job_id]
+                try:
+                    await families.settle(ids)
+                except ClusterError as error:
+                    logger.debug("the dispatcher will settle jobs again: %s", error)
+                    unsettled |= dict.fromkeys(ids)
+                    await asyncio.sleep(RETRY)
+            self.is_settling = False
+
+    def _changed(self, needs_review: bool) -> None:
+        if needs_review:
+            self._needs_review.set()
+        if self.mirror is not None and self.mirror.backlog.unsettled:
+            self._needs_settling.set()
+        self._serve_soon()
+
+    def _job_changed(self, mirror: Mirror, former: JobRecord | None, record: JobRecord | None) -> None:
+        if (latest := record or former) is not None and latest.schedule:
+            mirror.changed_schedules.add(latest.schedule)
+            self._needs_review.set()
+        if record is not None and record.state == RUNNING:
+            if (
+                self._is_idle
+                or (worker := record.worker) not in mirror.leases
+                or (self._liveness.sessions is None and mirror.is_dead(worker))
+            ):
+                self._needs_review.set()
+        elif former is not None and (record is None or record.state == CANCELLED or record.losses > former.losses):
+            self._tasks.spawn(self._notify(former), "notice")
+
+    async def _notify(self, superseded: JobRecord) -> None:
+        """Tell a worker that one of its attempts is no longer the current one."""
+        if (node := self._ring.get(member_of(superseded.worker))) is not None:
+            with suppress(CallError):
+                await self._kernel.cast(address_of(node, self._kernel.id), "check", (superseded.token,), {}, _MARGIN)
+
+    # -- offers
+
+    async def take(self, demand: Demand, count: int, seconds: float) -> list[Offer]:
+        """Return up to ``count`` jobs as soon as there are any; none after some seconds. Raises `NoQuorum`."""
+        self.want(_WANTED if self._stored is None else 0.0)
+        if self._is_closed:
+            raise NoQuorum(f"the dispatcher on {self._kernel.id.name} has stopped")
+        if self.mirror is not None and now() > self.mirror.changed_at + self._lease:  # not even leases were renewed
+            raise NoQuorum(f"the dispatcher on {self._kernel.id.name} gets no changes from the store")
+        request = _Request(demand, count)
+        self._requests[request] = None
+        timer = self._kernel.loop.call_later(seconds, request.answer)
+        self._serve_soon()
+        try:
+            await request.answered
+        finally:
+            timer.cancel()
+            del self._requests[request]
+            self._wanted_until = max(self._wanted_until, now() + _MARGIN)
+        return request.offers
+
+    def _serve_soon(self) -> None:
+        if not self._is_serving:
+            self._is_serving = True
+            self._kernel.loop.call_soon(self._serve, context=self._tasks.context)
+
+    def _serve(self) -> None:
+        """Deal the ready jobs to the waiting requests in turn, so that a burst spreads over the workers."""
+        self._is_serving = False
+        if (mirror := self.mirror) is None or self._is_closed:
+            return
+        wall, time = wall_time(), now()
+        if (delay := mirror.offers_from - time) <= 0:
+            mirror.backlog.advance(wall, time)
+            waiting = () if mirror.backlog.is_drained else self._requests
+            requests = [r for r in waiting if not r.answered.done() and not self._is_out(r.demand.worker)]
+            while requests:
+                requests = [request for request in requests if self._deal(request, mirror, wall, time)]
+            delay = mirror.backlog.advance(wall, time)
+        self._follower.load_soon()
+        at = time + min(delay, MAX_SLEEP) + 0.001  # loops round to milliseconds
+        if self._timer is None or at < self._timer.when():
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._kernel.loop.call_at(at, self._wake)
+
+    def _wake(self) -> None:
+        self._timer = None
+        self._serve_soon()
+
+    @staticmethod
+    def _deal(request: _Request, mirror: Mirror, wall: float, time: float) -> bool:
+        """Give a request one job, and return whether it may take another."""
+        if (offer := mirror.backlog.take(request.demand, wall, time, mirror.fits_none)) is None:
+            return False
+        request.offers.append(offer)
+        request.answer()
+        if is_suspect(offer.record):
+            request.demand = request.demand._replace(takes_suspect=False)
+        terms = request.demand.jobs[offer.record.name]
+        if terms.follows is not None and not request.demand.is_ahead:
+            request.demand = request.demand._replace(is_ahead=True)
+        return len(request.offers) < request.count and not comes_alone(offer.record, terms)
+
+    # -- reports
+
+    def counts(self) -> list[JobCounts] | None:
+        """Count the jobs as of a moment ago; None until the dispatcher knows them all."""
+        if (mirror := self.mirror) is None or self._follower.tally is None:
+            return None
+        return count_jobs(self._follower.tally, mirror.workers(), mirror.backlog.paused, wall_time())
+
+    def holds_many(self) -> bool:
+        """Return whether it follows so many jobs that reading them all would be slow."""
+        return self._follower.index is not None and self._follower.index.summary.counts.total() > _MANY
+
+    async def has_stored_index(self) -> bool:
+        """Return whether the index is in a database, so that this member can answer without following the store."""
+        return self._stored is not None and await self._stored.is_usable()
+
+    async def answer(self, query: str, arguments: Sequence[Any]) -> Any:
+        """Answer a query of `JobQueue`; None if the records have to be read instead.
+
+        - "tally": `JobIndex.tally`.
+        - "find": `JobIndex.find`, which may miss the latest changes if there are many jobs. "find all" never does.
+        - "paused": returns when no more jobs of a name will start, or after a second.
+        - "prepare": says that there are many jobs. Without a dispatcher, the member that is asked becomes one for a while.
+        """
+        if query == "prepare":
+            return None
+        if query == "paused":
+            deadline = now() + _PAUSE_WAIT
+            while self.mirror is not None and self.mirror.backlog.may_start(arguments[0]) and now() < deadline:  # noqa: ASYNC110 - briefly
+                await asyncio.sleep(_PAUSE_TICK)
+            return None
+        if (stored := self._stored) is not None and await stored.is_usable():
+            await stored.complete(inf if query == "tally" else now() + RETRY)
+            if query == "tally":
+                return await stored.tally()
+            return await stored.find(*arguments) if stored.summary.scanned is None else None
+        mirror, index = self.mirror, self._follower.index
+        if mirror is None or index is None or not mirror.is_synced or query == "find all":
+            return None
+        with suppress(sqlite3.ProgrammingError):  # the index was closed meanwhile
+            await index.update()
+            if query == "tally":
+                return await index.tally()
+            return await index.find(*arguments) if self.holds_many() else None
+        return None
+
+    async def aclose(self) -> None:
+        """Stop following the store."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for request in self._requests:
+            request.answer()
+        await self._tasks.aclose()
+
+
+class JobServer(GenServer):
+    """Takes the requests of workers, and the notices of dispatchers."""
+
+    mailbox = Mailbox(65_536)
+
+    def __init__(self, dispatcher: Dispatcher, check: Callable[[str], None]) -> None:
+        self._dispatcher = dispatcher
+        self._check = check
+
+    @call(concurrent=True, cancellable=True)
+    async def offers(self, worker: str, jobs: dict[str, Any], takes_suspect: bool, count: int, seconds: float) -> Any:
+        """Return offers, each as an id, a version, whether the record is whole, and the record."""
+        return await self._take(Demand(worker, jobs, takes_suspect), count, seconds)
+
+    @call(concurrent=True, cancellable=True)
+    async def take(self, worker: str, jobs: dict[str, Any], takes_suspect: bool, count: int, seconds: float) -> Any:
+        """Return `offers` for a worker of an earlier release."""
+        return await self._take(Demand(worker, jobs, takes_suspect, takes_linked=False), count, seconds)
+
+    async def _take(self, demand: Demand, count: int, seconds: float) -> list[Any]:
+        demand = demand._replace(jobs={name: _terms_in(fields) for name, fields in demand.jobs.items()})
+        offers = await self._dispatcher.take(demand, count, seconds)
+        return [[offer.id, offer.version, offer.is_whole, dump(offer.record)] for offer in offers]
+
+    @call(concurrent=True, cancellable=True)
+    async def answer(self, query: str, arguments: list[Any]) -> Any:
+        """Return `Dispatcher.answer`."""
+        return await self._dispatcher.answer(query, arguments)
+
+    @call
+    async def counts(self) -> list[Any] | None:
+        """Return the fields of each `JobCounts` that earlier releases have; None until the dispatcher knows all jobs."""
+        counts = self._dispatcher.counts()
+        return None if counts is None else [list(astuple(row))[:10] for row in counts]
+
+    @cast
+    async def check(self, token: str) -> None:
+        """Let an attempt check whether it is still the current one."""
+        self._check(token)
+
+
+def _terms_in(fields: Any) -> Terms:
+    """Read the terms of a worker of any release: an earlier one sends fewer fields, and a later one may send more."""
+    return Terms(*fields[: len(Terms._fields)])
+
+
+def address_of(member: NodeId, me: NodeId) -> Address:
+    """Return the address of a member's `JobServer`."""
+    return Address(None if member.name == me.name else member, SERVER)
+
+
+class Dispatchers:
+    """The members that can dispatch, most senior first. ``on_change`` is called when workers should ask another one."""
+
+    local: Dispatcher
+    """This member's own, which the owner sets."""
+
+    def __init__(self, node: Host) -> None:
+        self.on_change: Callable[[], None] = lambda: None
+        self.ranked: list[NodeId] = []
+        self._kernel = node.kernel
+        self._ring = node.ring
+        self._seniority: dict[str, tuple[float, str, NodeId]] = {}
+        self._followers = 2 if database_of(node) is None else 1
+        self._asked: NodeId | None = None
+        self._failed: dict[NodeId, float] = {}  # until when each is passed over
+        self._wait = node.kernel.config.lock_lease / 2
+        self._max_offers = min(_MAX_OFFERS, node.kernel.config.message_limit // _OFFER_SIZE)
+
+    def is_senior(self) -> bool:
+        """Return whether this member is the dispatcher or its standby."""
+        return any(node.name == self._kernel.id.name for node in self.ranked[: self._followers])
+
+    def look(self, name: str) -> None:
+        """Read the ring entry of a member again."""
+        member, is_me = self._ring.member(name), name == self._kernel.id.name
+        since = (
+            self._ring.presence.meta.get(SERVER) if is_me else member and not member.is_out and member.meta.get(SERVER)
+        )
+        former = self._seniority.pop(name, None)
+        if isinstance(since, float):
+            self._seniority[name] = since, name, self._kernel.id if is_me or member is None else member.node
+        if self._seniority.get(name) != former:
+            self.ranked = [node for *_, node in sorted(self._seniority.values())]
+        if self._asked is not None and self._asked != self._choose():
+            self._asked = None
+            self.on_change()
+
+    def _choose(self) -> NodeId | None:
+        self._failed = {node: until for node, until in self._failed.items() if until > now()}
+        return next((node for node in self.ranked if node not in self._failed), None)
+
+    async def take(self, demand: Demand, count: int) -> list[Offer]:
+        """Ask for up to ``count`` jobs, and return as soon as there are some. After a failure it returns none."""
+        if (node := self._choose()) is None:
+            self._failed.clear()
+            await asyncio.sleep(RETRY)
+            return []
+        self._asked, count = node, min(count, self._max_offers)
+        try:
+            if node.name == self._kernel.id.name:
+                return await self.local.take(demand, count, self._wait)
+            jobs = {name: [*terms] for name, terms in demand.jobs.items()}
+            args = demand.worker, jobs, demand.takes_suspect, count, self._wait
+            reply = await self._kernel.call(address_of(node, self._kernel.id), "offers", args, {}, self._wait + _MARGIN)
+            return [Offer(id_, version, load(JobRecord, id_, fields), whole) for id_, version, whole, fields in reply]
+        except (ClusterError, TypeError) as error:  # an earlier release raises the latter: it lacks the handler
+            logger.debug("the dispatcher on %s does not answer: %s", node.name, error)
+            self._failed[node] = now() + 2 * self._wait
+            return []
+
+    async def ask(self, query: str, arguments: Sequence[Any]) -> Any:
+        """Return `Dispatcher.answer` of this member or of the dispatcher; None if the records have to be read."""
+        local = self.local
+        try:
+            if query != "paused" and await local.has_stored_index():
+                return await local.answer(query, arguments)
+        except StoreError:  # on a full disk, jobs can still be counted and listed
+            return None
+        if (node := self._choose()) is None:
+            if query == "prepare" or local.mirror is not None:
+                local.want()
+        else:
+            with suppress(CallError, TypeError):  # see `take`
+                address = address_of(node, self._kernel.id)
+                answer = await self._kernel.call(address, "answer", (query, [*arguments]), {}, _MARGIN)
+                if answer is not None:
+                    return answer
+        return await local.answer(query, arguments) if local.holds_many() else None

@@ -1,0 +1,1 @@
+"""The child processes of jobs with ``process=``. Read `processes`, `forking` and `spawning` first."""

@@ -1,0 +1,236 @@
+"""Chooses the moment at which a worker forks the nursery for its jobs with ``process=True``.
+
+The program should be completely set up by then, so the worker waits for its first attempt. But other threads may be in the
+middle of a request at that moment, and nobody can tell beforehand. So each new nursery reports what it has inherited
+(`clusterkit.jobs.forked.inheritance`), and the worker takes the first of these that it has:
+
+1. A clean nursery that was forked at the first attempt, or shortly afterwards.
+2. The reserve, which was forked when the program called ``work``, if it is cleaner. A busy process may offer no later moment.
+3. A nursery that has released the locks that were held, and refuses the SQLite files that were in use. Jobs that need
+   neither are not affected. If it refuses files, later attempts try to replace it.
+
+If only the third would be left and a file is in use, Django's new requests are delayed briefly, to bring a safe moment about.
+"""
+
+import asyncio
+import gc
+import logging
+import pickle
+import sqlite3
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from enum import IntEnum
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from clusterkit.errors import ClusterError
+from clusterkit.jobs.forked.child import Program
+from clusterkit.jobs.forked.inheritance import Unfinished, disinherit, instances
+from clusterkit.jobs.forked.nursery import Nurseries, Nursery
+from clusterkit.jobs.running.django import delaying_requests, forget_connections
+from clusterkit.runtime import Tasks, now
+
+logger = logging.getLogger("clusterkit.jobs")
+
+# Seconds for which the first attempt waits for a safe moment, depending on what it would otherwise have to accept.
+_WAIT, _WAIT_FOR_LOCKS, _WAIT_WITH_RESERVE = 5.0, 2.0, 1.0
+_DELAY_REQUESTS = 2.0  # seconds
+_FIRST_PAUSE, _LAST_PAUSE = 0.02, 0.5  # seconds between two forks meanwhile
+_RESERVE_PAUSES = (0.1, 0.2, 0.5, 1.0, 2.0)  # seconds after which a reserve that is of no use is forked again
+_FIRST_RETRY, _LAST_RETRY = 0.5, 300.0  # seconds between two tries to replace a nursery that refuses files
+_ADVICE = 'Declare these jobs with @job(process="spawn"), which starts their processes in a fresh interpreter'
+
+
+class _Quality(IntEnum):
+    USELESS = 0
+    REFUSES_FILES = 1
+    RELEASED_LOCKS = 2
+    CLEAN = 3
+
+
+class _Fork(NamedTuple):
+    nursery: Nursery
+    version: object
+    """The jobs and hooks that it has."""
+    report: asyncio.Task[Unfinished | None]
+    """None if it has not answered."""
+
+    @property
+    def quality(self) -> _Quality:
+        if not self.report.done() or self.report.cancelled() or (found := self.report.result()) is None:
+            return _Quality.USELESS
+        return _Quality.REFUSES_FILES if found.files else _Quality.RELEASED_LOCKS if found.locks else _Quality.CLEAN
+
+
+class Forking:
+    """The forked nursery of a worker. ``version`` returns something that changes when the ``program`` does."""
+
+    def __init__(
+        self, program: Callable[[], Program], version: Callable[[], object], nurseries: Nurseries, tasks: Tasks
+    ) -> None:
+        self._program, self._version = program, version
+        self._nurseries, self._tasks = nurseries, tasks
+        self._chosen: _Fork | None = None
+        self._reserve: _Fork | None = None
+        self._reserving: asyncio.Task[None] | None = None
+        self._search: asyncio.Task[Exception | None] | None = None
+        self._retry_at, self._retry_delay = inf, _FIRST_RETRY
+
+    @property
+    def nursery(self) -> Nursery | None:
+        """The nursery that starts children now, if there is one."""
+        return self._chosen.nursery if self._chosen is not None and self._search is None else None
+
+    def reserve(self) -> None:
+        """Fork the reserve. Call it when the program has added jobs."""
+        if self._reserving is not None:
+            self._reserving.cancel()
+        self._close(self._reserve)
+        self._reserve = None
+        with suppress(OSError, RuntimeError):  # a job that needs a process reports it
+            self._reserve = self._fork()
+        self._reserving = self._tasks.spawn(self._keep_reserve(), "reserve")
+
+    async def _keep_reserve(self) -> None:
+        """Follow a program that is still starting: it may be importing a module, or about to add a hook."""
+        if self._reserve is not None:
+            await asyncio.wait([self._reserve.report])
+        for pause in _RESERVE_PAUSES:
+            await asyncio.sleep(pause)
+            if self._reserve_quality() < _Quality.CLEAN and self._search is None:
+                with suppress(OSError, RuntimeError):
+                    await self._improve_reserve(self._fork())
+
+    async def _improve_reserve(self, fork: _Fork) -> None:
+        spare: _Fork | None = fork
+        try:
+            await asyncio.wait([fork.report])
+            if fork.quality > self._reserve_quality():
+                spare, self._reserve = self._reserve, fork
+        finally:
+            self._close(spare)
+
+    def _reserve_quality(self) -> _Quality:
+        reserve = self._reserve
+        return reserve.quality if reserve is not None and reserve.version == self._version() else _Quality.USELESS
+
+    def prepare(self) -> None:
+        """Fork now, if there is no nursery or the program has added jobs or changed its hooks. Raises `OSError`."""
+        if self._search is None:
+            if self._chosen is not None and self._chosen.version != self._version():
+                self.discard(self._chosen.nursery)
+            if self._chosen is None or now() >= self._retry_at:
+                self._search = self._tasks.spawn(self._choose(self._fork()), "safe moment")
+
+    async def wait(self) -> Nursery:
+        """Return the nursery after `prepare`. Raises `OSError`, `RuntimeError` and `ClusterError`."""
+        while self._search is not None or self._chosen is None or self._chosen.version != self._version():
+            self.prepare()
+            if self._search is not None and (error := await asyncio.shield(self._search)) is not None:
+                raise error
+        return self._chosen.nursery
+
+    def discard(self, nursery: Nursery) -> None:
+        """Start no more children from a nursery."""
+        if self._chosen is not None and self._chosen.nursery is nursery:
+            self._close(self._chosen)
+            self._chosen, self._retry_at, self._retry_delay = None, inf, _FIRST_RETRY
+
+    async def _choose(self, fork: _Fork) -> Exception | None:
+        try:
+            if self._chosen is None:
+                await self._choose_first(fork)
+            elif (found := await fork.report) is not None and not found.files:
+                self._accept(fork)
+            else:
+                self._close(fork)
+                self._retry_delay = min(2 * self._retry_delay, _LAST_RETRY)
+                self._retry_at = now() + self._retry_delay
+        except (OSError, RuntimeError, ClusterError) as error:
+            return error
+        finally:
+            self._search = None
+        return None
+
+    async def _choose_first(self, fork: _Fork) -> None:
+        began, pause, is_delaying = now(), _FIRST_PAUSE, False
+        with ExitStack() as delay:
+            while (found := await fork.report) != Unfinished():
+                if self._reserve is not None:
+                    await asyncio.wait([self._reserve.report])
+                best = max(fork.quality, self._reserve_quality())
+                wait = {_Quality.CLEAN: _WAIT_WITH_RESERVE, _Quality.RELEASED_LOCKS: _WAIT_FOR_LOCKS}.get(best, _WAIT)
+                if now() >= began + wait:
+                    self._make_do(fork, found)
+                    return
+                self._close(fork)
+                if best < _Quality.RELEASED_LOCKS and not is_delaying:
+                    delay.enter_context(delaying_requests(_DELAY_REQUESTS))
+                    is_delaying = True
+                await asyncio.sleep(pause)
+                fork, pause = self._fork(), min(1.5 * pause, _LAST_PAUSE)
+        self._accept(fork)
+
+    def _make_do(self, fork: _Fork, found: Unfinished | None) -> None:
+        problem = f"there was no safe moment to fork for the jobs with process=True: {found or 'a library was in use'}"
+        effects, retry_at = [], inf
+        if self._reserve is not None and self._reserve_quality() > max(fork.quality, _Quality.REFUSES_FILES):
+            self._close(fork)
+            fork, self._reserve = self._reserve, None
+            found = fork.report.result()
+            effects.append(
+                "Their processes have the program as it was when it called work(), without what it has set up since"
+            )
+        if found is None:
+            self._close(fork)
+            raise ClusterError(f"{problem}. {_ADVICE}")
+        if found.files:
+            effects.append("A job that uses such a file fails, because its writes could be lost")
+            retry_at = now() + self._retry_delay
+        if found.locks:
+            effects.append(
+                f"Their processes have released {found.locks[0]}, and what it guards may be incomplete there"
+            )
+        logger.warning("%s. %s. %s", problem, ". ".join(effects), _ADVICE)
+        self._accept(fork, retry_at)
+
+    def _accept(self, fork: _Fork, retry_at: float = inf) -> None:
+        self._close(self._chosen)
+        self._chosen, self._retry_at = fork, retry_at
+        if fork.version == self._version():  # otherwise the reserve is for the next one
+            self._close(self._reserve)
+            self._reserve = None
+            if self._reserving is not None:
+                self._reserving.cancel()
+
+    def _fork(self) -> _Fork:
+        # The child drops the local variables of other threads. A connection or cursor would then end their transaction.
+        keep = partial(instances, sqlite3.Connection, sqlite3.Cursor)
+        version, program, was_collecting = self._version(), self._program(), gc.isenabled()
+        gc.disable()
+        try:
+            nursery = self._nurseries.fork(lambda: _prepare(collect=was_collecting), program.serve, keep=keep)
+        finally:
+            if was_collecting:
+                gc.enable()
+        return _Fork(nursery, version, self._tasks.spawn(_report_of(nursery), "report"))
+
+    def _close(self, fork: _Fork | None) -> None:
+        if fork is not None:
+            self._nurseries.close(fork.nursery)
+
+
+def _prepare(*, collect: bool) -> bytes:
+    gc.unfreeze()  # so that all objects can be found
+    forget_connections()
+    found = disinherit()
+    gc.freeze()  # keeps memory shared, and the program's garbage from closing its files and connections
+    if collect:
+        gc.enable()
+    return pickle.dumps(found)
+
+
+async def _report_of(nursery: Nursery) -> Unfinished | None:
+    report = await nursery.report()
+    return None if report is None else pickle.loads(report)  # noqa: S301 - from a fork of this process

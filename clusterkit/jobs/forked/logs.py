@@ -1,0 +1,171 @@
+"""Takes the log records of a child process to the handlers that only work in its worker, such as a rotating file.
+
+A record should give the same output as one from a thread. So filters and formatters run in the child, where they see
+the job's own objects. Only the handler's ``emit`` runs in the worker, with copies of the fields and context variables.
+A child in a fresh interpreter has no copies of the handlers, so all of their work is done in the worker.
+"""
+
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from logging.handlers import BaseRotatingHandler
+from typing import Any, NamedTuple, cast
+
+from clusterkit.jobs.forked.packed_errors import PackedError
+from clusterkit.jobs.forked.surroundings import Surroundings, pack, text_or_type, unpack
+
+_PLAIN = (str, bytes, int, float, bool, type(None))
+
+
+class Logged(NamedTuple):
+    """A log record for the worker's handler with this `id`."""
+
+    handler: int
+    fields: dict[str, Any]
+    """All attributes of the record. Those that are not plain values are text here."""
+    objects: dict[str, bytes]
+    """Those other attributes, pickled."""
+    message: str
+    formatted: bytes | None
+    """The result of the handler's formatter, pickled; None without one."""
+    error: PackedError | None
+    surroundings: Surroundings
+    is_filtered: bool
+
+
+def _loggers() -> list[logging.Logger]:
+    named = list(logging.root.manager.loggerDict.values())
+    return [logging.root, *(logger for logger in named if isinstance(logger, logging.Logger))]
+
+
+def all_handlers() -> dict[int, logging.Handler]:
+    """Return the log handlers of this process by `id`."""
+    return {id(handler): handler for logger in _loggers() for handler in logger.handlers}
+
+
+def worker_handlers() -> dict[int, logging.Handler]:
+    """Return by `id` the log handlers that only work in the worker: all but those that append to a file or terminal."""
+    found = all_handlers()
+    for key, handler in list(found.items()):
+        with suppress(Exception):  # it has no stream, or one in memory
+            if not isinstance(handler, BaseRotatingHandler) and cast("Any", handler).stream.fileno() >= 0:
+                del found[key]
+    return found
+
+
+class Loggers(NamedTuple):
+    """The configuration of the worker's log, for a child in a fresh interpreter."""
+
+    disabled_level: int
+    by_name: dict[str, tuple[int, bool, bool, list[tuple[int, int]]]]
+    """The level, ``propagate``, ``disabled``, and the `id` and level of each handler."""
+
+    @classmethod
+    def here(cls) -> "Loggers":
+        """Describe this process."""
+        by_name = {
+            log.name: (
+                log.level,
+                log.propagate,
+                log.disabled,
+                [(id(handler), handler.level) for handler in log.handlers],
+            )
+            for log in _loggers()
+        }
+        return cls(logging.root.manager.disable, by_name)
+
+    def imitate(self) -> list[logging.Handler]:
+        """Configure these loggers here too, whatever imports have done to them. Return the handlers to `forward`."""
+        logging.disable(self.disabled_level)
+        for name, (level, propagate, disabled, handlers) in self.by_name.items():
+            logger = logging.getLogger(name)
+            logger.setLevel(level)
+            logger.propagate, logger.disabled = propagate, disabled
+            logger.handlers = [_StandIn(*handler) for handler in handlers]
+        return [handler for handler in all_handlers().values() if isinstance(handler, _StandIn)]
+
+
+class _StandIn(logging.Handler):
+    def __init__(self, key: int, level: int) -> None:
+        super().__init__(level)
+        self.key = key
+
+
+# -- in the child
+
+
+def forward(handlers: Iterable[logging.Handler], send: Callable[[Logged], None]) -> None:
+    """Make the child's copies of the worker's handlers send their records."""
+    for handler in handlers:
+        vars(handler)["emit"] = partial(_send, send, handler)
+
+
+def _send(send: Callable[[Logged], None], handler: logging.Handler, record: logging.LogRecord) -> None:
+    try:
+        formatted, message = None, record.getMessage()
+        if handler.formatter is not None:
+            with suppress(Exception):  # the worker tries again, if its handler uses the formatter at all
+                formatted = pack(handler.formatter.format(record))
+        fields = vars(record) | {"exc_info": None}
+        objects = {name: value for name, value in fields.items() if type(value) not in _PLAIN}
+        fields |= {name: text_or_type(value) for name, value in objects.items()}
+        packed = {name: pack(value) for name, value in objects.items()}
+        error = PackedError.of(record.exc_info[1] if record.exc_info else None)
+        surroundings = Surroundings.here(with_sentry=record.levelno >= logging.ERROR)
+        key, is_filtered = (handler.key, False) if isinstance(handler, _StandIn) else (id(handler), True)
+        send(Logged(key, fields, packed, message, formatted, error, surroundings, is_filtered))
+    except Exception:  # noqa: BLE001 - as every handler does
+        handler.handleError(record)
+
+
+# -- in the worker
+
+
+def emit(handler: logging.Handler, logged: Logged, base: Context) -> None:
+    """Hand a child's record to a handler, in a copy of the context ``base``."""
+    logged.surroundings.restore(base).run(_emit, handler, logged)
+
+
+def _emit(handler: logging.Handler, logged: Logged) -> None:
+    record = _record_of(logged)
+    handler.acquire()
+    formatter = handler.formatter
+    try:
+        if logged.formatted is not None and formatter is not None:
+            handler.formatter = cast("logging.Formatter", _Formatted(formatter, record, logged.formatted))
+        (handler.emit if logged.is_filtered else handler.handle)(record)
+    except Exception:  # noqa: BLE001 - it must not end the job
+        handler.handleError(record)
+    finally:
+        handler.formatter = formatter
+        handler.release()
+
+
+def _record_of(logged: Logged) -> logging.LogRecord:
+    record = logging.makeLogRecord(logged.fields)
+    for name, packed in logged.objects.items():
+        with suppress(Exception):  # its text remains
+            vars(record)[name] = unpack(packed)
+    if logged.error is not None:
+        error = logged.error.unpack()
+        record.exc_info = type(error), error, error.__traceback__
+    with suppress(Exception):
+        if not isinstance(record.args, str) and (not record.args or record.getMessage() == logged.message):
+            return record
+    record.msg, record.args = logged.message, ()  # the copies of the arguments would give another message
+    return record
+
+
+class _Formatted:
+    """Stands for a formatter while a handler emits a record that was formatted in a child."""
+
+    def __init__(self, formatter: logging.Formatter, record: logging.LogRecord, formatted: bytes) -> None:
+        self._formatter, self._record, self._formatted = formatter, record, formatted
+
+    def format(self, record: logging.LogRecord) -> Any:
+        return unpack(self._formatted) if record is self._record else self._formatter.format(record)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._formatter, name)

@@ -1,0 +1,394 @@
+"""Child processes that end together with everything they have started.
+
+A nursery is a fork of this process, or a fresh interpreter. It runs none of the program's code: it forks a child for each
+request, and cleans up after it. So the program, which has threads, is forked at a moment that it chooses or not at all, and
+a child that is stuck in C code can still be killed when the program is gone.
+
+Rules:
+
+- A child has two sockets: its channel to the program, and a control socket between the program and the nursery. When the
+  program's end of the control socket closes, even through ``kill -9``, the nursery kills the child.
+- When a child has ended, the nursery kills its descendants, and only then reports the exit code. On Linux that includes
+  daemons, because orphans are adopted. Elsewhere it is the child's process group.
+- SIGINT, SIGTERM and SIGHUP do nothing to the nursery and its children, because the program decides when they end.
+
+The pools of `concurrent.futures`, `multiprocessing` and loky cannot kill one task, and the first and last fail all tasks
+when one crashes. Pebble and billiard can, but they signal only the child itself, and rely on threads in the program.
+"""
+
+import asyncio
+import atexit
+import concurrent.futures.thread
+import os
+import select
+import signal
+import socket
+import stat
+import subprocess
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import ExitStack, closing, nullcontext, suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, NoReturn
+
+from clusterkit.runtime import Tasks, in_thread
+from clusterkit.system.forks import keep_from_children, no_fork, open_descriptors
+from clusterkit.system.keeper import adopt_orphans, arm
+
+_IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_LAST_PAUSE = 0.5  # seconds between two looks at a nursery that is exiting
+_REPORT_TIMEOUT = 30.0  # seconds; the fork hook of another library may hang
+
+
+class Child(NamedTuple):
+    """The program's ends of the sockets of one child. The owner closes both."""
+
+    channel: socket.socket
+    control: socket.socket
+
+    async def kill(self) -> int | None:
+        """Kill the child unless it has ended, and wait for its descendants to be gone too.
+
+        Returns its exit code, which is negative for a signal, or None if the nursery was killed.
+        """
+        with suppress(OSError):
+            self.control.shutdown(socket.SHUT_WR)
+        with suppress(OSError, ValueError):
+            return int(await asyncio.get_running_loop().sock_recv(self.control, 16))
+        return None
+
+
+class Nursery:
+    """The program's side of a nursery. Create it with `Nurseries`."""
+
+    def __init__(self, requests: socket.socket, pid: int, has_exited: Callable[[], bool]) -> None:
+        self._requests, self._pid, self._has_exited = requests, pid, has_exited
+
+    async def report(self) -> bytes | None:
+        """Return what ``prepare`` has returned in a forked nursery, or None if the nursery has died or hangs."""
+        with suppress(OSError):  # it is closed
+            return await in_thread(self._read_report)
+        return None
+
+    def _read_report(self) -> bytes | None:
+        poll = select.poll()
+        with no_fork:
+            own = self._requests.dup()
+            keep_from_children(own)
+        with own:
+            poll.register(own, select.POLLIN)
+            if not poll.poll(1000 * _REPORT_TIMEOUT):
+                os.kill(self._pid, signal.SIGKILL)
+                return None
+            size = int.from_bytes(own.recv(4, socket.MSG_WAITALL))
+            return own.recv(size, socket.MSG_WAITALL) if size else None
+
+    def start(self) -> Child:
+        """Start a child, without waiting for it. Raises `OSError`."""
+        (channel, their_channel), (control, their_control) = _socket_pair(), _socket_pair()
+        with their_channel, their_control:
+            try:
+                socket.send_fds(self._requests, [b"+"], [their_channel.fileno(), their_control.fileno()])
+            except OSError:
+                channel.close()
+                control.close()
+                raise
+        control.setblocking(False)
+        return Child(channel, control)
+
+    def close(self) -> None:
+        """Let the nursery exit after its last child."""
+        self._requests.close()
+
+    async def wait(self) -> None:
+        """Wait until the nursery has exited. It takes no thread, since a child may run for days."""
+        pause = 0.002
+        with suppress(ChildProcessError):  # the program reaps all its children
+            while not self._has_exited():
+                await asyncio.sleep(pause)
+                pause = min(1.5 * pause, _LAST_PAUSE)
+
+
+class Nurseries:
+    """Starts nurseries, and collects them when they have exited. The methods that start one raise `OSError`."""
+
+    def __init__(self, tasks: Tasks) -> None:
+        self._tasks = tasks
+        self._open: set[Nursery] = set()
+        self._exiting: dict[asyncio.Task[None], Nursery] = {}
+
+    def fork(self, prepare: Callable[[], bytes], main: Callable[[int], None], keep: Callable[[], object]) -> Nursery:
+        """Fork a nursery, which calls ``prepare``. Each child calls ``main`` with the descriptor of its channel.
+
+        ``keep`` is called at the last moment, and returns objects whose finalizers must never run in the nursery.
+        """
+        ours, theirs = _socket_pair()
+        with theirs, ExitStack() as on_failure:
+            on_failure.enter_context(ours)
+            flush_output()  # or each child would write it again
+            no_fork.hold()  # the slow part of a fork
+            try:
+                _kept = keep()
+                pid = _fork() or _run_and_exit(
+                    lambda: _Server(theirs, main).serve(partial(_prepare_fork, theirs, prepare))
+                )
+            finally:
+                no_fork.release()
+            on_failure.pop_all()
+        return self._add(Nursery(ours, pid, lambda: bool(os.waitpid(pid, os.WNOHANG)[0])))
+
+    def spawn(self, command: Callable[[int], list[str]]) -> Nursery:
+        """Run a command that passes a descriptor on to `serve_executing`."""
+        ours, theirs = _socket_pair()
+        with theirs, ExitStack() as on_failure:
+            on_failure.enter_context(ours)
+            descriptor = theirs.fileno()
+            process = subprocess.Popen(command(descriptor), pass_fds=[descriptor], start_new_session=True)  # noqa: S603
+            on_failure.pop_all()
+        return self._add(Nursery(ours, process.pid, lambda: process.poll() is not None))
+
+    def _add(self, nursery: Nursery) -> Nursery:
+        self._open.add(nursery)
+        return nursery
+
+    def close(self, nursery: Nursery) -> None:
+        """Let a nursery exit after its last child."""
+        if nursery in self._open:
+            self._open.remove(nursery)
+            nursery.close()
+            task = self._tasks.spawn(nursery.wait(), "nursery")
+            self._exiting[task] = nursery
+            task.add_done_callback(self._exiting.pop)
+
+    async def aclose(self) -> None:
+        """Close all nurseries, and wait until they have exited."""
+        for nursery in list(self._open):
+            self.close(nursery)
+        exiting = dict(self._exiting)
+        for task in exiting:
+            task.cancel()  # it may have reached its longest pause
+        for nursery in exiting.values():
+            await nursery.wait()
+
+
+def _prepare_fork(requests: socket.socket, prepare: Callable[[], bytes]) -> None:
+    os.setsid()  # a signal for the program's process group must not reach it
+    _disconnect_inherited_sockets(requests.fileno())
+    report = prepare()
+    atexit._clear()  # noqa: SLF001 - those functions are the program's
+    with suppress(OSError):  # the program has closed it meanwhile
+        requests.sendall(len(report).to_bytes(4) + report)
+
+
+def serve_executing(descriptor: int, command: Callable[[int], list[str]]) -> None:
+    """Be a nursery whose children execute a command, which passes the descriptor of their channel to `run_executed`."""
+
+    def execute(channel: int) -> None:
+        os.set_inheritable(channel, True)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _IGNORED)  # until the new program has its handlers
+        arguments = command(channel)
+        os.execv(arguments[0], arguments)  # noqa: S606 - this interpreter
+
+    _Server(socket.socket(fileno=descriptor), execute).serve(lambda: None)
+
+
+def run_executed(channel: int, main: Callable[[int], None]) -> None:
+    """Be a child of `serve_executing`."""
+    _ignore(*_IGNORED)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _IGNORED)
+    _run_and_exit(partial(_run_child, channel, main))
+
+
+def _run_child(channel: int, main: Callable[[int], None]) -> None:
+    os.register_at_fork(after_in_child=_obey_signals)
+    os.set_inheritable(channel, False)
+    main(channel)
+    atexit._run_exitfuncs()  # noqa: SLF001 - those that were registered in this process
+    flush_output()
+
+
+def _ignore(*numbers: int) -> None:
+    for number in numbers:
+        signal.signal(number, lambda *_: None)  # SIG_IGN would be passed on to the commands that a child runs
+
+
+def _socket_pair() -> tuple[socket.socket, socket.socket]:
+    ours, theirs = socket.socketpair()
+    ours.settimeout(None)
+    theirs.settimeout(None)  # whatever default the program has set
+    keep_from_children(ours)
+    return ours, theirs
+
+
+def flush_output() -> None:
+    """Write what the standard streams have buffered."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):  # the program may have closed or replaced it
+            stream.flush()
+
+
+def _fork() -> int:
+    """Fork, and let thread pools ignore the lock that Python holds meanwhile.
+
+    OpenTelemetry's SDK uses a pool in its fork hook. If that runs before the hook that frees the lock, the child hangs.
+    """
+    pools = vars(concurrent.futures.thread)
+    lock, pools["_global_shutdown_lock"] = pools.get("_global_shutdown_lock"), nullcontext()
+    try:
+        return os.fork()
+    finally:
+        pools["_global_shutdown_lock"] = lock
+
+
+def _run_and_exit(work: Callable[[], None]) -> NoReturn:
+    """Run a forked process, which must never return into the code of its parent."""
+    try:
+        work()
+        os._exit(0)
+    except BaseException:  # noqa: BLE001 - as the interpreter does
+        traceback.print_exc()
+    finally:
+        os._exit(1)
+
+
+class _Server:
+    """The nursery's own process."""
+
+    def __init__(self, requests: socket.socket, main: Callable[[int], None]) -> None:
+        self._requests = requests
+        self._main = main
+        self._running: dict[int, tuple[int, ...]] = {}  # by pid: the control socket, then the descriptors of `arm`
+        self._ended: list[tuple[int, int]] = []  # the control socket and the exit code, until it is reported
+        self._watched = select.poll()
+        self._woken, self._wake = os.pipe()
+
+    def serve(self, prepare: Callable[[], None]) -> None:
+        _ignore(*_IGNORED)
+        prepare()
+        adopt_orphans()
+        os.set_blocking(self._wake, False)
+        signal.set_wakeup_fd(self._wake)
+        _ignore(signal.SIGCHLD)
+        for descriptor in (self._woken, self._requests.fileno()):
+            self._watched.register(descriptor, select.POLLIN)
+        while self._requests.fileno() >= 0 or self._running or self._ended:
+            descriptor, _ = self._watched.poll()[0]
+            if descriptor == self._woken:
+                os.read(descriptor, 4096)
+                self._reap()
+            elif descriptor == self._requests.fileno():
+                self._take_request()
+            else:
+                self._watched.unregister(descriptor)
+                _kill(next(pid for pid, (control, *_) in self._running.items() if control == descriptor))
+
+    def _take_request(self) -> None:
+        descriptors: list[int] = []
+        with suppress(ConnectionError):  # the program has closed it without reading the report
+            _, descriptors, *_ = socket.recv_fds(self._requests, 1, 2)
+        if not descriptors:
+            self._watched.unregister(self._requests)
+            self._requests.close()
+            return
+        channel, control = descriptors
+        try:
+            pid = _fork() or _run_and_exit(partial(self._become_child, channel, control))
+        except OSError:  # out of memory or processes: only this request fails
+            os.close(control)
+        else:
+            with suppress(OSError):
+                os.setpgid(pid, pid)  # the child does so too, since either may run first
+            self._running[pid] = (control, *arm(pid))
+            self._watched.register(control, select.POLLIN)
+        os.close(channel)
+
+    def _become_child(self, channel: int, control: int) -> None:
+        os.setpgid(0, 0)
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        others = [descriptor for descriptors in self._running.values() for descriptor in descriptors]
+        for descriptor in (control, self._woken, self._wake, self._requests.detach(), *others, *dict(self._ended)):
+            os.close(descriptor)
+        adopt_orphans()  # so that whatever the nursery adopts belongs to a child that has ended
+        _run_child(channel, self._main)
+
+    def _reap(self) -> None:
+        for pid, code in reap_children():
+            if pid in self._running:
+                control, *armed = self._running.pop(pid)
+                _kill(pid, group_only=True)
+                _wait_for_group(pid)
+                for descriptor in armed:
+                    os.close(descriptor)
+                with suppress(KeyError):
+                    self._watched.unregister(control)
+                self._ended.append((control, code))
+        if sum(_kill(pid) for pid in _own_children() if pid not in self._running):
+            return  # their ends lead here again, and their own children are then adopted
+        while self._ended:
+            control, code = self._ended.pop()
+            with suppress(OSError):  # the program is no longer waiting
+                os.write(control, b"%d" % code)
+            os.close(control)
+
+
+def reap_children() -> list[tuple[int, int]]:
+    """Collect the children of this process that have ended, and return their pids and exit codes."""
+    found = []
+    with suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            found.append((ended[0], os.waitstatus_to_exitcode(ended[1])))
+    return found
+
+
+def _own_children() -> list[int]:
+    found = []
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, IndexError):  # it has ended
+            if int((path / "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                found.append(int(path.name))
+    return found
+
+
+def _kill(pid: int, *, group_only: bool = False) -> bool:
+    """Kill the group that a process leads, and the process itself. Return whether that was allowed."""
+    with suppress(OSError):
+        os.killpg(pid, signal.SIGKILL)
+    with suppress(OSError):
+        if not group_only:
+            os.kill(pid, signal.SIGKILL)
+        return True
+    return False
+
+
+def _wait_for_group(group: int) -> None:
+    """Give a killed process group up to a second to disappear. Without /proc, `_own_children` cannot show its members."""
+    with suppress(OSError):  # it is gone
+        for _ in range(0 if Path("/proc/self").exists() else 200):
+            with suppress(ChildProcessError):
+                while os.waitpid(-group, os.WNOHANG)[0]:
+                    pass
+            os.killpg(group, 0)
+            select.select([], [], [], 0.005)
+
+
+def _obey_signals() -> None:
+    """Let the forks of a child be terminated as usual, which `multiprocessing` relies on."""
+    for number in _IGNORED:
+        signal.signal(number, signal.SIG_DFL)
+
+
+def _disconnect_inherited_sockets(kept: int) -> None:
+    """Put unconnected sockets in the place of the program's connections, which two processes must not share."""
+    timeout = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(None)  # or looking at a socket would make it non-blocking, for the program too
+    with socket.socket() as unconnected:
+        for descriptor in open_descriptors():
+            with suppress(OSError):  # the descriptor of the listing is closed by now
+                if descriptor > 2 and descriptor != kept and stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                    with closing(socket.SocketType(fileno=os.dup(descriptor))) as inherited:
+                        if inherited.type == socket.SOCK_STREAM:  # datagrams, as for syslog, can be shared
+                            os.dup2(unconnected.fileno(), descriptor, inheritable=False)
+    socket.setdefaulttimeout(timeout)

@@ -1,0 +1,291 @@
+"""A worker's pool of child processes for jobs with ``process=``. `clusterkit.jobs.forked.child` is the other side.
+
+With ``process=True`` children are forks, so they have the program's functions, settings and hooks however these were
+defined; `clusterkit.jobs.forked.forking` chooses the moment. With ``process="spawn"`` they import the program; see
+`clusterkit.jobs.forked.spawning`. The two kinds never share a child.
+"""
+
+import asyncio
+import logging
+import pickle
+import signal
+import struct
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context, copy_context
+from typing import Any, NamedTuple
+
+from clusterkit import hooks
+from clusterkit.actors.host import Host
+from clusterkit.core.foreign_errors import name_of, text_of
+from clusterkit.errors import ClusterError
+from clusterkit.jobs.declaring.definition import JobType
+from clusterkit.jobs.forked.child import Exported, Order, Program, Result, Started, StepRequest
+from clusterkit.jobs.forked.forking import Forking
+from clusterkit.jobs.forked.logs import Logged, all_handlers, emit, worker_handlers
+from clusterkit.jobs.forked.nursery import Child, Nurseries, Nursery
+from clusterkit.jobs.forked.packed_errors import PackedError
+from clusterkit.jobs.forked.spawning import Spawning, Start
+from clusterkit.jobs.forked.surroundings import Surroundings
+from clusterkit.jobs.model.info import JobProgress
+from clusterkit.jobs.running.cluster_access import ClusterAccess
+from clusterkit.jobs.running.invocation import Invocation, Outcome, failure
+from clusterkit.runtime import Tasks, now, until
+
+_SIZE = struct.Struct("!i")  # as `multiprocessing.connection` frames a message
+_EXIT_TIMEOUT = 3.0  # seconds for a child to run its exit functions, and again to disappear when it is killed
+_START_TIMEOUT = 300.0  # seconds for a fresh interpreter to import the program
+
+Ask = Callable[..., Awaitable[Any]]
+Note = Callable[[Surroundings], None]
+
+
+class _Listener(NamedTuple):
+    """The worker's side of an attempt, which gets the child's messages."""
+
+    begin: Callable[[], None]
+    """Called when a child is ready for the attempt. The time until then does not count towards its timeout."""
+    report: Callable[[JobProgress], None]
+    ask: Ask
+    note: Note
+    context: Context
+    """The context to which the surroundings of the child's log records are added."""
+
+
+class ProcessDied(ClusterError):
+    """The process of a job has ended during an attempt."""
+
+
+class Processes:
+    """Starts a child when none is idle, so there are as many as process jobs have run at the same time."""
+
+    def __init__(self, node: Host, access: ClusterAccess, parent: Tasks, max_payload: int) -> None:
+        self._kernel = node.kernel
+        self._access = access
+        self._tasks = Tasks(f"job processes/{node.kernel.id.name}", parent)
+        self._max_payload = max_payload
+        self._handlers: dict[int, logging.Handler] = {}
+        self._forked: dict[str, JobType] = {}  # both are replaced when jobs are added
+        self._spawned: dict[str, JobType] = {}
+        self._nurseries = Nurseries(self._tasks)
+        self._choosing = Tasks(f"job processes/{node.kernel.id.name}", parent)
+        self._forking = Forking(self._program, lambda: _version(self._forked), self._nurseries, self._choosing)
+        self._spawning = Spawning(lambda: _version(self._spawned), self._nurseries)
+        self._idle: dict[Forking | Spawning, list[_Process]] = {self._forking: [], self._spawning: []}
+
+    def add(self, kinds: list[JobType]) -> None:
+        """Prepare for the jobs of one call of ``work``, while the program is waiting for that call."""
+        self._spawned = self._spawned | {kind.name: kind for kind in kinds if kind.options.process == "spawn"}
+        forked = self._forked | {kind.name: kind for kind in kinds if kind.options.process is True}
+        if forked != self._forked:
+            self._forked = forked
+            self._forking.reserve()
+
+    def prepare(self) -> None:
+        """Fork if that is due, before a job can take a lock. Call it before each attempt of any job."""
+        if self._forked:
+            with suppress(OSError, RuntimeError):  # a job that needs a process reports it
+                self._forking.prepare()
+
+    def _program(self) -> Program:
+        handlers = worker_handlers()
+        self._handlers |= handlers
+        client = self._access.child_client(self._kernel)
+        return Program(self._forked, handlers.values(), client, self._tasks.context, self._max_payload)
+
+    async def run(
+        self,
+        invocation: Invocation,
+        begin: Callable[[], None],
+        report: Callable[[JobProgress], None],
+        ask: Ask,
+        note: Note,
+        context: Context,
+    ) -> Outcome:
+        """Run an attempt in a child. Cancelling this kills the child, and waits until its processes are gone."""
+        record, job, chance = invocation.record, invocation.job, invocation.chance
+        source = self._spawning if record.name in self._spawned else self._forking
+        try:
+            process = await self._take(source)
+        except (OSError, RuntimeError, ClusterError) as error:  # such as a refusal to fork, or the interpreter's exit
+            return failure(error, chance)
+        order = Order(job.id, record._replace(headers=dict(record.headers)), chance, self._kernel.links.keys[0])
+        result = await process.run(order, _Listener(begin, report, ask, note, context))
+        if result is None:
+            return failure(process.start_error or ProcessDied(f"the job's process {_describe(process.code)}"), chance)
+        if result.is_last or process.nursery is not source.nursery:
+            process.dismiss()
+        else:
+            self._idle[source].append(process)
+        return result.outcome._replace(error=result.error and result.error.unpack())
+
+    async def _take(self, source: Forking | Spawning) -> "_Process":
+        nursery, idle, start = await source.wait(), self._idle[source], None
+        while idle:
+            if (process := idle.pop()).is_alive and process.nursery is nursery:
+                return process
+            process.dismiss()
+        if source is self._spawning:
+            client = self._access.child_client(self._kernel)
+            start = Start.of(self._spawned.values(), client, self._max_payload, self._tasks.context)
+            self._handlers |= all_handlers()
+        try:
+            child = nursery.start()
+        except ConnectionError:  # the nursery was killed
+            source.discard(nursery)
+            child = (nursery := await source.wait()).start()
+        return _Process(child, nursery, start, self._handlers, self._tasks)
+
+    async def aclose(self) -> None:
+        """End all children, after the attempts have ended."""
+        await self._choosing.aclose()
+        for idle in self._idle.values():
+            while idle:
+                idle.pop().dismiss()
+        with suppress(TimeoutError):
+            await until(now() + 2 * _EXIT_TIMEOUT, self._nurseries.aclose())
+        await self._tasks.aclose()
+
+
+def _version(kinds: dict[str, JobType]) -> object:
+    return kinds, hooks.RUNNING.copy(), hooks.SENDING.copy()
+
+
+class _Process:
+    """The worker's side of one child."""
+
+    def __init__(
+        self, child: Child, nursery: Nursery, start: Start | None, handlers: dict[int, logging.Handler], tasks: Tasks
+    ) -> None:
+        self.nursery = nursery
+        self.start_error: BaseException | None = None
+        self._start = start  # until a fresh interpreter has imported the program
+        self._is_exporting = False
+        self.is_alive = True
+        self.code: int | None = None
+        self._child = child
+        self._handlers = handlers
+        self._writer: asyncio.StreamWriter | None = None
+        self._life = asyncio.timeout(None)
+        self._attempt: tuple[Order, _Listener, asyncio.Future[Result | None]] | None = None
+        self._task = tasks.spawn(self._live(), "child")
+
+    async def run(self, order: Order, listener: _Listener) -> Result | None:
+        """Return the result of an attempt, or None if the child has ended."""
+        result: asyncio.Future[Result | None] = asyncio.get_running_loop().create_future()
+        self._attempt = order, listener, result
+        self._begin()
+        try:
+            return await result
+        except asyncio.CancelledError:
+            self._end_in(0.0)
+            await asyncio.wait([self._task])
+            raise
+        finally:
+            self._attempt = None
+
+    def _begin(self) -> None:
+        if self._attempt is not None and self._writer is not None and self._start is None and not self._is_exporting:
+            order, listener, result = self._attempt
+            if not result.done():
+                listener.begin()
+                self._send(order)
+
+    def dismiss(self) -> None:
+        """Let an idle child exit."""
+        if self.is_alive and self._writer is not None:
+            with suppress(OSError):
+                self._writer.write_eof()
+            self._end_in(_EXIT_TIMEOUT)
+
+    def _end_in(self, seconds: float) -> None:
+        if self.is_alive:
+            self._life.reschedule(now() + seconds)
+
+    def _send(self, message: object) -> None:
+        if self._writer is not None:
+            packed = pickle.dumps(message)
+            self._writer.write(_SIZE.pack(len(packed)) + packed)
+
+    async def _live(self) -> None:
+        try:
+            with suppress(EOFError, OSError):  # which includes the timeout
+                async with self._life:
+                    await self._listen()
+        finally:
+            self.is_alive = False
+            with suppress(TimeoutError), self._child.control:
+                self.code = await until(now() + _EXIT_TIMEOUT, self._child.kill())
+            (self._writer or self._child.channel).close()
+            if self._attempt is not None and not self._attempt[-1].done():
+                self._attempt[-1].set_result(None)
+
+    async def _listen(self) -> None:
+        reader, self._writer = await asyncio.open_unix_connection(sock=self._child.channel)
+        if self._start is not None and not await self._import_program(reader):
+            return
+        self._begin()
+        while True:
+            message = await _receive(reader)
+            if isinstance(message, Result):
+                self._is_exporting = message.is_exporting
+            if isinstance(message, Exported):
+                self._is_exporting = False
+                self._begin()
+            elif isinstance(message, Logged):
+                context = copy_context() if self._attempt is None else self._attempt[1].context
+                emit(self._handlers[message.handler], message, context)
+            elif self._attempt is not None:
+                _, listener, result = self._attempt
+                if isinstance(message, JobProgress):
+                    listener.report(message)
+                elif isinstance(message, Surroundings):
+                    listener.note(message)
+                elif isinstance(message, StepRequest):
+                    self._send(await _answer(listener.ask, message))
+                elif not result.done():
+                    result.set_result(message)
+
+    async def _import_program(self, reader: asyncio.StreamReader) -> bool:
+        self._send(self._start)
+        try:
+            started: Started = await until(now() + _START_TIMEOUT, _receive(reader))
+        except TimeoutError:
+            self.start_error = ProcessDied(
+                f"the job's process has not imported its modules within {_START_TIMEOUT:g} s"
+            )
+            return False
+        if started.error is not None:
+            cause = started.error.unpack()
+            self.start_error = ProcessDied(
+                f"the job's process cannot load the program: {name_of(cause)}: {text_of(cause)}"
+            )
+            self.start_error.__cause__ = cause
+            return False
+        self._start = None
+        return True
+
+
+async def _receive(reader: asyncio.StreamReader) -> Any:
+    [size] = _SIZE.unpack(await reader.readexactly(_SIZE.size))
+    return pickle.loads(await reader.readexactly(size))  # noqa: S301 - from a child of this process
+
+
+async def _answer(ask: Ask, request: StepRequest) -> tuple[Any, PackedError | None] | None:
+    try:
+        return await ask(request.operation, *request.args), None
+    except asyncio.CancelledError:
+        if (task := asyncio.current_task()) is not None and task.cancelling():
+            raise
+        return None  # the job is no longer this attempt's
+    except Exception as error:  # noqa: BLE001 - the child raises it
+        return None, PackedError.of(error)
+
+
+def _describe(code: int | None) -> str:
+    if code is None:
+        return "could not be started, or was killed together with its parent"
+    if code >= 0:
+        return f"exited with code {code}"
+    hint = ", as when the machine runs out of memory" if code == -signal.SIGKILL else ""
+    return f"was killed by signal {-code} ({signal.strsignal(-code)}){hint}"

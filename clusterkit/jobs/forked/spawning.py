@@ -1,0 +1,194 @@
+"""Children that start in a fresh interpreter, for jobs with ``process="spawn"``. The worker itself is never forked.
+
+The nursery is a new interpreter too, and each of its children executes another one. That child gets a `Start` from the
+worker, imports the program as it describes, answers with `Started`, and then serves like a forked child.
+"""
+
+import multiprocessing.spawn
+import os
+import pickle
+import subprocess
+import sys
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import Context, copy_context
+from importlib import import_module
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from clusterkit import hooks
+from clusterkit.core.trackers import adopt, starting_tags
+from clusterkit.errors import ConfigError
+from clusterkit.jobs.declaring.definition import JobType, job_type
+from clusterkit.jobs.declaring.importable import Importable, importable, main_module
+from clusterkit.jobs.forked.child import Program, Started
+from clusterkit.jobs.forked.logs import Loggers
+from clusterkit.jobs.forked.nursery import Nurseries, Nursery, run_executed, serve_executing
+from clusterkit.jobs.forked.packed_errors import PackedError
+from clusterkit.jobs.running.cluster_access import ChildClient
+from clusterkit.jobs.running.context import IS_CHILD
+from clusterkit.system.forks import refusing_nodes
+
+_UNGUARDED = (
+    'the script opens a node or client while it is imported for a job with process="spawn": put that code under'
+    ' `if __name__ == "__main__":`, or move the job into a module of its own'
+)
+_BOOT = f"import sys; sys.path[:] = sys.argv[3:]; import {__name__} as m; getattr(m, sys.argv[1])(int(sys.argv[2]))"
+
+
+class _Hook(NamedTuple):
+    """One of the worker's hooks. ``packed`` is empty if it cannot be pickled."""
+
+    module: str
+    name: str
+    packed: bytes
+    on_wait: hooks.OnWait | None
+
+    @classmethod
+    def of(cls, registered: hooks.Registered) -> Self:
+        packed = b""
+        with suppress(Exception):  # the child's imports may register it
+            packed = pickle.dumps(registered.hook)
+        return cls(*_name_of(registered.hook), packed, registered.on_wait)
+
+    def find(self, imported: list[hooks.Registered]) -> hooks.Registered:
+        """Take the hook out of those that imports have registered, or else unpickle it."""
+        for registered in imported:
+            if _name_of(registered.hook) == (self.module, self.name):
+                imported.remove(registered)
+                return registered._replace(on_wait=self.on_wait)
+        if not self.packed:
+            raise ConfigError(
+                f'a job with process="spawn" would run without the hook {self.module}.{self.name}: make that a function'
+                " at the top level of a module, or register it when its module is imported"
+            )
+        return hooks.Registered(pickle.loads(self.packed), self.on_wait)  # noqa: S301 - from the worker
+
+
+def _name_of(hook: Any) -> tuple[str, str]:
+    hook = getattr(hook, "func", hook)  # of a partial
+    named = hook if hasattr(hook, "__qualname__") else type(hook)
+    return str(named.__module__).replace("__mp_main__", "__main__"), named.__qualname__
+
+
+def _job_hooks() -> list[tuple[dict[str, tuple[hooks.Registered, ...]], str]]:
+    """Return the tables and kinds of the hooks that apply in a child."""
+    return [
+        (hooks.RUNNING, "job"),
+        (hooks.RUNNING, "step"),
+        *((hooks.SENDING, kind) for kind in ("call", "cast", "job")),
+    ]
+
+
+class Start(NamedTuple):
+    """The description of a worker's program, for a fresh interpreter."""
+
+    argv: list[str]
+    main: dict[str, str]
+    django_settings: str
+    jobs: dict[str, Importable]
+    hooks: list[list[_Hook]]
+    loggers: Loggers
+    client: bytes
+    max_payload: int
+    tags: dict[str, str] | None
+
+    def __repr__(self) -> str:
+        return f"<Start {', '.join(self.jobs)}>"
+
+    @classmethod
+    def of(cls, kinds: Iterable[JobType], client: ChildClient, max_payload: int, context: Context) -> Self:
+        """Describe this process. ``context`` is the node's. Raises `ConfigError`."""
+        jobs = {kind.name: importable(kind.function) for kind in kinds if kind.function is not None}
+        listed = [list(map(_Hook.of, table.get(kind, ()))) for table, kind in _job_hooks()]
+        settings = getattr(sys.modules.get("django.conf"), "settings", None)
+        django = getattr(settings, "SETTINGS_MODULE", "") if settings is not None and settings.configured else ""
+        packed, tags = pickle.dumps(client), context.copy().run(starting_tags)
+        return cls(sys.argv, main_module(), django, jobs, listed, Loggers.here(), packed, max_payload, tags)
+
+    def load(self) -> Program:
+        """In the child, import the program."""
+        sys.argv[:] = self.argv
+        if self.django_settings:
+            os.environ["DJANGO_SETTINGS_MODULE"] = self.django_settings
+            import_module("django").setup()
+        own_hooks = [hook for listed in self.hooks for hook in listed]
+        for module in dict.fromkeys(
+            [*(job.module for job in self.jobs.values()), *(hook.module for hook in own_hooks)]
+        ):
+            if module == "__main__":
+                with refusing_nodes(_UNGUARDED):
+                    multiprocessing.spawn.prepare(self.main)
+            else:
+                import_module(module)
+        kinds = {name: job_type(job.load()) for name, job in self.jobs.items()}
+        for (table, kind), listed in zip(_job_hooks(), self.hooks, strict=True):
+            imported = list(table.pop(kind, ()))
+            if listed:
+                table[kind] = tuple(hook.find(imported) for hook in listed)
+        client = pickle.loads(self.client)  # noqa: S301 - from the worker
+        context = copy_context()
+        context.run(adopt, self.tags)
+        return Program(kinds, self.loggers.imitate(), client, context, self.max_payload)
+
+
+class Spawning:
+    """The fresh nursery of a worker. Its methods are those of `clusterkit.jobs.forked.forking.Forking`."""
+
+    def __init__(self, version: Callable[[], object], nurseries: Nurseries) -> None:
+        self.nursery: Nursery | None = None
+        self._version, self._nurseries = version, nurseries
+        self._started_with: object = None
+
+    def prepare(self) -> None:
+        """Start the nursery, or a new one if the idle children lack jobs or hooks. Raises `OSError`."""
+        if self.nursery is not None and self._started_with != self._version():
+            self.discard(self.nursery)
+        if self.nursery is None:
+            self.nursery = self._nurseries.spawn(lambda descriptor: _command("run_nursery", descriptor))
+            self._started_with = self._version()
+
+    async def wait(self) -> Nursery:
+        """Return the nursery. Requests to it wait until it has started."""
+        self.prepare()
+        assert self.nursery is not None
+        return self.nursery
+
+    def discard(self, nursery: Nursery) -> None:
+        """Start no more children from a nursery."""
+        if self.nursery is nursery:
+            self._nurseries.close(nursery)
+            self.nursery = None
+
+
+def _command(function: str, descriptor: int) -> list[str]:
+    python = os.fsdecode(multiprocessing.spawn.get_executable() or "")
+    if not python or "uwsgi" in Path(python).name:  # a server that embeds Python gives its own program
+        python = str(Path(sys.prefix, "bin", "python3"))
+    flags = vars(subprocess)["_args_from_interpreter_flags"]()
+    return [python, *flags, "-c", _BOOT, function, str(descriptor), *map(str, sys.path)]
+
+
+def run_nursery(descriptor: int) -> None:
+    """Be the nursery."""
+    serve_executing(descriptor, lambda channel: _command("run_child", channel))
+
+
+def run_child(descriptor: int) -> None:
+    """Be a child."""
+    run_executed(descriptor, _serve)
+
+
+def _serve(descriptor: int) -> None:
+    IS_CHILD.set()
+    with Connection(os.dup(descriptor)) as channel:
+        try:
+            start: Start = channel.recv()
+            program = start.load()
+        except BaseException as error:  # noqa: BLE001 - a script may call `sys.exit`
+            with suppress(OSError):
+                channel.send(Started(PackedError.of(error)))
+            return
+        channel.send(Started(None))
+    program.serve(descriptor)

@@ -1,0 +1,279 @@
+"""The occurrences of a schedule, and which of them it enqueues next. Pure.
+
+An expression whose hour is exactly ``*`` follows elapsed time, and so does an interval. Any other follows the local calendar:
+a time that the clocks skip occurs right after the change, and a time that they repeat occurs once.
+
+A cursor in the future means that a clock is or was wrong, and nobody knows which one. If a member with the faster clock still
+advances the schedule, all is well. So a member only notes when it saw that, and takes the cursor back if it has not moved for
+a whole period. The schedule then runs by the slower clock, and remembers how far it had come. If the clock jumps beyond that
+point, because it was the wrong one, the schedule continues from there and repeats nothing.
+"""
+
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from functools import cache, lru_cache
+from math import floor, inf
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo, available_timezones
+
+from clusterkit.errors import ConfigError
+from clusterkit.jobs.model.cron_rules import interval_of, rule_of
+from clusterkit.jobs.model.queues import takes
+from clusterkit.jobs.model.records import (
+    PROPOSED,
+    RUNNING,
+    WAITING,
+    Declaration,
+    JobRecord,
+    ScheduleRecord,
+    WorkerRecord,
+    queue_in,
+)
+from clusterkit.jobs.model.transitions import expiring
+
+LATE = 60.0  # seconds after which an occurrence counts as missed for missed="skip", and a cursor as ahead
+_GRACE = 10.0  # seconds for which a member with a faster clock may be late
+_FAR_FUTURE = 2.0**37  # a Unix time that no cursor reaches
+_ALIASES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+}
+
+
+def _iterate(expression: str, start: datetime) -> Any:
+    try:
+        from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an optional dependency
+    except ImportError as error:
+        raise ConfigError("cron schedules need the package cronsim: pip install cronsim") from error
+    try:
+        return CronSim(expression, start)
+    except (CronSimError, ValueError) as error:
+        fields = "minute, hour, day of the month, month and day of the week"
+        raise ConfigError(f"invalid cron expression {expression!r:.200}: {error}. Its fields are {fields}") from error
+
+
+def zone_name(typed: str) -> str:
+    """Return the name of a time zone as all members know it, whatever its letter case and surrounding spaces.
+
+    >>> zone_name(" europe/berlin ")
+    'Europe/Berlin'
+    """
+    name = typed.strip()
+    return "UTC" if name.upper() == "UTC" else _zone_names().get(name.lower(), name)
+
+
+@cache
+def _zone_names() -> dict[str, str]:
+    return {name.lower(): name for name in available_timezones()}
+
+
+def _zone(name: str) -> Any:
+    try:
+        return UTC if name == "UTC" else ZoneInfo(name)
+    except (KeyError, ValueError, OSError) as error:
+        hint = "give a name such as 'Europe/Berlin'; on a system without time zone data, install tzdata"
+        raise ConfigError(f"unknown time zone {name!r:.200}: {hint}") from error
+
+
+@lru_cache(4_096)
+def following(expression: str, timezone: str, after: float) -> float:
+    """Return the first occurrence after a Unix time; infinity if there is none. Raises `ConfigError`.
+
+    An interval counts from ``after``, which is therefore the previous occurrence or the start of the schedule.
+
+    >>> following("30 2 * * *", "UTC", 0.0)
+    9000.0
+    """
+    if (interval := interval_of(expression)) is not None:
+        return after + interval
+    expression, zone = _ALIASES.get(expression, expression), _zone(timezone)
+    start = datetime.fromtimestamp(after, zone)
+    is_fixed = expression.split()[-4:-3] != ["*"]
+    for found in _iterate(expression, start.replace(tzinfo=None) if is_fixed else start):
+        if (time := _local_time(found, zone) if is_fixed else found.timestamp()) > after:
+            return float(time)
+    return inf
+
+
+def _local_time(naive: datetime, zone: Any) -> float:
+    """Return the first moment at which the clocks of a zone show a time, or have jumped over it."""
+    while datetime.fromtimestamp(time := naive.replace(tzinfo=zone).timestamp(), zone).replace(tzinfo=None) != naive:
+        naive = naive.replace(second=0) + timedelta(minutes=1)
+    return time
+
+
+def latest(expression: str, timezone: str, first: float, now: float) -> float:
+    """Return the last occurrence up to ``now``, given that ``first`` is one. It bisects, since downtime may be long."""
+    if (interval := interval_of(expression)) is not None:
+        return first + floor((now - first) / interval) * interval
+    low, high = first, now
+    while (found := following(expression, timezone, low)) <= high:
+        middle = (found + high) // 2
+        if (later := following(expression, timezone, middle)) <= high:
+            low = later
+        else:
+            low, high = found, middle
+    return low
+
+
+class Declared(NamedTuple):
+    """The newest declaration of a schedule, the time of the oldest, and the workers that declare it, if it is not saved."""
+
+    newest: Declaration
+    since: float
+    workers: list[str]
+
+
+def declared_schedules(workers: Mapping[str, WorkerRecord]) -> dict[str, Declared]:
+    """Return the schedules that some workers declare, by name."""
+    found: dict[str, list[tuple[float, str, Declaration]]] = {}
+    for worker, record in workers.items():
+        for name, declaration in record.schedules.items():
+            found.setdefault(name, []).append((declaration.since, worker, declaration))
+    return {
+        name: Declared(max(entries)[2], min(entries)[0], [worker for _, worker, _ in entries])
+        for name, entries in found.items()
+    }
+
+
+class Marks(NamedTuple):
+    """The ``job`` field of a `ScheduleRecord`: the name, and after tabs what is known about a wrong clock, if anything.
+
+    Whoever advances the schedule normally writes only the name. Release 0.3.0 always does, and that is safe.
+    """
+
+    job: str
+    noticed: float = 0.0
+    """When the cursor was found in the future, by the clock of the member that found it."""
+    reached: float = 0.0
+    """Where the cursor was before it was taken back."""
+
+    @property
+    def text(self) -> str:
+        """The stored field."""
+        return "\t".join(map(str, self)) if self.noticed or self.reached else self.job
+
+
+def marks_of(record: ScheduleRecord) -> Marks:
+    """Read the ``job`` field of a schedule."""
+    job, *times = record.job.split("\t")
+    return Marks(job, *map(float, times[:2]))
+
+
+class Plan(NamedTuple):
+    """The next step of a schedule: write ``record`` unless it is None, and look again at ``wake_at``."""
+
+    record: ScheduleRecord | None
+    enqueues: bool = False
+    """Whether the cursor of the record is an occurrence to enqueue."""
+    wake_at: float = inf
+
+
+def redefine(stored: ScheduleRecord | None, declared: Declaration, now: float) -> ScheduleRecord | None:
+    """Return the record for a new or changed schedule; None if the stored one fits.
+
+    A changed timing or zone counts from now on, so that a deploy does not cause a run. So does the end of a pause.
+    """
+    rule, text = rule_of(declared.expression), (declared.expression, declared.timezone)
+    if stored is None:
+        return ScheduleRecord(*text, declared.job, now if rule.is_saved else declared.since)
+    if (stored.expression, stored.timezone, marks_of(stored).job) == (*text, declared.job):
+        return None
+    former = rule_of(stored.expression)
+    continues = (former.timing, stored.timezone) == (rule.timing, declared.timezone) and not former.is_paused
+    job = Marks(declared.job, reached=marks_of(stored).reached).text
+    cursor = stored.cursor if continues else max(stored.cursor, now)
+    return ScheduleRecord(*text, job, cursor, stored.last_id, stored.last_token)
+
+
+def plan(stored: ScheduleRecord | None, declared: Declaration, since: float, now: float, *, is_busy: bool) -> Plan:
+    """Decide the next step of a schedule.
+
+    ``since`` is the time since which running members have declared it, and ``is_busy`` says whether its last job is
+    unfinished.
+    """
+    rule, record = rule_of(declared.expression), redefine(stored, declared, now)
+    if stored is None or record is not None or rule.is_paused:
+        return Plan(record)
+    timing, reached = (rule.timing, declared.timezone), marks_of(stored).reached
+    first = following(*timing, stored.cursor)
+    if is_ahead(stored, now) or 0 < reached <= now:
+        return _follow_clock(stored, first - stored.cursor, now)
+    if first > now:
+        return Plan(None, wake_at=first)
+    is_blocked = is_busy and not declared.overlap
+    if is_blocked and declared.missed != "skip":
+        return Plan(None)
+    occurrence = first if declared.missed == "all" and not reached else latest(*timing, first, now)
+    is_late = occurrence < now - LATE or occurrence < since <= now
+    is_skipped = declared.missed == "skip" and (is_blocked or is_late)
+    return Plan(stored._replace(cursor=occurrence, job=Marks(declared.job, 0.0, reached).text), not is_skipped)
+
+
+def is_ahead(stored: ScheduleRecord, now: float) -> bool:
+    """Return whether a schedule has been advanced by a clock that was well ahead of this one."""
+    return stored.cursor > now + LATE
+
+
+def _follow_clock(stored: ScheduleRecord, period: float, now: float) -> Plan:
+    job, noticed, reached = marks_of(stored)
+    if 0 < reached <= now:
+        return Plan(stored._replace(job=job, cursor=max(stored.cursor, reached)))
+    if not 0 < noticed <= now + LATE:
+        return Plan(stored._replace(job=Marks(job, now, reached).text))
+    if now < (deadline := noticed + period + _GRACE):
+        return Plan(None, wake_at=min(deadline, stored.cursor))
+    return Plan(stored._replace(job=Marks(job, 0.0, max(reached, stored.cursor)).text, cursor=noticed))
+
+
+def is_stranded(run: JobRecord, stored: ScheduleRecord, now: float) -> bool:
+    """Return whether a run waits for a time that it has taken from the wrong clock. It does not hold up its schedule."""
+    return bool(marks_of(stored).reached) and run.state != RUNNING and min(run.started, run.due) > now + LATE
+
+
+def is_leftover(run: JobRecord, declared: Declaration, workers: Iterable[WorkerRecord]) -> bool:
+    """Return whether an unfinished run is from an earlier declaration, and no worker can execute it.
+
+    Such a run does not hold up its schedule. One of the current declaration does, or they would pile up without a worker.
+    """
+    current = declared.job, declared.args, declared.kwargs, queue_in(rule_of(declared.expression).needs)
+    if run.state == RUNNING or (run.name, run.args, run.kwargs, run.queue) == current:
+        return False
+    takers = (lease for lease in workers if run.name in lease.jobs and takes(lease.selections.get(run.name), run.needs))
+    return all(lease.jobs[run.name] in run.avoid.split() for lease in takers)
+
+
+def propose(name: str, declared: Declaration, occurrence: float, token: str) -> JobRecord:
+    """Return the job of an occurrence, as a proposal.
+
+    Release 0.3.0 would drop the newer options of a proposal that it completes. It leaves one alone that seems to lie beyond
+    the cursor and whose token the schedule does not name. So such a proposal has its time in ``due``, and see `approval`.
+    """
+    rule, packed = rule_of(declared.expression), (declared.args, declared.kwargs)
+    record = JobRecord(declared.job, PROPOSED, *packed, declared.priority, occurrence, schedule=name, token=token)
+    record = record._replace(needs=rule.needs)
+    if rule.expires:
+        record = expiring(record, occurrence + rule.expires)
+    return record._replace(enqueued=_FAR_FUTURE, due=occurrence) if record.needs else record
+
+
+def approval(proposal: JobRecord) -> str:
+    """Return the ``last_token`` with which a schedule decides for a proposal."""
+    return proposal.token + "+" * bool(proposal.due)
+
+
+def approved(proposal: JobRecord) -> JobRecord:
+    """Return the waiting job that a proposal becomes. It was ``enqueued`` at its occurrence."""
+    return proposal._replace(state=WAITING, token="", enqueued=proposal.due or proposal.enqueued, due=0.0)
+
+
+def occurrence_id(schedule: str, occurrence: float, *, is_repeated: bool = False) -> str:
+    """Return the id of the job of an occurrence. After the cursor was taken back, the usual one may be in use.
+
+    >>> occurrence_id("report", 9000.0)
+    'report@1970-01-01T02:30:00Z'
+    """
+    return f"{schedule}@{datetime.fromtimestamp(occurrence, UTC):%Y-%m-%dT%H:%M:%SZ}{'+' * is_repeated}"

@@ -1,0 +1,170 @@
+"""The stored steps of a job, and which of their failures an attempt forgets when it fails. Pure.
+
+A step of format 1 has the fields up to ``enqueued``, and that is all that a job needs whose steps succeed one after the
+other. Format 2 adds a map of the later fields. A job with such a step needs the feature ``HISTORY``, so a worker that
+cannot read it never takes that job.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final, NamedTuple
+
+from clusterkit.errors import ValueUnreadable
+
+NEVER: Final = 253_402_214_400.0
+"""The due time of a job that waits without a deadline: the last day of the year 9999."""
+_FORMAT, _LATER_FORMAT = 1, 2
+
+
+class Step(NamedTuple):
+    """A stored step. Its ``kind`` is "step", or for a *wait* one of "sleep", "call", "map" and "wait"."""
+
+    name: str
+    kind: str
+    at: float
+    """When a step ended, or a wait began. These times and ``ended`` increase within a job, whatever the clocks say."""
+    annotation: str = ""
+    """Describes the type of its result, or its children's results, at the time."""
+    result: bytes = b""
+    until: float = 0.0
+    job: str = ""
+    group: str = ""
+    children: int = 0
+    enqueued: float = 0.0
+    """The job's ``enqueued`` when the wait was last begun. It differs after ``retry()``."""
+    timeout: float = 0.0
+    """The seconds from which ``until`` is computed again after ``retry()``."""
+    channel: str = ""
+    """The name under which values are sent to a "wait"."""
+    slot: int = 0
+    """The number of the value that it has taken, from 1."""
+    ended: float = 0.0
+    """When the function learned how a wait has ended. This is not stored if later runs can only find the same."""
+    error: str = ""
+    exception: bytes = b""
+    """With ``error``, its failure: one line for people, and the exception for later runs."""
+    cancelled_after: float = 0.0
+    """If the function has cancelled this step, the seconds for which that run had lasted."""
+    is_ordered: bool = False
+    """Whether the function had concurrent branches when this wait began."""
+    position: float = 0.0
+    pause: float = 0.0
+    """With ``position``, where it has ended among those branches: see `clusterkit.jobs.model.step_order`."""
+
+    @property
+    def is_wait(self) -> bool:
+        """Whether it can suspend the job."""
+        return self.kind != "step"
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the function has got an exception from it."""
+        return bool(self.error or self.cancelled_after)
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether the function is known to have got its result."""
+        return bool(self.ended if self.is_wait else self.result) and not self.has_failed
+
+    @property
+    def needs_history(self) -> bool:
+        """Whether it is stored in format 2."""
+        return any(self[_PLAIN:])
+
+    def child_ids(self, generation: str) -> list[str]:
+        """Return the ids of the children, which sort in this order."""
+        width = len(str(self.children - 1))
+        return [f"{generation}.{self.group}.{index:0{width}}" for index in range(self.children)]
+
+    def without_failure(self) -> "Step | None":
+        """Return what is left when its failure is forgotten: a wait that has not ended, a result, or nothing."""
+        if self.is_wait:
+            return self._replace(ended=0.0, error="", exception=b"", position=0.0, pause=0.0)
+        return self._replace(cancelled_after=0.0) if self.result else None
+
+    def dump(self) -> list[Any]:
+        """Return the stored value."""
+        if not self.needs_history:
+            return [_FORMAT, *self[:_PLAIN]]
+        later = {field: value for field, value in zip(_LATER, self[_PLAIN:], strict=True) if value}
+        return [_LATER_FORMAT, *self[:_PLAIN], later]
+
+    @classmethod
+    def load(cls, key: str, value: Any) -> "Step":
+        """Return the step in a stored value, without the fields of later releases. Raises `ValueUnreadable`."""
+        if type(value) is list and [*map(type, value[1 : 1 + _PLAIN])] == _TYPES[:_PLAIN]:
+            if value[0] == _FORMAT and len(value) == 1 + _PLAIN:
+                return cls(*value[1:])
+            if value[0] == _LATER_FORMAT and [*map(type, value[1 + _PLAIN :])] == [dict]:
+                step = cls(*value[1:-1], **{field: value[-1][field] for field in _LATER if field in value[-1]})
+                if [*map(type, step)] == _TYPES:
+                    return step
+        raise ValueUnreadable(f"the step {key!r:.200} is not in a known format: upgrade clusterkit", key=key)
+
+
+_PLAIN = Step._fields.index("timeout")
+_LATER = Step._fields[_PLAIN:]
+_TYPES = [*Step.__annotations__.values()]
+
+
+def step_key(name: str, number: int) -> str:
+    """Return what identifies the n-th step of a name within its job."""
+    return f"{number}/{name}"
+
+
+def to_forget(steps: Mapping[str, Step], chained: Collection[str]) -> list[str]:
+    """Return the keys of the failures that a failed attempt forgets, so that the next one tries those steps again.
+
+    These are the failures since the job's last wait, and the ``chained`` ones, to which the attempt's exception leads,
+    unless a later step of the same name has succeeded. It is decided from all stored steps, because the attempt may
+    have failed before it came as far as an earlier one.
+
+    A failed wait is passed only by beginning another one. So it does not matter which of several children ends last.
+    """
+    waits = [step for step in steps.values() if step.is_wait]
+    begun = max((step.at for step in waits), default=0.0)
+    waited = max((max(step.at, step.ended) for step in waits), default=0.0)
+    outer = tuple(f"{steps[key].name}/" for key in chained if key in steps)  # a replayed step raises no inner failures
+    succeeded: dict[str, int] = {}
+    failed = []
+    for key, step in steps.items():
+        number, _, name = key.partition("/")
+        if step.has_succeeded:
+            succeeded[name] = max(int(number), succeeded.get(name, 0))
+        elif step.has_failed:
+            is_recent = step.ended > begun if step.is_wait else step.at > waited
+            if is_recent or key in chained or name.startswith(outer):
+                failed.append((name, int(number)))
+    return [step_key(name, number) for name, number in failed if number > succeeded.get(name, 0)]
+
+
+class Overview(NamedTuple):
+    """The facts about its job that a run needs before the first step."""
+
+    positions: dict[str, tuple[float, float]]
+    """The position and the pause of each step that has one."""
+    taken: dict[str, set[int]]
+    """The numbers of the values that waits have taken, by the name under which they were sent."""
+    latest: float
+    """The time of the last step."""
+    due: float
+    """A time that has passed on the clock of the dispatcher, which may be ahead of the worker's."""
+    max_payload: int
+
+
+def overview_of(steps: Mapping[str, Step], due: float, max_payload: int) -> Overview:
+    """Sum up the stored steps of a job."""
+    taken: dict[str, set[int]] = {}
+    for step in steps.values():
+        if step.slot:
+            taken.setdefault(step.channel, set()).add(step.slot)
+    positions = {key: (step.position, step.pause) for key, step in steps.items() if step.position}
+    latest = max((max(step.at, step.ended) for step in steps.values()), default=0.0)
+    return Overview(positions, taken, latest, due, max_payload)
+
+
+class End(NamedTuple):
+    """When a wait has really ended, and with what: the packed results of children, a packed value, or an error."""
+
+    at: float
+    results: tuple[bytes, ...] = ()
+    error: Exception | None = None

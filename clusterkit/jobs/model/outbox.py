@@ -1,0 +1,63 @@
+"""The rows of an outbox, and the placeholders through which their jobs enter the store. Pure.
+
+A row holds a prepared job in the format of `clusterkit.jobs.model.records`. Its *placeholder* is that job in the state
+*tentative*, which users do not see and workers do not run. Unlike other tentative jobs, it does not expire.
+`clusterkit.jobs.transactions.draining` has the protocol.
+"""
+
+from typing import Final, NamedTuple
+
+from msgpack import packb
+
+from clusterkit.jobs.model.records import HELD, TENTATIVE, JobRecord, dump
+from clusterkit.jobs.model.uniqueness import propose
+
+OUTBOX: Final = "outbox/"
+"""Begins the key in the store of jobs that a producer writes to announce rows. The name of the outbox follows."""
+DUPLICATE: Final = "duplicate"
+"""The mark of a row whose job id was taken."""
+
+_TIME_DIGITS = 14
+
+
+class Row(NamedTuple):
+    """One job in an outbox."""
+
+    id: str
+    """Unique, even if the job's id is not. Ids are in the order of the calls that made them."""
+    job_id: str
+    record: bytes
+    mark: str = ""
+    """Empty until a drainer sets it, once: to the mark of the only placeholder that may become the job, or to `DUPLICATE`."""
+
+
+class Placeholder(NamedTuple):
+    """The contents of a placeholder's token."""
+
+    row: str
+    mark: str
+    outbox: str
+
+
+def new_row(job_id: str, record: JobRecord, chance: bytes) -> Row:
+    """Return the row of a prepared job. ``chance`` has up to 12 bytes that make its id unique."""
+    return Row(f"{round(record.enqueued * 1e6):0{_TIME_DIGITS}x}{chance.hex()}", job_id, packb(dump(record)))
+
+
+def time_of(row_id: str) -> float:
+    """Return when the job of a row was prepared; 0.0 if the id is not one of ours."""
+    try:
+        return int(row_id[:_TIME_DIGITS], 16) / 1e6
+    except ValueError:
+        return 0.0
+
+
+def hold(record: JobRecord, placeholder: Placeholder) -> JobRecord:
+    """Return the placeholder of a job."""
+    return propose(record, HELD + " ".join(placeholder))
+
+
+def placeholder_in(record: JobRecord) -> Placeholder | None:
+    """Return what a placeholder stands for; None for any other job."""
+    fields = record.token.removeprefix(HELD).split(" ", 2)
+    return Placeholder(*fields) if record.state == TENTATIVE and len(fields) == len(Placeholder._fields) else None

@@ -1,0 +1,129 @@
+"""Which job holds a unique key, and what a new job with that key does about it. Pure.
+
+The store has no transactions over two keys, so a unique job takes three conditional writes, as a cron occurrence does:
+
+1. Its record is created as *tentative*, with a random token. It cannot run, and the store deletes it after a while.
+2. The `Pointer` of its key is moved to that id and token, over the version whose job was seen not to hold the key.
+3. The record becomes a waiting job. Whoever follows the pointer to it may do this.
+
+A tentative record exists before a pointer names it, so a pointer to a missing job is out of date forever. A producer that
+dies after the first write leaves nothing, and one that dies after the second blocks nobody.
+"""
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from clusterkit.errors import ValueUnreadable
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.records import FINAL, FORMAT, TENTATIVE, VALUES, WAITING, JobRecord
+
+POINTERS = "unique/"
+
+
+class Pointer(NamedTuple):
+    """The last job that was enqueued under a key, and the token that it had while it was tentative."""
+
+    id: str = ""
+    token: str = ""
+
+    def dump(self) -> list[Any]:
+        """Return the stored value."""
+        return [FORMAT, *self]
+
+    @classmethod
+    def load(cls, key: str, value: Any) -> "Pointer":
+        """Return the pointer in a value, which may be missing. Raises `ValueUnreadable`."""
+        match value:
+            case None:
+                return cls()
+            case [version, str(job_id), str(token)] if version == FORMAT:
+                return cls(job_id, token)
+        raise ValueUnreadable(f"the unique key {key!r:.200} is not in a known format; upgrade clusterkit", key=key)
+
+
+class Holder(Enum):
+    """The consequence, for a new job, of the job that a pointer names."""
+
+    NONE = auto()
+    """The key is free."""
+    UNCONFIRMED = auto()
+    """It has won the key, and has to be confirmed."""
+    OVERDUE = auto()
+    """It has to be dropped, because it would never do the new job's work."""
+    WAITING = auto()
+    """It will run from its first line, so the new job is a duplicate."""
+
+
+def pointer_key(record: JobRecord) -> str:
+    """Return the key of the pointer for a unique job."""
+    return f"{POINTERS}{record.name}\t{record.unique}"
+
+
+def holder_of(key: str, pointer: Pointer, record: JobRecord | None, now: float) -> Holder:
+    """Judge the record that a pointer leads to. Its id may belong to another job by now.
+
+    A job that waits for a retry holds its key. One that has steps does not, even then, because it would not repeat them.
+    """
+    if record is None or pointer_key(record) != key:
+        return Holder.NONE
+    if record.state == TENTATIVE:
+        return Holder.UNCONFIRMED if record.token == pointer.token else Holder.NONE
+    if record.state != WAITING or (record.generation and record.token):
+        return Holder.NONE
+    return Holder.OVERDUE if transitions.is_overdue(record, now) else Holder.WAITING
+
+
+def is_obsolete(key: str, record: JobRecord | None) -> bool:
+    """Return whether the record that a pointer leads to will never hold its key again."""
+    return record is None or record.state in FINAL or pointer_key(record) != key
+
+
+def propose(record: JobRecord, token: str) -> JobRecord:
+    """Return the tentative record of a new job."""
+    return record._replace(state=TENTATIVE, token=token, replaces=False)
+
+
+def confirm(record: JobRecord) -> JobRecord:
+    """Let a tentative job wait."""
+    return record._replace(state=WAITING, token="")
+
+
+def replaces_late(waiting: JobRecord, late: JobRecord) -> bool:
+    """Return whether a job that is stored some time after its call replaces a waiting one, whose call may be newer."""
+    return late.replaces and late.enqueued >= (waiting.created or waiting.enqueued)
+
+
+def duplicates(jobs: Iterable[tuple[str, JobRecord]], now: float) -> list[list[str]]:
+    """Group the ids of unique jobs that arrive together. The first of each group does the work of the others.
+
+    That is the latest call that replaces, or else the earliest call; the ids decide a tie. This order never changes, so two
+    jobs cannot each be dropped for the other. Overdue jobs would do no work, and so form groups of their own.
+    """
+    calls = sorted(jobs, key=lambda job: (job[1].enqueued, job[0]))
+    ranked = [job for job in reversed(calls) if job[1].replaces] + [job for job in calls if not job[1].replaces]
+    groups: dict[tuple[str, bool], list[str]] = {}
+    for job_id, record in ranked:
+        groups.setdefault((pointer_key(record), transitions.is_overdue(record, now)), []).append(job_id)
+    return [*groups.values()]
+
+
+def replace(waiting: JobRecord, new: JobRecord) -> JobRecord:
+    """Put a new job in the stead of a waiting one, whose values it keeps.
+
+    It also keeps the place in the queue, or a job that is replaced often would never reach the front.
+    """
+    record = new._replace(
+        enqueued=min(waiting.enqueued, new.enqueued),
+        created=new.enqueued,
+        generation=waiting.generation,
+        replaces=False,
+    )
+    return transitions.require(record, VALUES, is_needed=VALUES in waiting.needs.split())
+
+
+def as_duplicate(record: JobRecord, holder_id: str, now: float) -> JobRecord:
+    """Return what is stored for a duplicate whose id its producer has handed out already."""
+    ended = transitions.cancel(record._replace(error=f"JobCancelled: it was a duplicate of job {holder_id!r}"), now)
+    assert ended is not None
+    return ended._replace(replaces=False)

@@ -1,0 +1,1 @@
+"""Enqueuing and inspecting jobs, which members and clients share. Read `queue` first."""

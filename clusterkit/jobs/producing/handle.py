@@ -1,0 +1,188 @@
+"""`JobHandle`: a reference to one job by its id."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from clusterkit.core.checks import Duration
+from clusterkit.errors import (
+    JobCancelled,
+    JobEnded,
+    JobExpired,
+    JobFailed,
+    MessageTooLarge,
+    UnknownJob,
+    ValueUnreadable,
+)
+from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.django_tasks import title_of
+from clusterkit.jobs.model.info import JobInfo, describe_job, state_of
+from clusterkit.jobs.model.records import CANCELLED, FAILED, FINAL, PROPOSED, TENTATIVE, JobRecord, job_key
+from clusterkit.jobs.running.context import CURRENT
+from clusterkit.jobs.running.step_results import Expected, pack_value
+from clusterkit.jobs.running.steps import MAX_NAME
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.family import Families, StepInfo
+from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.jobs.storage.table import JobTable
+from clusterkit.jobs.storage.waking import Waking
+from clusterkit.jobs.storage.watches import JobIds, JobWatches
+from clusterkit.runtime import wall_time
+from clusterkit.wire.payload import PayloadError
+
+R_co = TypeVar("R_co", covariant=True)
+
+
+class JobHandle(Generic[R_co]):
+    """A reference to a job. Its methods raise `UnknownJob` if the job never existed, or is no longer kept."""
+
+    __slots__ = ("_kinds", "_table", "_watches", "id", "is_duplicate")
+
+    def __init__(
+        self,
+        job_id: str,
+        kinds: Mapping[str, JobType],
+        table: JobTable,
+        watches: JobWatches,
+        is_duplicate: bool = False,
+    ) -> None:
+        self.id = job_id
+        """The id, from which ``jobs.handle(id)`` makes a handle on any member or client."""
+        self.is_duplicate = is_duplicate
+        """Whether the call that returned this handle has found an earlier job with its unique key or its ``id``."""
+        self._kinds = kinds
+        self._table = table
+        self._watches = watches
+
+    def __repr__(self) -> str:
+        return f"<JobHandle {self.id!r}>"
+
+    async def result(self, timeout: Duration | None = None) -> R_co:
+        """Wait for the job, also through retries and outages of the store, and return its result.
+
+        Raises `JobFailed`, `JobCancelled`, `JobExpired`, and `TimeoutError` after ``timeout`` seconds. Neither a timeout nor a
+        cancellation of the caller affects the job. If no worker can start it, the `TimeoutError` says why, and so does
+        the log after a few seconds.
+        """
+        timeout = None if timeout is None else check_seconds(timeout, "timeout")
+        limit, was_read = asyncio.timeout(timeout), False
+        if (job := CURRENT.get()) is not None:
+            await job._note_awaited(self.id)  # noqa: SLF001 - hidden from programs
+        try:
+            async with limit, aclosing(self._watches.follow(self.id, wants_all=False)) as records:
+                while (record := self._known(await anext(records))).state not in FINAL:
+                    was_read = True
+        except TimeoutError:
+            text = f"job {self.id!r} has not ended within {timeout} s; it is not cancelled"
+            obstacle = await self._watches.obstacles.describe(self.id) if was_read else ""
+            raise TimeoutError(f"{text}, but {obstacle}" if obstacle else text) from None
+        if transitions.is_expired(record):
+            raise JobExpired(f"job {self.id!r} ({title_of(record)}) has expired: it did not start in time")
+        if record.state == CANCELLED:
+            raise JobCancelled(f"job {self.id!r} ({title_of(record)}) was cancelled")
+        if record.state == FAILED:
+            text = f"job {self.id!r} ({title_of(record)}) failed in attempt {record.attempts}: {record.error}"
+            raise JobFailed(text, error=record.error, traceback=record.traceback)
+        try:
+            result: R_co = (self._kinds.get(record.name) or job_type(record.name)).unpack_result(record.result)
+        except PayloadError as error:
+            text = f"this program cannot read the result of job {self.id!r}: {error.path}: {error.reason}"
+            raise ValueUnreadable(text, key=job_key(self.id)) from error
+        return result
+
+    async def info(self) -> JobInfo:
+        """Return the current state of the job. Raises `NoQuorum`."""
+        return describe_job(self.id, await self._read(), wall_time())
+
+    async def watch(self) -> AsyncGenerator[JobInfo, None]:
+        """Yield the state of the job now and after each change, such as progress, until it has ended.
+
+        A slow reader misses intermediate states, and never the last one.
+        """
+        former = None
+        async with aclosing(self._watches.follow(self.id, wants_all=True)) as records:
+            while former is None or former.state not in FINAL:
+                if (record := self._known(await anext(records))) != former:
+                    former = record
+                    yield describe_job(self.id, record, wall_time())
+
+    async def send(self, name: str, value: Any = None, *, id: str | None = None) -> bool:  # noqa: A002 - as in `enqueue`
+        """Store a value for the job's ``run.wait(name)``, whether or not it waits yet. Values arrive in order.
+
+        Give an ``id`` if you may repeat the call, as after `NoQuorum`. A repetition with the same name and id sends
+        nothing and returns False, even if the job has ended since.
+
+        Raises `JobEnded`, `MessageTooLarge`, `NoQuorum`, and `TypeError` for a value that cannot be stored, or that the
+        job is known to refuse.
+        """
+        name, packed = check_name(name, "name of a value", MAX_NAME), pack_value(value)
+        sent_id = None if id is None else check_name(id, "id of a value", MAX_NAME)
+        if len(packed) > (limit := self._table.max_payload):
+            raise MessageTooLarge(f"the value for {name!r} has {len(packed):,} bytes, and the maximum is {limit:,}")
+        record = await self._read()
+        while (accepting := transitions.accept_values(record, JobIds().next(wall_time()))) is not None:
+            await self._table.change(self.id, partial(transitions.accept_values, generation=accepting.generation))
+            record = await self._read()
+        inbox, waking = Inbox(self._table.store, record.generation), Waking(self._table)
+        is_new = not (sent_id and record.generation and await inbox.has(name, sent_id))
+        if is_new and record.state in FINAL:
+            raise JobEnded(
+                f"nothing can be sent to job {self.id!r} ({title_of(record)}): its state is {state_of(record, 0.0)}"
+            )
+        if is_new:
+            slot = await inbox.first_free(name)
+            kinds = await waking.types_for(record, name, slot)
+            if kinds and all(kind and Expected(kind).problem_with(packed) for kind in kinds):
+                expected = Expected(kinds[0]).annotation
+                raise TypeError(f"job {self.id!r} waits for a {expected} as {name!r}, not for a {type(value).__name__}")
+            is_new = await inbox.append(name, packed, sent_id, slot)
+        if (stored := await self._table.read(self.id)) is None or stored.record.generation != record.generation:
+            await Families(self._table).review(self.id, record.generation)  # it was deleted meanwhile
+        else:
+            await waking.after_value(self.id, stored.record)
+        return is_new
+
+    async def cancel(self) -> bool:
+        """Cancel the job, and return False if it had ended already. Raises `NoQuorum`.
+
+        A running attempt gets `asyncio.CancelledError` a moment later, and can no longer record a result.
+        """
+        changed = self._changed(await self._table.change(self.id, lambda job: transitions.cancel(job, wall_time())))
+        if changed:
+            await Families(self._table).settle([self.id])
+        return changed
+
+    async def retry(self) -> bool:
+        """Enqueue a failed, cancelled or expired job again with all its retries; else return False. Raises `NoQuorum`."""
+        return self._changed(await self._table.change(self.id, lambda record: transitions.retry(record, wall_time())))
+
+    async def purge(self) -> bool:
+        """Delete a job that has ended, and return whether there was one. Raises `NoQuorum`."""
+        return await Families(self._table).purge(self.id, lambda record: record.state in FINAL)
+
+    async def steps(self) -> list[StepInfo]:
+        """Return the stored steps of the job with their children, the earliest first. Raises `NoQuorum`."""
+        await self.info()
+        return await Families(self._table).steps(self.id)
+
+    async def _read(self) -> JobRecord:
+        stored = await Expiry(self._table).read(self.id)
+        return self._known(stored.record if stored else None)
+
+    def _known(self, record: JobRecord | None) -> JobRecord:
+        if record is None or record.state in (PROPOSED, TENTATIVE):
+            raise self._unknown()
+        return record
+
+    def _changed(self, has_changed: bool | None) -> bool:
+        if has_changed is None:
+            raise self._unknown()
+        return has_changed
+
+    def _unknown(self) -> UnknownJob:
+        return UnknownJob(
+            f"there is no job {self.id!r}: it was never enqueued, has expired (keep_result), or was purged"
+        )

@@ -1,0 +1,508 @@
+"""`JobQueue`: the producer side of jobs. It needs only the store, so members and clients share it."""
+
+import asyncio
+import builtins
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import suppress
+from functools import partial
+from itertools import compress, islice, starmap
+from typing import Any, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, Unpack, overload
+
+from clusterkit import hooks
+from clusterkit.core.contexts import contextmanager
+from clusterkit.core.foreign_errors import add_note
+from clusterkit.errors import CallError, ClusterError, ConfigError, Conflict, OperationError, StoreError, UsageError
+from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_name, job_type
+from clusterkit.jobs.declaring.keys import KeyNeedsThread
+from clusterkit.jobs.declaring.preparing import (
+    SUBMIT_OPTIONS,
+    ManyOptions,
+    Options,
+    SubmitOptions,
+    call_in,
+    check_call,
+    prepare,
+    with_keys,
+)
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.backlog import SCHEDULED, lane_of
+from clusterkit.jobs.model.django_tasks import task_in
+from clusterkit.jobs.model.info import (
+    EXPIRED,
+    STATES,
+    JobCounts,
+    JobInfo,
+    Tally,
+    count_jobs,
+    describe_job,
+    state_of,
+)
+from clusterkit.jobs.model.records import (
+    CANCELLED,
+    DEADLINE,
+    DONE,
+    FAILED,
+    FORMAT,
+    PAUSE,
+    RUNNING,
+    WAITING,
+    JobRecord,
+    WorkerRecord,
+    dump,
+    load,
+)
+from clusterkit.jobs.producing.handle import JobHandle
+from clusterkit.jobs.producing.pending import PendingHandle
+from clusterkit.jobs.producing.schedules import ScheduleMethods
+from clusterkit.jobs.running.django import in_request_thread
+from clusterkit.jobs.storage.adding import Adder, add_prepared
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.family import Families
+from clusterkit.jobs.storage.obstacles import Obstacles
+from clusterkit.jobs.storage.table import BATCH, RESERVED, JobTable, Stored
+from clusterkit.jobs.storage.watches import JobIds, JobWatches
+from clusterkit.jobs.transactions.sending import Request, Sender, depends, may_depend, send
+from clusterkit.runtime import Tasks, gather_all, wall_time
+from clusterkit.store.limits import MAX_VALUE, pack, unpack
+from clusterkit.store.store import Store
+
+logger = logging.getLogger("clusterkit.jobs")
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+JobName: TypeAlias = Callable[..., Any] | str
+"""A function that is marked with ``@job``, or its name."""
+
+MAX_ID = 200  # bytes
+_MANY = 5_000  # jobs
+_SWEEP = 1.0  # seconds for which a report drops overdue jobs first
+Verb: TypeAlias = Literal["retry", "cancel", "purge"]
+_CHANGED_STATES = {
+    "retry": (FAILED,),
+    "cancel": (SCHEDULED, WAITING, RUNNING),
+    "purge": (DONE, FAILED, CANCELLED, EXPIRED),
+}
+
+
+class Batch(NamedTuple):
+    """How a part of a change of many jobs has ended."""
+
+    changed: int
+    skipped: int
+    """The number of children that were not retried, because a parent has handled their failure."""
+    after: str | None
+
+
+@contextmanager
+def _noting_stored(handles: Sized) -> Iterator[None]:
+    """Make an error of `JobQueue.enqueue_many` say that earlier batches were stored."""
+    try:
+        yield
+    except Exception as error:
+        if handles:
+            if isinstance(error, OperationError):
+                error.executed = "maybe"
+            add_note(error, f"enqueue_many had already enqueued the first {len(handles):,} jobs")
+        raise
+
+
+class JobQueue(ScheduleMethods):
+    """Enqueues, finds and changes jobs. Methods that use the store raise `NoQuorum` when it does not answer."""
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        max_value: int = MAX_VALUE,
+        parent: Tasks | None = None,
+        ask: Callable[..., Awaitable[Any]] | None = None,
+        group: Callable[[], str] = str,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        self._ask = ask  # lets the member of a client do `ask_index`
+        self._table = JobTable(store)
+        self._max_payload = max_value - RESERVED
+        self._watch_tasks = Tasks("jobs", parent)
+        obstacles = Obstacles(self._table, self._watch_tasks, self._workers)
+        self._watches = JobWatches(self._table, self._watch_tasks, self._watch_cost, obstacles)
+        self._adder = Adder(self._table)
+        self._sender = Sender(self._table, self._watch_tasks, loop, self._reserve, group, ask)
+        self._ids = JobIds()
+        self._handled = 0
+        self._known: dict[str, JobType] = {}
+
+    def _watch_cost(self) -> int:
+        """Return how many members a watch of the store asks."""
+        return 1
+
+    @overload
+    async def enqueue(
+        self, job: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> JobHandle[R]: ...
+    @overload
+    async def enqueue(self, job: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]: ...
+    @overload
+    async def enqueue(
+        self, job: Callable[[*Ts], Coroutine[Any, Any, R]], /, *args: *Ts, **options: Unpack[Options]
+    ) -> JobHandle[R]: ...
+    @overload
+    async def enqueue(self, job: Callable[[*Ts], R], /, *args: *Ts, **options: Unpack[Options]) -> JobHandle[R]: ...
+    @overload
+    async def enqueue(self, job: str, /, *args: Any, **kwargs: Any) -> JobHandle[Any]: ...
+    async def enqueue(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:  # type: ignore[misc]
+        """Store a job and return its handle. ``job`` is a function marked with ``@job``, or the name of one.
+
+        All arguments go to the function, except these options:
+
+        - ``id``: if a job with this id exists in any state, nothing is enqueued, and the handle refers to that job. Give
+          an id if you will repeat the call after `NoQuorum`.
+        - ``delay`` (seconds or a timedelta) or ``at`` (a datetime with a time zone): the job does not start earlier.
+        - ``priority``: jobs with a higher number start first.
+
+        Raises `TypeError` if the arguments do not fit the function or cannot be stored, `MessageTooLarge`, `ConfigError`
+        for invalid options, and `Conflict` if the id belongs to a job with another name.
+        """
+        kind = self._type_of(job)
+        return await self._add(kind, args, kwargs, take_options(kind, args, kwargs))
+
+    @overload
+    async def submit(
+        self,
+        job: Callable[..., Coroutine[Any, Any, R]],
+        /,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        **options: Unpack[SubmitOptions],
+    ) -> JobHandle[R]: ...
+    @overload
+    async def submit(
+        self,
+        job: Callable[..., R] | str,
+        /,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        **options: Unpack[SubmitOptions],
+    ) -> JobHandle[R]: ...
+    async def submit(
+        self,
+        job: JobName,
+        /,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        **options: Unpack[SubmitOptions],
+    ) -> JobHandle[Any]:
+        """Do what `enqueue` does, with the arguments apart from the options, so that they may have the same names.
+
+        It has further options, which take precedence over those of ``@job``:
+
+        - ``unique``, ``unique_key``: if a job of this name waits with equal arguments, or with this key, nothing is
+          enqueued. The handle then refers to that job, and its ``is_duplicate`` is true.
+        - ``replace``: that job gets the arguments and the options of this one.
+        - ``expires`` (seconds or a timedelta after it is due, or a datetime): the job is dropped unless it has started.
+        - ``queue``: only workers that take from this queue, or from all, run the job.
+        - ``connection``: a connection of Django, psycopg or asyncpg, or a connection or session of SQLAlchemy. The job is
+          stored in its transaction, and runs if and only if that commits. See docs/guides/job-transactions.md.
+        """
+        check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
+        return await self._add(self._type_of(job), args, dict(kwargs), options)
+
+    async def enqueue_many(
+        self, job: JobName, arguments: Iterable[tuple[Any, ...] | dict[str, Any]], /, **options: Unpack[ManyOptions]
+    ) -> builtins.list[JobHandle[Any]]:
+        """Enqueue a job for each tuple of positional arguments or dict of named ones, and return the handles in order.
+
+        The options and errors are those of `submit`, without ``id``. The arguments are read, checked and stored 400 at
+        a time, so after an error the earlier jobs have been enqueued.
+        """
+        check_call((), {}, options, SUBMIT_OPTIONS[1:])
+        handles: builtins.list[JobHandle[Any]] = []
+        kind, remaining = self._type_of(job), iter(arguments)
+        if may_depend(kind, options) and await depends(kind, options):
+            return await self._send(Request(kind, [*map(call_in, remaining)], options))
+        kinds = {kind.name: kind} if kind.function else self._known
+        with hooks.sending(hooks.Work("job", kind.name)) as headers, _noting_stored(handles):
+            while calls := [*map(call_in, islice(remaining, BATCH))]:
+                try:
+                    records = [prepare(kind, *call, headers, self._max_payload, options) for call in calls]
+                except KeyNeedsThread:
+                    keyed = await in_request_thread(partial(with_keys, kind, calls, options))
+                    records = [prepare(kind, *call, headers, self._max_payload, keyed) for call in calls]
+                jobs = [(self._ids.next(record.enqueued), record) for record in records]
+                if any(record.needs for record in records):
+                    added = await self._adder.add_many(jobs)
+                    handles += [JobHandle(one.id, kinds, self._table, self._watches, one.is_duplicate) for one in added]
+                else:
+                    await self._table.add_many(jobs)
+                    handles += [JobHandle(job_id, kinds, self._table, self._watches) for job_id, _ in jobs]
+                self._count(len(jobs))
+        return handles
+
+    async def _add(
+        self, kind: JobType, args: Any, kwargs: dict[str, Any], options: Mapping[str, Any]
+    ) -> JobHandle[Any]:
+        if may_depend(kind, options) and await depends(kind, options):
+            return (await self._send(Request(kind, [(args, kwargs)], options)))[0]
+        job_id = self._id_in(options)
+        with hooks.sending(hooks.Work("job", kind.name, id=job_id, task=task_in(kind.name, args))) as headers:
+            try:
+                record = prepare(kind, args, kwargs, headers, self._max_payload, options)
+            except KeyNeedsThread:
+                keyed = await in_request_thread(partial(with_keys, kind, [(args, kwargs)], options))
+                record = prepare(kind, args, kwargs, headers, self._max_payload, keyed)
+            if record.needs:
+                adder = self._adder if record.is_unique else Adder(self._table)  # see `_through`
+                job_id, is_duplicate = await adder.add(job_id, record)
+            else:
+                is_duplicate = not await self._table.add(job_id, record)
+        self._count(1)
+        kinds = {kind.name: kind} if kind.function else self._known
+        return JobHandle(job_id, kinds, self._table, self._watches, is_duplicate)
+
+    async def _send(self, request: Request) -> builtins.list[JobHandle[Any]]:
+        return [self._pending(job_id, request.kind) for job_id in await send(self._sender, request)]
+
+    def _reserve(self, request: Request) -> builtins.list[str]:
+        self._type_of(request.kind.function or request.kind.name)
+        return [self._id_in(request.options) for _ in request.calls]
+
+    def _pending(self, job_id: str, kind: JobType) -> JobHandle[Any]:
+        return PendingHandle(job_id, {kind.name: kind} if kind.function else self._known, self._table, self._watches)
+
+    def _through(self, store: Store) -> "JobQueue":
+        """Return this queue for one `enqueue` or `submit` in another thread, whose store blocks instead of suspending.
+
+        Those two must therefore await nothing but single reads and writes of ``_table``; see `clusterkit.sync.direct`.
+        It is not for unique jobs.
+        """
+        other = object.__new__(type(self))
+        vars(other).update(vars(self), _table=JobTable(store), _handled=0)  # a database keeps its index unasked
+        return other
+
+    def _count(self, jobs: int) -> None:
+        """Note that some jobs were written or read. After many, make sure that later reports need not read them all."""
+        self._handled += jobs
+        if self._handled >= _MANY:
+            self._handled = 0
+            self._watch_tasks.spawn(self._prepare_index(), "prepare")
+
+    async def _prepare_index(self) -> None:
+        with suppress(ClusterError):
+            await self.ask_index("prepare")
+
+    def _id_in(self, options: Mapping[str, Any]) -> str:
+        return self._ids.next(wall_time()) if options.get("id") is None else check_name(options["id"], "job id", MAX_ID)
+
+    def _pack_job(self, job: JobName, args: Any, kwargs: dict[str, Any]) -> tuple[str, bytes]:
+        """Check a job as `enqueue` does, and return its id and what an actor saves for ``enqueue_after_save``."""
+        kind = self._type_of(job)
+        job_id = self._id_in(options := take_options(kind, args, kwargs))
+        with hooks.sending(hooks.Work("job", kind.name, id=job_id)) as headers:
+            return job_id, pack(dump(prepare(kind, args, kwargs, headers, self._max_payload, options)))
+
+    async def _enqueue_packed(self, job_id: str, packed: bytes) -> None:
+        await add_prepared(self._table, job_id, load(JobRecord, job_id, unpack(packed)))
+
+    def _type_of(self, job: JobName) -> JobType:
+        kind = job_type(job)
+        if kind.function is not None:
+            if (former := self._known.get(kind.name, kind)) is not kind:
+                kind.check_same_function(former)
+            self._known[kind.name] = kind
+        return kind
+
+    @overload
+    def handle(self, job_id: str, job: Callable[..., Coroutine[Any, Any, R]], /) -> JobHandle[R]: ...
+    @overload
+    def handle(self, job_id: str, job: Callable[..., R], /) -> JobHandle[R]: ...
+    @overload
+    def handle(self, job_id: str, /) -> JobHandle[Any]: ...
+    def handle(self, job_id: str, job: Any = None, /) -> JobHandle[Any]:
+        """Refer to a job by its id. With its function, the result has the annotated type instead of a plain one."""
+        if job is not None:
+            self._type_of(job)
+        return JobHandle(check_name(job_id, "job id", MAX_ID), self._known, self._table, self._watches)
+
+    # -- pausing
+
+    async def pause(self, job: JobName) -> bool:
+        """Start no more jobs of a name until `resume`. Running ones continue. Return False if it was paused already."""
+        try:
+            await self._table.store.put(PAUSE + job_type(job).name, [FORMAT], version="")
+        except Conflict:
+            return False
+        await self.ask_index("paused", job_type(job).name)
+        return True
+
+    async def resume(self, job: JobName) -> bool:
+        """Let the jobs of a name start again. Return False if it was not paused."""
+        key = PAUSE + job_type(job).name
+        was_paused = (await self._table.store.item(key)).exists
+        await self._table.store.delete(key)
+        return was_paused
+
+    # -- many jobs
+
+    async def ask_index(self, query: str, *arguments: Any) -> Any:
+        """Return the answer of `clusterkit.jobs.dispatch.dispatcher.Dispatcher.answer`; None if there is none. Not part of the public interface."""
+        if self._ask is not None:
+            with suppress(CallError, UsageError):  # the member is of an earlier release, or is closing
+                return await self._ask(query, [*arguments])
+        return None
+
+    async def _page(
+        self, job: JobName | None, state: str | None, after: str, verb: Verb | None = None
+    ) -> tuple[dict[str, Stored], str | None]:
+        """Return some matching jobs that follow an id, and the id after which to continue, if any."""
+        name = None if job is None else job_type(job).name
+        if state is not None and state not in STATES:
+            raise ConfigError(f"state is {state!r:.80}: it must be one of {', '.join(STATES)}")
+        states = [other for other in (_CHANGED_STATES[verb] if verb else STATES) if state in (None, other)]
+        is_filtered = name is not None or len(states) < len(STATES)
+        expiry, stored_states = Expiry(self._table), [*dict.fromkeys(CANCELLED if s == EXPIRED else s for s in states)]
+        if state == EXPIRED and not after:
+            await self._sweep()
+        ids = await self.ask_index("find all" if verb else "find", name, stored_states, after) if is_filtered else None
+        if ids is not None:
+            jobs, last = await self._table.read_many(ids), ids[-1] if ids else None
+        else:
+            jobs, last = await self._table.page(after)
+            self._count(len(jobs) if is_filtered and not verb else 0)
+        jobs, wall = await expiry.current(jobs), wall_time()
+        return {
+            job_id: stored
+            for job_id, stored in jobs.items()
+            if name in (None, stored.record.name) and state_of(stored.record, wall) in states
+        }, last
+
+    async def list(
+        self, job: JobName | None = None, *, state: str | None = None, after: str = ""
+    ) -> AsyncIterator[JobInfo]:
+        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids."""
+        last: str | None = after
+        while last is not None:
+            jobs, last = await self._page(job, state, last)
+            for job_id, stored in jobs.items():
+                yield describe_job(job_id, stored.record, wall_time())
+
+    async def retry_all(self, job: JobName | None = None) -> int:
+        """Enqueue the failed jobs of one name, or all failed jobs, again. Return their number.
+
+        A child whose failure its parent has handled is skipped, and a warning says how many were. `JobHandle.retry` still
+        retries such a child.
+        """
+        return await self._change_all("retry", job, None)
+
+    async def cancel_all(self, job: JobName | None = None, *, state: str | None = None) -> int:
+        """Cancel the unfinished jobs of one name or all, in one state or all. Return their number."""
+        return await self._change_all("cancel", job, state)
+
+    async def purge(self, job: JobName | None = None, *, state: str | None = None) -> int:
+        """Delete the jobs that have ended, of one name or all, in one state or all. Return their number."""
+        return await self._change_all("purge", job, state)
+
+    async def _change_all(self, verb: Verb, job: JobName | None, state: str | None) -> int:
+        changed, skipped, after = await self._change_batch(verb, job, state, "")
+        while after is not None:
+            batch = await self._change_batch(verb, job, state, after)
+            changed, skipped, after = changed + batch.changed, skipped + batch.skipped, batch.after
+        _warn_of_skipped(skipped)
+        return changed
+
+    async def change_some(
+        self, verb: Verb, job: JobName | None = None, state: str | None = None, after: str = ""
+    ) -> tuple[int, str | None]:
+        """Do a short part of `retry_all`, `cancel_all` or `purge`, for a caller that shows progress.
+
+        Return how many jobs were changed, and the ``after`` for the next call, which is None at the end.
+        """
+        batch = await self._change_batch(verb, job, state, after)
+        _warn_of_skipped(batch.skipped)
+        return batch.changed, batch.after
+
+    async def _change_batch(self, verb: Verb, job: JobName | None, state: str | None, after: str) -> Batch:
+        if verb not in _CHANGED_STATES:
+            raise ConfigError(f"verb is {verb!r:.80}: it must be one of {', '.join(_CHANGED_STATES)}")
+        if verb == "purge" and state in STATES and state not in _CHANGED_STATES["purge"]:
+            raise ConfigError(f"jobs that are {state} cannot be purged: cancel them first")
+        families = Families(self._table)
+
+        def matches(record: JobRecord) -> bool:
+            current = state_of(record, wall_time())
+            return current in _CHANGED_STATES[verb] and state in (None, current)
+
+        def decide(record: JobRecord) -> JobRecord | None:
+            transition = transitions.retry if verb == "retry" else transitions.cancel
+            return transition(record, wall_time()) if matches(record) else None
+
+        def change(job_id: str, seen: Stored) -> Awaitable[bool | None]:
+            if verb != "purge":
+                return self._table.change(job_id, decide, seen)
+            is_linked = seen.record.parent or seen.record.generation
+            return families.purge(job_id, matches) if is_linked else self._table.remove(job_id, matches, seen)
+
+        jobs, last = await self._page(job, state, after, verb)
+        children = [job_id for job_id, (record, _) in jobs.items() if record.parent and verb == "retry"]
+        handled = await gather_all(families.has_handled(child, jobs[child].record) for child in children)
+        for child in compress(children, handled):
+            del jobs[child]
+        return Batch(sum(map(bool, await gather_all(starmap(change, jobs.items())))), sum(handled), last)
+
+    # -- reports
+
+    async def counts(self) -> builtins.list[JobCounts]:
+        """Count the jobs of each name by state, and say how long the oldest has waited and who runs them."""
+        tally, workers, paused = await asyncio.gather(self._tally(), self._workers(), self._table.paused())
+        return count_jobs(tally, workers, paused, wall_time())
+
+    async def _sweep(self) -> None:
+        """Drop the overdue jobs before the index is asked about them, since there may be no dispatcher."""
+        with suppress(StoreError):
+            await Expiry(self._table).sweep(_SWEEP)
+
+    async def _tally(self) -> Any:
+        tally = await self.ask_index("tally")
+        if tally and any(state in (SCHEDULED, WAITING) and DEADLINE in lane for state, _, lane, *_ in tally):
+            await self._sweep()
+            tally = await self.ask_index("tally")
+        if tally is not None:
+            return tally
+        groups: dict[tuple[str, str, str], builtins.list[Any]] = {}
+        after: str | None = ""
+        while after is not None:
+            (jobs, after), wall = await self._table.page(after), wall_time()
+            for job_id, (record, _) in (await Expiry(self._table).current(jobs)).items():
+                key = state_of(record, wall), record.name, lane_of(record)
+                group = groups.get(key) or groups.setdefault(key, [*Tally(*key)])
+                group[3] += 1
+                if key[0] == WAITING and record.ready_at < group[4]:
+                    group[4:] = record.ready_at, job_id
+        self._count(sum(group[3] for group in groups.values()))
+        return groups.values()
+
+    async def _workers(self) -> dict[str, WorkerRecord]:
+        return await self._table.workers()
+
+    async def aclose(self) -> None:
+        """End the waiting for results. The owner calls this; programs do not."""
+        self._watches.close()
+        self._sender.close()
+        await self._watch_tasks.aclose()
+
+
+def _warn_of_skipped(skipped: int) -> None:
+    if skipped:
+        logger.warning(
+            "%d failed job(s) were skipped and not retried, because their parents have handled the failure. To run one"
+            " anyway, retry it by its id",
+            skipped,
+        )
+
+
+def take_options(kind: JobType, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options of `JobQueue.enqueue` from its named arguments, and return them."""
+    options = {option: kwargs.pop(option) for option in ENQUEUE_OPTIONS if option in kwargs} if kwargs else {}
+    for option in options:
+        kind.check_option(option, len(args))
+    return options

@@ -1,0 +1,198 @@
+"""`current_job`: what the function of a job can learn about its attempt, and how it reaches the cluster."""
+
+# ruff: noqa: SLF001 - programs see `RunningJob`, so what only this module needs of it is private
+
+import asyncio
+import logging
+import sys
+import threading
+import warnings
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import cache
+from math import isfinite
+from numbers import Real
+from traceback import walk_tb
+from types import AsyncGeneratorType, CoroutineType
+from typing import Any, Protocol
+
+from clusterkit.actors.subclasses import shown_to_program
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.jobs.model.info import JobProgress
+from clusterkit.jobs.running import steps
+from clusterkit.jobs.running.stray_threads import warn_if_stray
+
+logger = logging.getLogger("clusterkit.jobs")
+
+_MAX_MESSAGE = 500  # characters
+_NEEDS_LOOP: dict[type, tuple[str, ...]] = {  # the errors for a missing event loop, and the modules that raise them
+    RuntimeError: ("asyncio.", "clusterkit."),
+    UsageError: ("clusterkit.kernel.home",),
+}
+_USE_SYNC = "use current_job().sync, which has the same methods in blocking form"
+
+IS_CHILD = threading.Event()
+"""Set in the process of a job with ``process=True``, which must never become a member."""
+
+
+class Link(steps.Link, Protocol):
+    """The way from a job's function to its worker, which differs between the worker's process and a child."""
+
+    def cluster(self) -> Any:
+        """Return the node, or in a child its client."""
+
+    def blocking(self) -> Any:
+        """Return the same with blocking methods."""
+
+
+class RunningJob(steps.Steps):
+    """The attempt in which the caller runs. It works in ``async`` jobs, in threads and in child processes."""
+
+    _link: Link | None
+
+    def __init__(
+        self,
+        job_id: str,
+        name: str,
+        attempt: int,
+        node: Any,
+        report: Callable[[JobProgress], None],
+        link: Link | None = None,
+    ) -> None:
+        super().__init__(link)
+        self.id = job_id
+        """The id of the job, which is the same in all attempts. Use it to make side effects idempotent."""
+        self.name = name
+        self.task = ""
+        """The path of the Django task that it runs; empty for an ordinary job."""
+        self.attempt = attempt
+        """1 for the first attempt."""
+        self.is_cancelled = False
+        """Whether the attempt is over: it was cancelled, timed out, or lost its job. A thread should then return."""
+        self._node = node
+        self._report = report
+        self._sync: Any = None
+        self._node_user = 0  # the thread without an event loop that has asked for `node`
+        self._lost_call = ""  # a method of it whose coroutine was dropped there
+        self._lost_call_error: UsageError | None = None
+
+    @property
+    def node(self) -> Any:
+        """The `Node` of the worker, for ``async`` code. With ``process=True`` it is a client, as `connect` returns."""
+        if self._link is None:
+            return shown_to_program(self._node)
+        if asyncio._get_running_loop() is None:
+            self._node_user = threading.get_ident()
+            _watch_dropped_coroutines()
+            _warn_of_async_node(self.name)
+        self._node = self._link.cluster()
+        return shown_to_program(self._node)
+
+    @property
+    def sync(self) -> Any:
+        """The worker's jobs, stores, locks, topics and actors with blocking methods, for a plain ``def``."""
+        if self._link is None:
+            raise UsageError("current_job().sync needs a worker: in a test, run the job with clusterkit.testing")
+        self._sync = self._sync or self._link.blocking()
+        return self._sync
+
+    def progress(self, done: float, total: float | None = None, message: str = "") -> None:
+        """Report progress without waiting. The latest report is stored, up to ten times a second.
+
+        Raises `asyncio.CancelledError` if `is_cancelled`, which ends a job in a thread.
+        """
+        if self.is_cancelled:
+            raise asyncio.CancelledError
+        for what, value in (("done", done), ("total", total or 0)):
+            if not isinstance(value, Real) or not isfinite(value) or value < 0:
+                raise ConfigError(f"{what} is {value!r:.80}: progress is a number, 0 or more")
+        self._report(JobProgress(float(done), float(total or 0), storable(str(message), _MAX_MESSAGE)))
+
+
+CURRENT: ContextVar[RunningJob | None] = ContextVar("clusterkit.job", default=None)
+
+
+def current_job() -> RunningJob:
+    """Return the attempt in which the caller runs.
+
+    In a job's function that was called directly, as in a unit test, its ``attempt`` is 0, its ``node`` is None, and
+    progress is ignored. A thread that a job starts needs a copy of the job's context; without one it gets that stand-in
+    too, and a warning is logged.
+    """
+    if (job := CURRENT.get()) is not None:
+        return job
+    warn_if_stray(sys._getframe(1))
+    return RunningJob("", "", 0, None, lambda _: None)
+
+
+def storable(text: str, limit: int) -> str:
+    """Shorten a string in its middle, and replace what UTF-8 cannot encode."""
+    if len(text) > limit:
+        text = f"{text[: limit // 4]}\n[...]\n{text[-(limit * 3 // 4 - 7) :]}"
+    return text.encode(errors="replace").decode()
+
+
+# -- a plain function that calls an async method of the node
+
+
+def dropped_call(job: RunningJob) -> UsageError | None:
+    """Return the error for a plain function that has returned, if it has dropped a coroutine of its node."""
+    job._lost_call_error = UsageError(_never_ran(job)) if job._lost_call else None
+    return job._lost_call_error
+
+
+def hint_for(job: RunningJob, error: BaseException) -> str:
+    """Return advice to store next to the exception of a plain function; empty unless it may have misused its node.
+
+    This is only advice, so it may be wrong. It follows from the exception's class and origin, and never from its text.
+    """
+    if not job._node_user or error is job._lost_call_error:
+        return ""
+    if job._lost_call:
+        return _never_ran(job)
+    if type(error) is AttributeError:
+        if isinstance(error.obj, CoroutineType) and not error.obj.cr_suspended and not error.obj.cr_running:
+            error.obj.close()  # or Python would warn about it
+        is_likely = isinstance(error.obj, CoroutineType | AsyncGeneratorType)
+    elif origins := _NEEDS_LOOP.get(type(error)):
+        modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__)]
+        is_likely = bool(modules) and modules[-1].startswith(origins)
+    else:
+        is_likely = isinstance(error, TypeError)
+    return f"a plain def cannot await the methods of current_job().node: {_USE_SYNC}" if is_likely else ""
+
+
+def _never_ran(job: RunningJob) -> str:
+    return f"{job._lost_call} was called but never ran, because a plain def cannot await it: {_USE_SYNC}"
+
+
+@cache
+def _warn_of_async_node(job_name: str) -> None:
+    logger.warning(
+        "job %s uses current_job().node in a thread without an event loop, where calls of its async methods do nothing: %s."
+        " Reading attributes such as its id is harmless",
+        *(job_name, _USE_SYNC),
+    )
+
+
+@cache
+def _watch_dropped_coroutines() -> None:
+    """Wrap the function that CPython calls for "coroutine was never awaited", whatever the warning filters are.
+
+    A proxy would need no private name, but it would not be the node that programs compare, subclass and pass on.
+
+    It is installed when a thread without an event loop first reads ``current_job().node``. It takes only a coroutine
+    of clusterkit or of the node that is dropped in that thread during that job, and passes all others on.
+    """
+    warn = vars(warnings)["_warn_unawaited_coroutine"]
+
+    def dropped(coroutine: "CoroutineType[Any, Any, Any]") -> None:
+        job, frame = CURRENT.get(), coroutine.cr_frame
+        if job is not None and frame is not None and job._node_user == threading.get_ident():
+            is_ours = str(frame.f_globals.get("__name__")).startswith("clusterkit.")
+            if is_ours or frame.f_locals.get("self") is shown_to_program(job._node):
+                job._lost_call = job._lost_call or f"{coroutine.__qualname__}() of current_job().node"
+                return
+        warn(coroutine)
+
+    vars(warnings)["_warn_unawaited_coroutine"] = dropped

@@ -1,0 +1,236 @@
+"""Calls a job's function inside the hooks, and turns its end into a transition.
+
+This runs where the function runs: on the worker's event loop, in a thread, or in a child process.
+
+The hooks also surround the unpacking of the arguments and the packing of the result, so they see those failures too.
+"""
+
+import inspect
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from clusterkit import hooks
+from clusterkit.core.foreign_errors import cause_of, name_of, text_of, trace_of
+from clusterkit.core.trackers import set_tag
+from clusterkit.errors import ClusterError, MessageTooLarge
+from clusterkit.jobs.declaring.control import RetryJob, judge
+from clusterkit.jobs.declaring.definition import JobType
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.records import WAITING, JobRecord
+from clusterkit.jobs.running.context import CURRENT, RunningJob, dropped_call, hint_for, storable
+from clusterkit.jobs.running.django import like_a_request
+from clusterkit.jobs.running.soft_limit import SoftLimit
+from clusterkit.jobs.running.stray_threads import ThreadWatch
+from clusterkit.runtime import in_thread
+
+_MAX_ERROR, _MAX_TRACEBACK = 500, 6_000  # characters; with up to four bytes each they fit into `table.RESERVED`
+
+Decision = Callable[..., JobRecord]
+"""A transition that still needs the job's record and ``now``. It can be pickled."""
+
+
+class Outcome(NamedTuple):
+    """How a function has ended. ``error`` is for the log."""
+
+    decide: Decision
+    error: BaseException | None = None
+    undecided_hooks: tuple[str, ...] = ()
+    breaks_wait: bool = False
+    """Whether this counts although the job has begun to wait, because a hook has failed."""
+
+
+class Observer(Protocol):
+    """Is called inside the hooks of an attempt, in the thread and the context of its function."""
+
+    def entered(self) -> None:
+        """Note that the function is about to be called."""
+
+    def failed(self, outcome: Outcome) -> None:
+        """Note that the function has ended with an exception."""
+
+
+class Invocation(NamedTuple):
+    """One call of a job's function. Run it in a `contextvars.Context` of its own. Its methods do not raise."""
+
+    kind: JobType
+    record: JobRecord
+    job: RunningJob
+    max_payload: int
+    chance: float
+    """From 0 to 1, for the jitter of a retry."""
+    observer: Observer
+
+    def run(self, wait: Callable[[Awaitable[Any]], Any]) -> Outcome:
+        """Call a plain function in this thread. If it returns an awaitable, ``wait`` runs that on an event loop."""
+        outcome, waiting = None, hooks.Wait(self._is_waiting)
+        try:
+            with ThreadWatch(), like_a_request(), self._hooks(waiting):
+                outcome = call if isinstance(call := self._bind(), Outcome) else self._call(call, wait)
+                return self._leave_hooks(outcome)
+        except BaseException as error:  # noqa: BLE001 - even SystemExit fails only this job
+            return self._left_hooks(outcome, error, waiting)
+
+    async def arun(self) -> Outcome:
+        """Await an ``async`` function. A simulation, which has no threads, also calls plain ones here."""
+        outcome, waiting = None, hooks.Wait(self._is_waiting)
+        try:
+            with ThreadWatch(), like_a_request(), self._hooks(waiting):
+                outcome = call if isinstance(call := self._bind(), Outcome) else await self._acall(call)
+                return self._leave_hooks(outcome)
+        except BaseException as error:  # noqa: BLE001 - as above
+            return self._left_hooks(outcome, error, waiting)
+
+    def _is_waiting(self) -> bool:
+        return self.job.is_suspended
+
+    def _call(self, call: Callable[[], Any], wait: Callable[[Awaitable[Any]], Any]) -> Outcome:
+        limit = soft_limit_of(self.job, self.kind.soft_timeout) if self.kind.soft_timeout else None
+        try:
+            result = self._call_plain(call if limit is None else partial(limit.call, call))
+            if inspect.isawaitable(result):
+                result = wait(self._await_as_request(result if limit is None else limit.wait(result)))
+        except BaseException as error:  # noqa: BLE001 - as above
+            return self._raised(error)
+        return self._returned(result)
+
+    async def _acall(self, call: Callable[[], Any]) -> Outcome:
+        try:
+            result = call() if self.kind.is_async else await in_thread(partial(self._call_plain, call))
+            if inspect.isawaitable(result):
+                if self.kind.soft_timeout:
+                    result = soft_limit_of(self.job, self.kind.soft_timeout).wait(result)
+                result = await self.job._guard(result)  # noqa: SLF001 - hidden from programs
+        except BaseException as error:  # noqa: BLE001 - as above
+            return self._raised(error)
+        return self._returned(result)
+
+    def _leave_hooks(self, outcome: Outcome) -> Outcome:
+        """Return a success. Report a failure, and raise its exception for the hooks to see."""
+        if outcome.error is None:
+            return outcome
+        self.observer.failed(outcome)
+        raise outcome.error
+
+    def _left_hooks(self, outcome: Outcome | None, error: BaseException, waiting: hooks.Wait) -> Outcome:
+        """Return the outcome after an exception has come out of the hooks. It may be one of their own."""
+        if outcome is None or error is not outcome.error:
+            outcome = self._raised(error)
+        _drop_own_frames(error)
+        return outcome._replace(undecided_hooks=waiting.undecided, breaks_wait=waiting.has_failed)
+
+    def _bind(self) -> Callable[[], Any] | Outcome:
+        """Return the function with its arguments, or the refusal of arguments that do not fit."""
+        assert self.kind.function is not None
+        self.observer.entered()
+        try:
+            args, kwargs = self.kind.unpack_arguments(self.record.args, self.record.kwargs)
+        except BaseException as error:  # noqa: BLE001 - the classes of arguments may raise anything
+            return Outcome(partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=_summary(error)), error)
+        if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # not without its limit
+            refusal = partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=self.record.error)
+            return Outcome(refusal, ClusterError(self.record.error))
+        return partial(self.kind.function, *args, **kwargs)
+
+    def _call_plain(self, call: Callable[[], Any]) -> Any:
+        result = self.job._guard_plain(call)  # noqa: SLF001 - hidden from programs
+        if (misuse := dropped_call(self.job)) is not None:
+            raise misuse
+        return result
+
+    def _with_hint(self, summary: str, error: BaseException) -> str:
+        hint = "" if self.kind.is_async else hint_for(self.job, error)
+        return f"{summary} ({hint})" if hint else summary
+
+    async def _await_as_request(self, work: Awaitable[Any]) -> Any:
+        with like_a_request():
+            return await self.job._guard(work)  # noqa: SLF001 - hidden from programs
+
+    def _hooks(self, waiting: hooks.Wait) -> AbstractContextManager[None]:
+        self.enter()
+        return hooks.running(self.work(), wait=waiting)
+
+    def enter(self) -> None:
+        """Mark the current context as that of this attempt."""
+        CURRENT.set(self.job)
+        if self.job.task:
+            set_tag("clusterkit.job.task", self.job.task)
+
+    def work(self) -> hooks.Work:
+        """Describe the attempt for hooks."""
+        job = self.job
+        return hooks.Work(
+            "job", job.name, id=job.id, attempt=job.attempt, headers=dict(self.record.headers), task=job.task
+        )
+
+    def _raised(self, error: BaseException) -> Outcome:
+        verdict = judge(error, self.kind.options.retry_on)
+        summary = self._with_hint(_summary(verdict.error), verdict.error)
+        details: dict[str, Any] = {"error": summary, "traceback": _traceback(error)}
+        if verdict.delay is not None or not verdict.is_counted:
+            details |= {"delay": verdict.delay, "is_counted": verdict.is_counted, "chance": self.chance}
+            return Outcome(partial(_retry_later, **details), error)
+        if verdict.is_retried:
+            return Outcome(partial(transitions.fail, **details, chance=self.chance), error)
+        return Outcome(partial(transitions.give_up, **details), error)
+
+    def _returned(self, result: Any) -> Outcome:
+        """Pack a result. One that cannot be stored is not retried, because that would only repeat the side effects."""
+        try:
+            packed = self.kind.pack_result(result)
+        except BaseException as cause:  # noqa: BLE001 - the class of a result may raise anything
+            error = cause
+            problem = self._with_hint(
+                f"{_summary(error)} (the function returned, but its result cannot be stored)", error
+            )
+        else:
+            if len(packed) <= self.max_payload:
+                return Outcome(partial(transitions.succeed, result=packed))
+            error = MessageTooLarge(f"the result has {len(packed):,} bytes; the maximum is {self.max_payload:,}")
+            problem = _summary(error)
+        return Outcome(partial(transitions.give_up, error=problem, traceback=""), error)
+
+
+def soft_limit_of(job: RunningJob, seconds: float) -> SoftLimit:
+    """Return the soft time limit of an attempt."""
+    return SoftLimit(seconds, partial(setattr, job, "_is_late", True))
+
+
+def failure(error: BaseException, chance: float) -> Outcome:
+    """Return the outcome of an attempt that has failed outside its function. It is retried whatever ``retry_on`` says."""
+    return Outcome(partial(transitions.fail, error=_summary(error), traceback="", chance=chance), error)
+
+
+def _retry_later(
+    record: JobRecord, *, error: str, traceback: str, now: float, delay: float | None, is_counted: bool, chance: float
+) -> JobRecord:
+    delay = transitions.retry_delay(record, chance) if delay is None else delay
+    if is_counted:
+        record = transitions.fail(record, error, traceback, now, 0.0)
+    else:  # this can repeat without limit, so the job must not stay ahead of the others
+        record = transitions.release(record)._replace(error=error, traceback=traceback, kept_place=0.0)
+    return record._replace(due=now + delay) if record.state == WAITING else record
+
+
+def _summary(error: BaseException) -> str:
+    """Describe an exception in a line. A `RetryJob` would hide the real failure, so it includes its cause."""
+    text = f"{name_of(error)}: {text_of(error)}".removesuffix(": ")
+    cause = cause_of(error) if issubclass(type(error), RetryJob) else None
+    if cause is not None and not (text_of(cause) and text_of(cause) in text):
+        text += f" (after {name_of(cause)}: {text_of(cause)}".removesuffix(": ") + ")"
+    return storable(text, _MAX_ERROR)
+
+
+def _traceback(error: BaseException) -> str:
+    _drop_own_frames(error)
+    return storable(trace_of(error), _MAX_TRACEBACK)
+
+
+def _drop_own_frames(error: BaseException) -> None:
+    """Let a traceback begin at the job's own function."""
+    with suppress(Exception):
+        frames = error.__traceback__
+        while frames is not None and frames.tb_frame.f_globals is globals():
+            frames = frames.tb_next
+        BaseException.with_traceback(error, frames)

@@ -1,0 +1,418 @@
+"""One run of a job's function: it replays the stored steps, performs and stores the new ones, and suspends the job.
+
+The law is that a job does what one straight run would do, however often it waits. So whatever the function has learned
+from a call is stored before anything follows from it:
+
+- The result or the exception of a step is stored before the function gets it.
+- The end of a wait and the cancellation of a step are stored before the next new step or wait begins, and before the job
+  is suspended. If the worker dies earlier, nothing has depended on them.
+
+Each call is written once, as a coroutine. In a thread without an event loop that coroutine blocks wherever it would
+await, so it never yields: that is the blocking form.
+
+A job waits by ending its attempt. An ``async`` function is cancelled for that, because only a cancellation unwinds
+``gather`` and ``TaskGroup``. Steps that are running in other branches finish first.
+"""
+
+import asyncio
+import logging
+from asyncio import _get_running_loop as _running_loop
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, Protocol, TypeVar
+
+from clusterkit.core.foreign_errors import name_of
+from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
+from clusterkit.jobs.model.history import End, Overview, Step
+from clusterkit.jobs.model.step_order import QUIET, StepOrder
+from clusterkit.jobs.running.branches import Branches
+from clusterkit.jobs.running.step_failures import Packer, chain_of, summary_of, unpack_failure
+from clusterkit.jobs.running.step_results import Results, failing_job
+from clusterkit.jobs.running.waits import Children, Sleep
+from clusterkit.runtime import Tasks, wall_time
+
+logger = logging.getLogger("clusterkit.jobs")
+
+R = TypeVar("R")
+
+_MARGIN, _SLACK = 1.25, 1.0  # a step that was cancelled once may be cancelled this much later: a factor, and seconds
+_MOMENT = 5 * QUIET
+_TICK, _LONGEST_TICK = 0.005, 0.5  # seconds between two looks whether steps are still running
+
+
+class Suspended(BaseException):
+    """Leaves the function of a job that has begun to wait. The job waits even if the function catches it."""
+
+
+class Link(Protocol):
+    """How a job's function reaches its worker."""
+
+    async def ask(self, operation: str, *args: Any) -> Any:
+        """Run an operation of the attempt's `clusterkit.jobs.working.step_store.StepStore`."""
+
+    def wait(self, work: Awaitable[Any], /) -> Any:
+        """Await something from a thread that has no event loop."""
+
+    async def in_thread(self, function: Callable[[], Any], /) -> Any:
+        """Call a plain function in a thread."""
+
+
+class Owner(Protocol):
+    """The job whose function runs."""
+
+    name: str
+    is_cancelled: bool
+    _task: asyncio.Task[Any] | None  # of an `async` function, while it runs
+    _has_ended: bool
+
+
+@dataclass(slots=True)
+class Call:
+    """One call of ``step``, ``sleep``, ``call``, ``map`` or ``wait``."""
+
+    key: str
+    step: Step
+    is_nested: bool
+    takes_turns: bool
+    pause: float
+
+
+class Run:
+    """The calls of one attempt. Any thread may make them."""
+
+    def __init__(self, owner: Owner, link: Link, began: float) -> None:
+        self.is_suspended = False
+        self._owner, self._link = owner, link
+        self._began = self._returned_at = began
+        self._branches = Branches(self._suspend)
+        self._overview: Overview | None = None
+        self._opening: asyncio.Event | None = None  # while a call that takes turns reads the overview
+        self._unsaved: dict[str, Step] = {}
+        self._unordered: dict[str, Step] = {}  # unfinished waits that were stored before the function had branches
+        self._failures: dict[str, BaseException] = {}  # what the function has got from its calls
+        self._incomplete: set[tuple[str, str]] = set()  # the classes of stored exceptions, and what they have lost
+        self._suspended_at: list[Step] = []
+        self._cancelled_task: asyncio.Task[Any] | None = None
+        self._tasks = Tasks("steps", logged=False)
+
+    async def ask(self, operation: str, *args: Any) -> Any:
+        """Run an operation of the worker."""
+        work = self._link.ask(operation, *args)
+        return await work if _running_loop() else self._link.wait(work)
+
+    def _spawn(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+        """Start something that outlives a cancelled branch, until the function ends."""
+        task = self._tasks.spawn(work, "write", copy_context())
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # its branch may be gone
+        return task
+
+    @property
+    def _is_over(self) -> bool:
+        return self._owner.is_cancelled or self._owner._has_ended or self.is_suspended  # noqa: SLF001 - see `Owner`
+
+    @property
+    def _is_reacting(self) -> bool:
+        """Whether a call has just returned, so that what the function does now follows from that and not from a timer."""
+        return wall_time() - self._returned_at <= _MOMENT
+
+    # -- all calls
+
+    def begin(self, key: str, step: Step, *, is_nested: bool) -> Call:
+        """Note a call when it is made, since the task that awaits it may start later."""
+        pause = 0.0 if self._is_reacting else wall_time() - self._began
+        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause)
+
+    async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
+        """Perform a call."""
+        is_open = call.takes_turns
+        call.takes_turns = is_open and _running_loop() is self._branches.loop
+        try:
+            if self._is_over:
+                raise asyncio.CancelledError
+            return await perform(call)
+        finally:
+            if call.takes_turns:
+                self._branches.order.leave(call.key)
+                call.takes_turns = False  # its children may still be starting
+            if is_open:
+                self._returned_at = wall_time()
+                self._branches.calls.__exit__()
+
+    async def _open(self, call: Call) -> None:
+        """Read the stored steps. Branches wait for the first one, and then go on together, so their writes share a commit."""
+        with self._branches.looking:
+            while call.takes_turns and self._opening is not None:
+                await self._opening.wait()
+            if self._overview is not None:
+                return
+            if opening := asyncio.Event() if call.takes_turns else None:
+                self._opening = opening
+            try:
+                overview = await self.ask("open", bool(opening) and self._branches.is_ordered and not call.step.is_wait)
+            finally:
+                if opening is not None:
+                    self._opening = None
+                    opening.set()
+        if self._overview is None:
+            self._overview = overview
+            self._branches.order = StepOrder(overview.positions, overview.latest, wall_time())
+
+    async def _find(self, call: Call) -> tuple[Step | None, bool]:
+        """Return the stored step of a call, and whether the worker is stopping."""
+        branches, step = self._branches, call.step
+        if self._overview is None:
+            await self._open(call)
+        if call.takes_turns:
+            branches.order.begin(call.key)
+        stored, is_stopping = await self.ask("find", call.key)
+        if stored is not None and stored.kind != step.kind:
+            raise FailJob(f"step {step.name!r} was stored by run.{stored.kind}, not by run.{step.kind}: rename it")
+        if stored is not None and (stored.position or stored.is_ordered):
+            branches.is_ordered = True
+        return stored, is_stopping
+
+    async def _turn(self, call: Call) -> None:
+        """Wait until a call that has ended may return.
+
+        That takes long if another branch awaits something besides its calls. A timeout around this call may then
+        expire, although the call has ended in time. Such a cancellation is ignored, as if it had come too late.
+        """
+        for is_first in (True, False):  # anyio repeats a cancellation forever
+            if not (call.takes_turns and self._branches.order.ready(call.key)):
+                return
+            began = wall_time()
+            try:
+                await self._branches.turn(call.key)
+            except asyncio.CancelledError:
+                if self._is_over or self._is_reacting or (is_first and wall_time() - began <= _MOMENT):
+                    raise
+            else:
+                return
+
+    async def _save(self) -> None:
+        """Store what the function has learned since the last time."""
+        while self._branches.is_ordered and self._unordered:
+            key, step = self._unordered.popitem()
+            self._unsaved.setdefault(key, step._replace(is_ordered=True))
+        if steps := dict(self._unsaved):
+            await self.ask("save", steps)
+            for key, step in steps.items():
+                if self._unsaved.get(key) is step:
+                    self._unsaved.pop(key, None)
+
+    def _with_failure(self, step: Step, error: BaseException) -> Step:
+        assert self._overview is not None
+        packer = Packer(self._overview.max_payload)
+        step = step._replace(error=summary_of(error), exception=packer.pack(error))
+        if packer.lost:
+            self._incomplete.add((name_of(error), ", ".join(packer.lost)))
+        return step
+
+    def _failure(self, call: Call, error: Exception) -> Exception:
+        self._failures[call.key] = error
+        return error
+
+    # -- steps
+
+    async def step(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Any:
+        """Return the stored result of a step, or else invoke its function."""
+        is_new, task = True, asyncio.current_task() if _running_loop() else None
+        earlier = 0 if task is None else task.cancelling()  # requests that the function has dealt with
+        try:
+            with self._branches.running:
+                stored, is_stopping = await self._find(call)
+            is_new = stored is None
+            if stored is not None and stored.cancelled_after:
+                await self._await_cancellation(call, stored)
+                is_new = not (stored.result or stored.error)
+            if stored is None or is_new:
+                if is_stopping and not call.is_nested:
+                    await self._leave(call, None)
+                stored = await self._perform(call, results, invoke)
+            await self._turn(call)
+        except asyncio.CancelledError as error:
+            if task is not None and task.cancelling() > earlier and not self._is_over:
+                self._failures[call.key] = error
+                if is_new:
+                    self._note_cancellation(call)
+            raise
+        if stored.error:
+            raise self._failure(call, unpack_failure(stored.exception))
+        return results.unpack(stored.result, stored)
+
+    def _note_cancellation(self, call: Call) -> None:
+        is_ordered = call.takes_turns and self._branches.is_ordered
+        self._unsaved[call.key] = call.step._replace(
+            cancelled_after=max(wall_time() - self._began, QUIET),
+            position=self._branches.order.place_cancelled(call.key) if is_ordered else 0.0,
+            pause=call.pause,
+        )
+        self._spawn(self._save())  # the branch itself must not be delayed
+
+    async def _await_cancellation(self, call: Call, stored: Step) -> None:
+        """Give the function time to cancel a step again, by a timeout or because another branch wins."""
+        try:
+            with self._branches.held:
+                if _running_loop():
+                    await asyncio.sleep(stored.cancelled_after * _MARGIN + _SLACK)
+        except asyncio.CancelledError:
+            await self._turn(call)
+            raise
+        if call.takes_turns:
+            self._branches.order.leave(call.key)
+
+    async def _perform(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Step:
+        problem = f"the result of step {call.step.name!r} cannot be stored"
+        with self._branches.running:
+            await self._save()
+            if self._is_over and not call.is_nested:
+                raise asyncio.CancelledError
+            try:
+                result = await invoke()
+                with failing_job(problem):
+                    return await self._store(call, results.pack(result, call.step))
+            except Exception as error:
+                if self._is_over and (self._owner.is_cancelled or not self.is_suspended):  # nobody can handle it
+                    raise
+                failed = self._with_failure(call.step._replace(annotation="", result=b""), error)
+                if (stored := await self._store(call, failed)).exception != failed.exception:
+                    if isinstance(error, SoftTimeout):  # it came while the result was stored, and must not get lost
+                        raise
+                    return stored  # another attempt was first
+                await self._turn(call)
+                self._failure(call, error)
+                raise
+
+    async def _store(self, call: Call, step: Step) -> Step:
+        wall = wall_time()
+        if call.takes_turns and self._branches.is_ordered:
+            step = step._replace(position=self._branches.order.place(call.key, wall), pause=call.pause)
+        call.step = step._replace(at=wall)  # so that a cancellation keeps the result
+        stored: Step = await self.ask("store", call.key, call.step, self._owner.is_cancelled)
+        return stored
+
+    # -- waits
+
+    async def wait(self, call: Call, awaited: Sleep) -> Any:
+        """Return the result of a wait if it has ended, or else suspend the job."""
+        try:
+            stored, end = await self._start(call, awaited)
+            if stored.error or (stored.ended and end is not None):
+                await self._turn(call)
+            else:
+                end = await self._until_ended(call, awaited, stored, end)
+        except asyncio.CancelledError:
+            if awaited.give_up() and call.takes_turns:
+                self._branches.poll()
+            raise
+        if end is None or end.error:
+            raise self._failure(call, end.error if end and end.error else unpack_failure(stored.exception))
+        return awaited.result(stored, end)
+
+    def lock_for(self, call: Call) -> asyncio.Lock | None:
+        """Return the lock that keeps concurrent waits for values of one name in their order."""
+        return self._branches.locks.setdefault(call.step.channel, asyncio.Lock()) if call.takes_turns else None
+
+    async def _start(self, call: Call, awaited: Sleep) -> tuple[Step, End | None]:
+        """Store a wait if it is new, and look whether it has ended.
+
+        Children are started even if their branch is cancelled meanwhile. Otherwise a later run might start them.
+        """
+
+        async def start() -> tuple[Step, End | None]:
+            with self._branches.looking:
+                if (stored := (await self._find(call))[0]) is None:
+                    await self._save()
+                    stored = await awaited.start(call.key, call.step._replace(is_ordered=self._branches.is_ordered))
+                assert self._overview is not None
+                return stored, None if stored.error else await awaited.look(call.key, stored, self._overview)
+
+        if not (call.takes_turns and isinstance(awaited, Children)):
+            return await start()
+        return await asyncio.shield(self._spawn(start()))
+
+    async def _until_ended(self, call: Call, awaited: Sleep, step: Step, end: End | None) -> End:
+        branches = self._branches
+        assert self._overview is not None
+        if call.takes_turns:
+            branches.order.leave(call.key)
+            if not step.is_ordered:
+                self._unordered[call.key] = step
+        while end is None:
+            await self._leave(call, awaited.described(step, None))
+            with branches.looking:
+                end = await awaited.look(call.key, step, self._overview)
+        if call.takes_turns and branches.is_ordered:
+            branches.order.ended(call.key, end.at)
+            step = step._replace(position=await branches.turn(call.key), pause=call.pause, is_ordered=True)
+        self._unordered.pop(call.key, None)
+        if step.needs_history or end.error or self._failures:
+            step = awaited.described(step, end)._replace(ended=wall_time())
+            self._unsaved[call.key] = self._with_failure(step, end.error) if end.error else step
+        return end
+
+    # -- ending the run
+
+    async def _leave(self, call: Call, wait: Step | None) -> None:
+        """Leave the function, at a wait or before a step. This returns if the wait should look again while steps run."""
+        if not call.takes_turns:
+            if wait is None:
+                self._branches.is_leaving = True
+            self._suspend([] if wait is None else [wait])
+            raise Suspended
+        await (self._branches.hold_back(call.key) if wait is None else self._branches.park(call.key, wait))
+
+    def _suspend(self, others: list[Step] | None = None) -> None:
+        """Begin to leave the function. ``others`` are given by a call that takes no turns, and raises `Suspended` itself."""
+        if self.is_suspended:
+            return
+        self.is_suspended, task = True, self._owner._task  # noqa: SLF001 - see `Owner`
+        self._suspended_at = [*self._branches.waits.copy().values(), *(others or ())]
+        if others is None and task is not None and task.get_loop() is self._branches.loop:
+            self._cancelled_task = task
+            task.cancel()
+        self._branches.close(Suspended if self._cancelled_task is None else asyncio.CancelledError)
+
+    async def finish(self, error: BaseException | None) -> None:
+        """Store what is left when the function has ended. Raises `Suspended` if the job waits."""
+        self._branches.close(asyncio.CancelledError)
+        if self._cancelled_task is not None:
+            self._cancelled_task.uncancel()
+        try:
+            if self._owner.is_cancelled or not (self.is_suspended or isinstance(error, Exception | None)):
+                return
+            if (self.is_suspended or error is not None) and _running_loop():
+                await self._let_steps_finish()
+            if self.is_suspended or error is not None or any(s.slot or s.has_failed for s in self._unsaved.values()):
+                await self._save()
+        finally:
+            for task in list(self._tasks):
+                with suppress(RuntimeError):  # its loop is closed
+                    task.get_loop().call_soon_threadsafe(task.cancel)
+        if self.is_suspended:
+            await self.ask("suspend", self._suspended_at, self._branches.is_leaving)
+            for kind, lost in self._incomplete:
+                _warn_of_incomplete(self._owner.name, kind, lost)
+            raise Suspended from None
+        if error is not None and self._failures:
+            chain = {id(part) for part in chain_of(error)}
+            await self.ask("blame", [key for key, failure in self._failures.items() if id(failure) in chain])
+
+    async def _let_steps_finish(self) -> None:
+        """Wait for the steps of other branches, which ``gather`` leaves running. The next run would repeat them."""
+        tick = _TICK
+        while self._branches.running:
+            await asyncio.sleep(tick)
+            tick = min(tick * 1.2, _LONGEST_TICK)
+
+
+@cache
+def _warn_of_incomplete(job: str, kind: str, lost: str) -> None:
+    logger.warning(
+        "job %s waits after a step has raised %s, and later runs get that exception without most of its %s. If the job"
+        " reads them, catch the exception inside the step, and return or raise what the job needs",
+        *(job, kind, lost),
+    )

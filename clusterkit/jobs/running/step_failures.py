@@ -1,0 +1,218 @@
+"""Stores the exception of a step, and rebuilds it in later runs so that the same ``except`` clause catches it.
+
+Nothing is pickled or imported, and no ``__init__`` runs. The class is looked up among the loaded ones, including those
+that have moved or that a function defines. If it is not loaded, no clause can name it, and a class of its name with its loaded bases stands in.
+
+Arguments and attributes are kept if they are plain values, or of a class that a step could return. Of any other object,
+such as an HTTP response, only the public numbers and flags are kept: its strings may hold secrets.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+from clusterkit.core.foreign_errors import add_note, name_of, notes_of, set_cause, state_of, text_of
+from clusterkit.core.module_names import shared_name
+from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
+from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
+from clusterkit.kernel.error_values import add_tags, remove_tags
+from clusterkit.wire import loaded_classes
+from clusterkit.wire.payload import decode, encode
+
+_MAX_SIZE = 256 << 10  # bytes of values
+_MAX_TEXT = 4_000  # characters
+_MAX_PARTS, _MAX_DEPTH = 200, 5  # exceptions in groups and causes
+_MAX_NAMESAKES = 200  # classes
+_CAUSE = vars(BaseException)["__cause__"]
+_CONTEXT = vars(BaseException)["__context__"]
+_GROUP = vars(BaseExceptionGroup)
+
+
+class Remains:
+    """What is left of an object that was an argument or attribute of a stored exception."""
+
+    def __init__(self, kind: str, numbers: dict[str, Any]) -> None:
+        vars(self).update(numbers)
+        self._kind = kind
+
+    def __repr__(self) -> str:
+        return f"<{self._kind}>"
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"the exception of a step was stored without {name!r} of its {vars(self).get('_kind')} object: catch it"
+            " inside the step, and return or raise what the job needs"
+        )
+
+
+def chain_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception, and all that it leads to through causes, contexts and groups."""
+    seen, pending = set[int](), [error]
+    while pending:
+        if id(error := pending.pop()) not in seen:
+            seen.add(id(error))
+            yield error
+            pending += (other for other in (_CAUSE.__get__(error), _CONTEXT.__get__(error)) if other is not None)
+            pending += _parts_of(error)
+
+
+def _parts_of(error: BaseException) -> tuple[BaseException, ...]:
+    return _GROUP["exceptions"].__get__(error) if issubclass(type(error), BaseExceptionGroup) else ()
+
+
+def summary_of(error: BaseException) -> str:
+    """Describe an exception in one short line."""
+    return _storable(f"{name_of(error)}: {text_of(error)}".removesuffix(": "))[:500]
+
+
+def _storable(text: str) -> str:
+    return text[:_MAX_TEXT].encode(errors="replace").decode()
+
+
+def _name_of_class(kind: type) -> str:
+    return f"{shared_name(kind.__module__)}:{kind.__qualname__}"
+
+
+# -- storing
+
+
+class Packer:
+    """Packs one exception into about ``limit`` bytes at most, whatever its class does."""
+
+    def __init__(self, limit: int) -> None:
+        self.lost: list[str] = []
+        """The arguments and attributes of the exception, or of those in its group, that were not kept whole."""
+        self._room = min(limit // 2, _MAX_SIZE)
+        self._parts = _MAX_PARTS
+
+    def pack(self, error: BaseException) -> bytes:
+        """Return the stored form."""
+        return encode(self._fields(error, 0, self.lost))
+
+    def _fields(self, error: BaseException, depth: int, lost: list[str]) -> dict[str, Any]:
+        classes = [_name_of_class(kind) for kind in type(error).__mro__ if issubclass(kind, Exception)]
+        fields: dict[str, Any] = {"classes": classes, "text": _storable(text_of(error)), "args": [], "attributes": {}}
+        self._parts -= 1
+        self._room -= len(encode(fields))
+        with suppress(Exception):
+            fields["notes"] = [*map(_storable, notes_of(error)[:4])]
+            parts = _parts_of(error)
+            args = (_GROUP["message"].__get__(error),) if parts else constructor_args(error)
+            state = {name: value for name, value in state_of(error).items() if not (parts and name in _GROUP)}
+            fields["attributes"] = {name: self._value(value, name, lost) for name, value in state.items()}
+            fields["args"] = [self._value(value, f"args[{index}]", lost) for index, value in enumerate(args)]
+            if depth < _MAX_DEPTH:
+                first = {type(part): part for part in reversed(parts)}  # each class counts for `except*`
+                kept = (p for p in parts if first[type(p)] is p or (self._parts > 0 and self._room > 0))
+                fields["parts"] = [self._fields(part, depth + 1, lost) for part in kept]
+                if isinstance(cause := _CAUSE.__get__(error), Exception) and self._room > 0:
+                    fields["cause"] = self._fields(cause, depth + 1, [])
+        return fields
+
+    def _value(self, value: Any, name: str, lost: list[str]) -> list[Any]:
+        is_special = isinstance(value, Enum) or (isinstance(value, tuple) and type(value) is not tuple)
+        for pack in (_typed, _tagged) if is_special else (_tagged, _typed):
+            with suppress(Exception):
+                if (size := len(encode([packed := pack(value)]))) <= self._room:
+                    self._room -= size
+                    return packed
+        if name not in lost:
+            lost.append(name)
+        if isinstance(value, str | bytes):
+            return _tagged(value[: _MAX_TEXT if self._room > 0 else 80])
+        numbers = {}
+        with suppress(Exception):
+            public = ((key, part) for key, part in vars(value).items() if key.isidentifier() and key[0] != "_")
+            numbers = {key: add_tags(part) for key, part in public if part is None or isinstance(part, int | float)}
+        return ["remains", type(value).__qualname__, numbers]
+
+
+def _tagged(value: Any) -> list[Any]:
+    return ["tagged", add_tags(value)]
+
+
+def _typed(value: Any) -> list[Any]:
+    return ["typed", *pack_by_class(value), type(value).__qualname__]
+
+
+# -- rebuilding
+
+
+def unpack_failure(packed: bytes) -> Exception:
+    """Rebuild an exception."""
+    return _rebuild(decode(packed))
+
+
+def _rebuild(fields: dict[str, Any]) -> Exception:
+    args, text = [*map(_unpack_value, fields["args"])], fields["text"]
+    state = {name: _unpack_value(value) for name, value in fields["attributes"].items()}
+    if parts := fields.get("parts"):
+        args = [args[0], [*map(_rebuild, parts)]]
+    error = Exception(text)
+    for start in range(len(fields["classes"])):  # the next base stands in for a class that cannot be instantiated
+        with suppress(Exception):
+            kind = _class_for(fields["classes"][start:])
+            error = make(kind, args, state, bare=builtin_base(kind) is not OSError and not parts)
+            if _storable(text_of(error)) != text:
+                with suppress(Exception):
+                    error = make(_subclass(kind.__module__, kind.__qualname__, [kind], text), args, state, bare=True)
+            break
+    for note in fields.get("notes", ()):
+        add_note(error, note)
+    if "cause" in fields:
+        set_cause(error, _rebuild(fields["cause"]))
+    return error
+
+
+def _unpack_value(packed: list[Any]) -> Any:
+    with suppress(Exception):  # its class is not loaded, or has changed
+        if packed[0] == "tagged":
+            return remove_tags(packed[1])
+        if packed[0] == "typed":
+            return unpack_by_class(packed[1], packed[2])
+        return Remains(packed[1], {name: remove_tags(number) for name, number in packed[2].items()})
+    return Remains(packed[-1] if packed[0] == "typed" else "stored", {})
+
+
+def _class_for(names: list[str]) -> type[Exception]:
+    """Return the first of these classes, or one that is a subclass of all those that are loaded."""
+    if (kind := find_class(names[0])) is not None:
+        return kind
+    lineage = [name.partition(":")[2] for name in names]
+    home = names[0].replace(":", ".")
+    if "<locals>" not in home and (
+        moved := loaded_classes.find_class(home, lambda other: _lineage_of(other) == lineage)
+    ):
+        return moved
+    loaded = _loaded_classes(set(names))
+    if len(namesakes := loaded.get(names[0], [])) == 1:
+        return namesakes[0]
+    found = [kind for name in names for kind in loaded.get(name, [])[-_MAX_NAMESAKES:]]
+    inherited = {base for kind in found for base in kind.__mro__[1:]}
+    module, _, name = names[0].partition(":")
+    return _subclass(module, name, [kind for kind in found if kind not in inherited], None)
+
+
+def _lineage_of(kind: type) -> list[str]:
+    return [base.__qualname__ for base in kind.__mro__ if issubclass(base, Exception)]
+
+
+def _loaded_classes(names: set[str]) -> dict[str, list[type[Exception]]]:
+    """Find classes by name. Several have the same one if the function that defines them has run more than once."""
+    found: dict[str, list[type[Exception]]] = {}
+    qualified, classes, seen = {name.partition(":")[2] for name in names}, [Exception], set[int]()
+    for kind in classes:
+        if id(kind) not in seen:
+            seen.add(id(kind))
+            classes += type.__subclasses__(kind)
+            if kind.__qualname__ in qualified and (name := _name_of_class(kind)) in names:
+                found.setdefault(name, []).append(kind)
+    return found
+
+
+def _subclass(module: str, name: str, bases: list[type[Exception]], text: str | None) -> type[Exception]:
+    own: dict[str, Any] = {"__module__": module, "__qualname__": name}
+    if text is not None:
+        own["__str__"] = lambda _: text
+    return type(name.rpartition(".")[2], tuple(bases), own)

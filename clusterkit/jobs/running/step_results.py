@@ -1,0 +1,222 @@
+"""Packs and unpacks the results of steps, and the values that are sent to a job."""
+
+import inspect
+import logging
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any, Union
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.core.text import one_line
+from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload
+from clusterkit.jobs.declaring.control import FailJob
+from clusterkit.jobs.model.history import Step
+from clusterkit.wire.annotations import codec_of, hints_of, without_modules
+from clusterkit.wire.codec import PLAIN
+from clusterkit.wire.field_checks import Check, Mismatch, compile_check
+from clusterkit.wire.loaded_classes import defined_as, find_class, is_unimported
+from clusterkit.wire.payload import PayloadError, decode_plain, encode
+from clusterkit.wire.signatures import UNTYPED, LazyCodec, function_signature
+from clusterkit.wire.stored import decode_stored, field_names
+
+logger = logging.getLogger("clusterkit.jobs")
+
+_MAX_DEPTH = 32
+
+
+class Results:
+    """Packs results as a function's annotation says. Without one, the class of each result takes its place."""
+
+    def __init__(self, function: Any) -> None:
+        function = getattr(function, "__func__", function)
+        if callable(function) and not inspect.isfunction(inspect.unwrap(function)):
+            function = type(function).__call__
+        is_written = inspect.isfunction(inspect.unwrap(function))
+        self._codec = function_signature(function).result if is_written else UNTYPED.result
+        self._hint = hints_of(function, {}).get("return", Any) if is_written else Any
+        self.annotation = "" if self._hint is Any else str(self._hint)
+        self._module = function.__module__ if is_written else ""
+        self._modules = len(sys.modules)  # before the function runs
+
+    def pack(self, result: Any, step: Step) -> Step:
+        """Return a step with its result."""
+        if self._codec.is_untyped:
+            annotation, packed = pack_by_class(result)
+            if len(sys.modules) > self._modules and type(result).__module__ in [*sys.modules][self._modules :]:
+                _warn_of_late_import(type(result), step.name)
+        else:
+            annotation, packed = self.annotation, encode(result, "result", self._codec)
+        step = step._replace(annotation=annotation, result=packed)
+        if type(result) is defaultdict:
+            _warn_of_lost_factory(result, self.unpack(packed, step), step.name)
+        return step
+
+    def unpack(self, packed: bytes, step: Step) -> Any:
+        """Return a stored result. It is checked like an argument if the annotation has changed since."""
+        with failing_job(f"the stored result of step {step.name!r} no longer fits its function; rename the step"):
+            if self._codec.is_untyped and step.annotation.startswith("="):
+                return _unpack_unannotated(packed, step, self._module)
+            result = decode_stored(packed, "result", self._codec)
+            is_changed = step.annotation != self.annotation and not self._codec.is_untyped
+            if is_changed and without_modules(step.annotation) != without_modules(self.annotation):
+                _check_of(self._hint)(result)
+            return result
+
+
+def pack_by_class(value: Any) -> tuple[str, bytes]:
+    """Pack a value without an annotation. Return the name of its class for `unpack_by_class`, and the bytes."""
+    annotation = f"={type(value).__module__}:{type(value).__qualname__}"
+    return annotation, encode(value, "result", _codec_of_class(_named_class(annotation)))
+
+
+def unpack_by_class(annotation: str, packed: bytes) -> Any:
+    """Reverse `pack_by_class`. Raises `PayloadError`."""
+    return decode_stored(packed, "result", _codec_of_class(_stored_class(annotation, packed)))
+
+
+def _unpack_unannotated(packed: bytes, step: Step, user: str) -> Any:
+    """Like `unpack_by_class`, but say what to do if the class is not loaded. Running the step again is never needed."""
+    if (kind := _stored_class(step.annotation, packed, user)) is not None:
+        return decode_stored(packed, "result", _codec_of_class(kind))
+    module, _, name = step.annotation[1:].partition(":")
+    remedy = f"import {module}" if is_unimported(module) else f"import the module that defines {name}"
+    problem = (
+        f"the result of step {step.name!r} is a {module}.{name}, which is not loaded: {remedy} where the job is defined"
+    )
+    try:
+        result = decode_stored(packed, "result", _codec_of_class(None))
+    except PayloadError as error:
+        raise FailJob(f"{problem}, and retry the job") from error
+    if not isinstance(result, dict):  # an enum that is a number, for example; no class of dicts has ever been kept
+        warn_once(f"{problem}. Until then the job gets it as a plain {type(result).__name__}")
+    return result
+
+
+def _named_class(annotation: str) -> type | None:
+    module, _, name = annotation[1:].partition(":")
+    kind = defined_as(module, name)
+    return kind if isinstance(kind, type) else object if module == "builtins" or "<locals>" in name else None
+
+
+def _stored_class(annotation: str, packed: bytes, user: str = "") -> type | None:
+    """Return the class of a stored value, if it is loaded. Stored text only selects a class, and never imports one."""
+    if (kind := _named_class(annotation)) is not None or is_unimported(annotation[1:].partition(":")[0]):
+        return kind
+    return find_class(annotation[1:].replace(":", "."), partial(_has_moved, packed), user)
+
+
+def _has_moved(packed: bytes, kind: type) -> bool:
+    """Return whether a class of the right name fits a stored value."""
+    with suppress(PayloadError):
+        plain = decode_plain(packed)
+        has_fields = not isinstance(plain, dict) or plain.keys() <= set(field_names(kind))
+        return has_fields and type(decode_stored(packed, "result", _codec_of_class(kind))) is kind
+    return False
+
+
+def _codec_of_class(kind: type | None) -> LazyCodec:
+    codec = PLAIN if kind is None else codec_of(kind)
+    return LazyCodec(lambda: codec, is_result=codec is not PLAIN)  # without a class, a tagged value is refused
+
+
+def _warn_of_late_import(kind: type, step: str) -> None:
+    if codec_of(kind) is not PLAIN:
+        warn_once(
+            f"step {step!r} returns a {kind.__module__}.{kind.__qualname__} and has imported that module itself. A worker"
+            f" that resumes the job skips the step, so import {kind.__module__} where the job is defined"
+        )
+
+
+def _warn_of_lost_factory(result: defaultdict[Any, Any], loaded: object, step: str) -> None:
+    """Warn if a `defaultdict` comes back with another factory. That of nested ones cannot be compared."""
+    factory = loaded.default_factory if type(loaded) is defaultdict else result.default_factory
+    if factory is not result.default_factory and not isinstance(factory, partial):
+        outcome = "raises KeyError" if factory is None else f"gets {getattr(factory, '__name__', factory)}()"
+        warn_once(
+            f"step {step.partition('#')[0]!r} returns a defaultdict, whose factory is not stored, so a missing key"
+            f" {outcome}. Use a class as the factory and annotate the result, as in defaultdict[str, list[int]], or"
+            " return a dict"
+        )
+
+
+@lru_cache(maxsize=1024)
+def warn_once(text: str) -> None:
+    """Log a warning, unless this process has logged the same one."""
+    logger.warning("%s", one_line(text))
+
+
+def _check_of(hint: Any) -> Check:
+    def check(value: Any) -> None:
+        with suppress(TypeError, ValueError):  # an annotation that cannot be checked
+            compile_check(hint, lambda _: True)(value)
+
+    return check
+
+
+@contextmanager
+def failing_job(problem: str) -> Iterator[None]:
+    """Fail the job immediately for a value that does not fit, since a retry would only repeat the side effects."""
+    try:
+        yield
+    except (PayloadError, UnsupportedPayload, MessageTooLarge, Mismatch) as error:
+        raise FailJob(f"{problem} ({error.reason if isinstance(error, Mismatch) else error})") from error
+
+
+# -- values that are sent
+
+
+class Expected:
+    """The type of the value that a job waits for. Raises `ConfigError` for something that is not a type."""
+
+    def __init__(self, hint: Any) -> None:
+        if isinstance(hint, str | bytes | int | float | list | tuple | dict) or type(hint).__module__ == "datetime":
+            raise ConfigError(f"{hint!r:.80} is not a type: write run.wait(name, bool, timeout=...), for example")
+        self.annotation = "" if hint is Any else hint.__qualname__ if type(hint) is type else str(hint)
+        self._hint = hint
+        self._codec = LazyCodec(lambda: codec_of(hint))
+
+    def unpack(self, packed: bytes) -> Any:
+        """Return a value. Raises `PayloadError` and `Mismatch`."""
+        if self._hint in (Any, object):
+            with suppress(PayloadError):
+                return decode_stored(packed, "value", self._codec)
+            return decode_plain(packed)
+        _check_of(self._hint)(value := decode_stored(packed, "value", self._codec))
+        return value
+
+    def problem_with(self, packed: bytes) -> str:
+        """Return why a value does not fit, or an empty string."""
+        try:
+            self.unpack(packed)
+        except (PayloadError, Mismatch) as error:
+            return error.reason or "it has another type"
+        return ""
+
+
+def pack_value(value: Any) -> bytes:
+    """Pack a value as if it had the annotation that describes it. Raises `UnsupportedPayload`."""
+    with suppress(UnsupportedPayload):
+        return encode(value, "value")
+    return encode(value, "value", LazyCodec(lambda: codec_of(_hint_of([value], _MAX_DEPTH))))
+
+
+def _hint_of(values: list[Any], deeper: int) -> Any:
+    """Return an annotation that all of some values have."""
+    hints: list[Any] = []
+    for kind in dict.fromkeys(map(type, values) if deeper else ()):
+        alike: list[Any] = [value for value in values if type(value) is kind]
+        parts = [part for value in alike for part in value] if kind in _CONTAINERS else []
+        if kind is dict:
+            items = [item for value in alike for item in value.values()]
+            hints.append(kind[_hint_of(parts, deeper - 1), _hint_of(items, deeper - 1)])
+        elif kind in _CONTAINERS:
+            hints.append(_CONTAINERS[kind][_hint_of(parts, deeper - 1)])
+        else:
+            hints.append(kind)
+    return Union[tuple(hints)] if hints else Any  # noqa: UP007 - the members are not known in advance
+
+
+_CONTAINERS: dict[type, Any] = {dict: dict, list: list, tuple: list, set: set, frozenset: frozenset}

@@ -1,0 +1,338 @@
+"""``run.step``, ``run.sleep``, ``run.call``, ``run.map`` and ``run.wait``, as a job's function sees them.
+
+This file checks and names the calls, and invokes the functions of steps. `clusterkit.jobs.running.run` replays and
+stores them. See docs/guides/job-steps.md.
+"""
+
+# ruff: noqa: SLF001 - programs see these classes, so what only this module needs of them is private
+
+import asyncio
+import inspect
+import threading
+import weakref
+from asyncio import _get_running_loop as _running_loop
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import nullcontext
+from contextvars import ContextVar
+from datetime import timedelta
+from functools import partial
+from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
+
+from clusterkit import hooks
+from clusterkit.core.checks import Duration
+from clusterkit.core.contexts import contextmanager
+from clusterkit.errors import JobFailed, UsageError
+from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
+from clusterkit.jobs.model.history import Step, step_key
+from clusterkit.jobs.running.django import like_a_request
+from clusterkit.jobs.running.run import Call, Link, Run, Suspended
+from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_once
+from clusterkit.jobs.running.waits import Children, Sleep, Value
+from clusterkit.runtime import in_thread, wall_time
+
+__all__ = ["MAX_NAME", "BlockingSteps", "BlockingWaits", "Link", "Steps", "Suspended", "Waits"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+MAX_NAME = 200  # bytes
+_INSIDE: ContextVar[tuple[object, str]] = ContextVar("clusterkit.step", default=(None, ""))  # a job, and its step
+
+
+class BlockingWaits(Protocol):
+    """The types of `Waits` in a plain ``def``."""
+
+    @overload
+    def call(self, name: str, job: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def call(self, name: str, job: Callable[P, R] | str, /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def map(self, name: str, job: Callable[[T], Awaitable[R]], items: Iterable[T], /) -> list[R]: ...
+    @overload
+    def map(self, name: str, job: Callable[[T], R] | str, items: Iterable[T], /) -> list[R]: ...
+    @overload
+    def wait(self, name: str, kind: type[R], /, *, timeout: Duration | None = None) -> R: ...
+    @overload
+    def wait(self, name: str, kind: Any = Any, /, *, timeout: Duration | None = None) -> Any: ...
+    def with_(self, *, timeout: Duration | None) -> "BlockingWaits": ...  # noqa: D102 - see `Waits`
+
+
+class BlockingSteps(BlockingWaits, Protocol):
+    """The types of `Steps` in a plain ``def``."""
+
+    @overload
+    def step(self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def step(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def sleep(self, name: str, duration: float | timedelta, /) -> None: ...  # noqa: D102 - see `Steps`
+
+
+class Waits:
+    """The calls of a running job that can have a deadline. ``run.with_(timeout=...)`` returns these."""
+
+    _timeout: float | None = None
+
+    def __init__(self, steps: "Steps", timeout: float | None) -> None:
+        self._of = steps
+        self._timeout = timeout
+
+    @property
+    def _steps(self) -> "Steps":
+        return self._of
+
+    def with_(self, *, timeout: Duration | None) -> "Waits":
+        """Return `call`, `map` and `wait` with a timeout, counted from the first time that the job gets to each.
+
+        After it they raise `TimeoutError`, and the children that have not ended are cancelled.
+        """
+        return Waits(self._steps, None if timeout is None else _seconds(timeout, "timeout"))
+
+    @overload
+    def call(
+        self, name: str, job: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]: ...
+    @overload
+    def call(
+        self, name: str, job: Callable[P, R] | str, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]: ...
+    def call(self, name: str, job: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a job as a child, and return its result. Raises `JobFailed` and `JobCancelled`."""
+        steps = self._steps
+        return steps._begin(name, "call", partial(steps._children, self._timeout, job_type(job), [args], kwargs))
+
+    @overload
+    def map(
+        self, name: str, job: Callable[[T], Awaitable[R]], items: Iterable[T], /
+    ) -> Coroutine[Any, Any, list[R]]: ...
+    @overload
+    def map(self, name: str, job: Callable[[T], R] | str, items: Iterable[T], /) -> Coroutine[Any, Any, list[R]]: ...
+    def map(self, name: str, job: Any, items: Iterable[Any], /) -> Any:
+        """Run a child for each item. When all have ended, return their results in order, or raise as `call` does."""
+        steps, inputs = self._steps, ((item,) for item in items)
+        return steps._begin(name, "map", partial(steps._children, self._timeout, job_type(job), inputs, {}))
+
+    @overload
+    def wait(self, name: str, kind: type[R], /, *, timeout: Duration | None = None) -> Coroutine[Any, Any, R]: ...
+    @overload
+    def wait(self, name: str, kind: Any = Any, /, *, timeout: Duration | None = None) -> Coroutine[Any, Any, Any]: ...
+    def wait(self, name: str, kind: Any = Any, /, *, timeout: Duration | None = None) -> Any:
+        """Return the next value of the type ``kind`` that is sent to this job under a name, by `JobHandle.send`.
+
+        Raises `TimeoutError` if none was sent within ``timeout``, counted from the first time that the job got here.
+        """
+        seconds = self._timeout if timeout is None else _seconds(timeout, "timeout")
+        return self._steps._begin(name, "wait", partial(self._steps._value, seconds, Expected(kind)))
+
+
+def _seconds(duration: Duration, what: str) -> float:
+    """Check a duration. A negative one, such as ``deadline - now`` in a later run, counts as 0."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(seconds, what, allows_zero=True)
+
+
+class Steps(Waits):
+    """The steps of a running job. Await them in an ``async def``. In a plain ``def`` they block, and return the result.
+
+    Without a ``link``, as in a function that a test calls directly, nothing is stored and nothing waits.
+    """
+
+    id: str
+    name: str
+    is_cancelled: bool
+    _run: Run | None = None  # most jobs never need one
+    _task: asyncio.Task[Any] | None = None
+    _has_ended = False
+    _is_late = False  # whether its soft time limit has interrupted the function
+    _last_results: tuple[object, Any] = None, None
+
+    def __init__(self, link: Link | None) -> None:
+        self._link = link
+        self._numbers: dict[str, int] = {}
+        self._branches: dict[str, weakref.ref[asyncio.Task[Any] | threading.Thread]] = {}  # who used each name last
+        self._began = wall_time()
+
+    @property
+    def _steps(self) -> "Steps":
+        return self
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the function is being left because the job waits. ``finally`` blocks run then, too."""
+        return self._run is not None and self._run.is_suspended
+
+    @property
+    def blocking(self) -> BlockingSteps:
+        """The same object, with the types that its steps have in a plain ``def``. Only type checkers need it."""
+        return cast("BlockingSteps", self)
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]: ...
+    @overload
+    def step(
+        self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]: ...
+    def step(self, name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function and store its result or exception. Later runs get that instead of calling it again."""
+        if not callable(function):
+            if inspect.iscoroutine(function):
+                function.close()
+            raise UsageError(f"step {name!r:.80} needs a function, with its arguments after it, not {function!r:.80}")
+        return self._begin(name, "step", partial(self._step, partial(function, *args, **kwargs)))
+
+    def sleep(self, name: str, duration: float | timedelta, /) -> Coroutine[Any, Any, None]:
+        """Wait for some seconds or a `timedelta`, counted from the first time that the job got here."""
+        seconds = _seconds(duration, "the duration of a sleep")
+        return cast("Coroutine[Any, Any, None]", self._begin(name, "sleep", partial(self._sleep, seconds)))
+
+    def _begin(self, name: str, kind: str, perform: Callable[[Call], Coroutine[Any, Any, R]]) -> Any:
+        """Number a step when it is called, since the tasks that await it may start in another order."""
+        owner, outer = _INSIDE.get()
+        if owner is self and kind != "step":
+            raise UsageError(f"run.{kind} cannot wait inside the step {outer!r}: call it from the job's own function")
+        name = (f"{outer}/" if owner is self else "") + check_name(name, "step name", MAX_NAME)
+        number = self._numbers[name] = self._numbers.get(name, 0) + 1
+        if kind not in ("sleep", "wait"):
+            self._note_branch(name)
+        step = Step(name if number == 1 else f"{name}#{number}", kind, 0.0, channel=name if kind == "wait" else "")
+        if self._link is None:
+            work = perform(Call(step_key(name, number), step, is_nested=False, takes_turns=False, pause=0.0))
+        else:
+            run = self._run or vars(self).setdefault("_run", Run(self, self._link, self._began))  # threads may race
+            work = run.take(run.begin(step_key(name, number), step, is_nested=owner is self), perform)
+        return work if _running_loop() else _blocking(work)
+
+    def _note_branch(self, name: str) -> None:
+        """Warn if concurrent branches share a name, since their order decides which stored result each of them gets."""
+        if (branch := asyncio.current_task() if _running_loop() else threading.current_thread()) is None:
+            return
+        other = self._branches[name]() if name in self._branches else None
+        self._branches[name] = weakref.ref(branch)
+        if other is None or other is branch:
+            return
+        if other.is_alive() if isinstance(other, threading.Thread) else not other.done():
+            warn_once(
+                f"job {self.name} uses the step name {name!r} in several tasks or threads. When it runs again, they may"
+                " get each other's results: give each its own name, for example by adding the id of its item"
+            )
+
+    async def _await(self, work: Awaitable[R]) -> R:
+        if _running_loop():
+            return await work
+        result: R = self._link.wait(work) if self._link else asyncio.run(self._await(work))
+        return result
+
+    async def _invoke(self, call: Callable[[], Any], step: Step) -> Any:
+        """Call a plain function in a thread, which is the job's own if it has one, and any other on an event loop."""
+        is_async = inspect.iscoroutinefunction(call)
+        is_elsewhere = is_async == (_running_loop() is None)
+
+        @contextmanager
+        def surrounded() -> Iterator[None]:
+            token = _INSIDE.set((self, step.name))
+            try:
+                work = hooks.Work("step", step.name, owner=self.name, id=self.id)
+                with like_a_request() if is_elsewhere else nullcontext(), hooks.running(work):
+                    yield
+            finally:
+                _INSIDE.reset(token)
+
+        async def awaited(make: Callable[[], Any]) -> Any:
+            with surrounded():
+                return await make()
+
+        if is_async:
+            return await self._await(awaited(call))
+        plain = surrounded()(call)
+        result = await (self._link.in_thread if self._link else in_thread)(plain) if is_elsewhere else plain()
+        return await self._await(awaited(lambda: result)) if inspect.isawaitable(result) else result
+
+    # -- each call, on a worker or in place
+
+    async def _step(self, function: partial[Any], call: Call) -> Any:
+        last, results = self._last_results
+        if last is not function.func:  # the steps of a loop have one function, and reading its annotations is slow
+            self._last_results = _, results = function.func, Results(function.func)
+        invoke = partial(self._invoke, function, call.step)
+        if self._run is not None:
+            return await self._run.step(call, results, invoke)
+        result = await invoke()
+        with failing_job(f"the result of step {call.step.name!r} cannot be stored"):
+            stored = results.pack(result, call.step)
+        return results.unpack(stored.result, stored)
+
+    async def _sleep(self, seconds: float, call: Call) -> None:
+        if self._run is not None:
+            await self._run.wait(call, Sleep(self._run.ask, seconds))
+
+    async def _value(self, timeout: float | None, expected: Expected, call: Call) -> Any:
+        if (run := self._run) is not None:
+            return await run.wait(call, Value(run.ask, timeout, expected, self.id, run.lock_for(call)))
+        text = f"nothing can be sent for {call.step.channel!r} to a function that was called directly"
+        raise UsageError(f"{text}: run the job with clusterkit.testing") if timeout is None else TimeoutError(text)
+
+    async def _children(
+        self, timeout: float | None, kind: JobType, inputs: Iterable[Any], kwargs: Mapping[str, Any], call: Call
+    ) -> Any:
+        if self._run is not None:
+            return await self._run.wait(call, Children(self._run.ask, timeout, kind, inputs, kwargs))
+        results = Results(kind.function)
+        step = call.step._replace(annotation=results.annotation)
+        packed = [await self._run_here(kind, kind.pack_arguments(args, kwargs), step) for args in inputs]
+        values = [results.unpack(result, step) for result in packed]
+        return values if step.kind == "map" else values[0]
+
+    async def _run_here(self, kind: JobType, packed: tuple[bytes, bytes], step: Step) -> bytes:
+        if kind.function is None:
+            raise UsageError(f"step {step.name!r} has no worker to run {kind.name!r}: pass the function, not its name")
+        args, kwargs = kind.unpack_arguments(*packed)
+        try:
+            return kind.pack_result(await self._invoke(partial(kind.function, *args, **kwargs), step))
+        except Exception as cause:
+            error = f"{type(cause).__name__}: {cause}"
+            raise JobFailed(f"step {step.name!r}: child {kind.name} failed: {error}", error=error) from cause
+
+    # -- for the worker
+
+    async def _note_awaited(self, job_id: str) -> None:
+        """Tell the worker that the function keeps its slot while it waits for another job."""
+        if self._link and not (self.is_cancelled or self._has_ended or self.is_suspended):
+            await self._link.ask("note_awaited", job_id)
+
+    async def _guard(self, function: Awaitable[R]) -> R:
+        """Await a job's function. Raises `Suspended` if it has begun to wait."""
+        self._task, error = asyncio.current_task(), None
+        try:
+            return await function
+        except BaseException as raised:
+            error = raised
+            raise
+        finally:
+            self._task, self._has_ended = None, True
+            if self._run is not None and not isinstance(error, GeneratorExit):
+                await self._run.finish(error)
+            del error  # it refers to this frame
+
+    def _guard_plain(self, function: Callable[[], R]) -> R:
+        """Do what `_guard` does for a plain function, unless that returns something to await."""
+        try:
+            result = function()
+        except BaseException as error:
+            if self._run is not None and not _running_loop():
+                _blocking(self._run.finish(error))
+            raise
+        if self._run is not None and not (_running_loop() or inspect.isawaitable(result)):
+            _blocking(self._run.finish(None))
+        return result
+
+
+def _blocking(work: Coroutine[Any, Any, R]) -> R:
+    """Run a coroutine that blocks instead of yielding, as ours do in a thread without an event loop."""
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        result: R = stop.value
+        return result
+    raise AssertionError("a step has yielded without an event loop")

@@ -1,0 +1,1 @@
+"""Reads and writes the records of jobs, their steps and their index. Read `table` first."""

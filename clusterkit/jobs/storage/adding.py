@@ -1,0 +1,210 @@
+"""Stores new jobs that are unique or have a deadline. `clusterkit.jobs.model.uniqueness` explains the writes.
+
+Any other job is one write, `JobTable.add`.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
+from clusterkit.jobs.model import uniqueness
+from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_key
+from clusterkit.jobs.model.uniqueness import POINTERS, Holder, Pointer, pointer_key
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.table import BATCH, JobTable, Stored, check_owner
+from clusterkit.runtime import entropy, gather_all, in_batches, wall_time
+from clusterkit.store.limits import unpack
+
+_TIDY_INTERVAL, _TIDY_PER_KEY = 300.0, 0.02  # seconds between two looks at all pointers, and more for each that stays
+
+
+class Added(NamedTuple):
+    """The job that will do the work of a new one."""
+
+    id: str
+    is_duplicate: bool
+
+
+class _Call:
+    """One call that may replace a job. ``later`` is the next such call for its key, if that began before this one ended."""
+
+    def __init__(self) -> None:
+        self.later: _Call | None = None
+        self.stored_as: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """The id of the job that has its arguments, or a later call's; empty if it has failed."""
+
+
+class Adder:
+    """Adds the jobs of one producer. Its methods raise the errors of the store, and `Conflict` as `JobTable.add` does.
+
+    ``is_late`` says that the jobs were prepared earlier. Any other call is the newest, whatever its producer's clock says.
+    """
+
+    def __init__(self, table: JobTable, *, is_late: bool = False) -> None:
+        self._table = table
+        self._is_late = is_late
+        self._expiry = Expiry(table)
+        self._replacing: dict[str, _Call] = {}  # the latest call for each pointer
+
+    async def add(self, job_id: str, record: JobRecord) -> Added:
+        """Enqueue a job, unless its id exists or a waiting job holds its key."""
+        began = wall_time()
+        if record.is_unique:
+            added = await self._add_in_order(job_id, record)
+        else:
+            await self._expiry.announce(job_id, record)
+            added = Added(job_id, not await self._table.add(job_id, record))
+        await self._expiry.announce_again(added.id, record, began)
+        return added
+
+    async def _add_in_order(self, job_id: str, record: JobRecord) -> Added:
+        """Add a unique job, and tell the earlier replacements of its key that are under way how that has ended."""
+        key, call, stored_as = pointer_key(record), _Call(), ""
+        if record.replaces:
+            if key in self._replacing:
+                self._replacing[key].later = call
+            self._replacing[key] = call
+        try:
+            added = await self._add_unique(job_id, record, call)
+            stored_as = "" if added == Added(job_id, is_duplicate=True) else added.id
+            return added
+        finally:
+            call.stored_as.set_result(stored_as)
+            if self._replacing.get(key) is call:
+                del self._replacing[key]
+
+    async def add_many(self, jobs: Sequence[tuple[str, JobRecord]]) -> list[Added]:
+        """Enqueue jobs with new ids, with the result that adding them one after the other would have."""
+        groups = [pointer_key(record) if record.is_unique else job_id for job_id, record in jobs]
+        firsts: dict[str, tuple[str, JobRecord]] = {}
+        for group, (job_id, record) in zip(groups, jobs, strict=True):
+            first_id, first = firsts.setdefault(group, (job_id, record))
+            firsts[group] = first_id, record if record.replaces else first
+        added = dict(zip(firsts, await in_batches(BATCH, (self.add(*job) for job in firsts.values())), strict=True))
+        return [
+            added[group] if firsts[group][0] == job_id else Added(added[group].id, True)
+            for group, (job_id, _) in zip(groups, jobs, strict=True)
+        ]
+
+    async def _add_unique(self, job_id: str, record: JobRecord, call: _Call) -> Added:
+        """Look at the key and take one step, until that has succeeded. After a conflict, another caller has made progress."""
+        table, key, token = self._table, pointer_key(record), ""
+        while True:
+            item = await table.store.item(key)
+            own = await table.read(job_id)
+            if own is not None:
+                check_owner(job_id, own.record, record)
+                if own.record.state != TENTATIVE:
+                    return Added(job_id, is_duplicate=not token)
+            pointer = Pointer.load(key, item.value)
+            held = await table.read(pointer.id) if pointer.id else None
+            holder = uniqueness.holder_of(key, pointer, held.record if held else None, wall_time())
+            with suppress(Conflict):
+                if held is None or holder is Holder.NONE:
+                    if own is None or pointer_key(own.record) != key:  # else a call with the same id has come this far
+                        own = await self._propose(job_id, record, own.version if own else "")
+                    token = own.record.token
+                    await table.store.put(key, Pointer(job_id, token).dump(), version=item.version)
+                    await table.write(job_id, uniqueness.confirm(own.record), own.version)
+                    return Added(job_id, is_duplicate=False)
+                if holder is Holder.UNCONFIRMED:
+                    await table.write(pointer.id, uniqueness.confirm(held.record), held.version)
+                elif holder is Holder.OVERDUE:
+                    await self._expiry.drop({pointer.id: held})
+                elif pointer.id != job_id:
+                    if own is not None:
+                        await table.store.delete(job_key(job_id), version=own.version)
+                    return await self._join(pointer.id, held, record, call)
+
+    async def _propose(self, job_id: str, record: JobRecord, version: str) -> Stored:
+        await self._expiry.announce(job_id, record)
+        tentative = uniqueness.propose(record, entropy(8).hex())
+        return Stored(tentative, await self._table.write(job_id, tentative, version))
+
+    async def _join(self, holder_id: str, held: Stored, record: JobRecord, call: _Call) -> Added:
+        """Leave a waiting job as it is, or replace it. Raises `Conflict` if it has changed.
+
+        Of concurrent replacements from one producer, only the latest is written. The others wait for that.
+        """
+        if uniqueness.replaces_late(held.record, record) if self._is_late else record.replaces:
+            if call.later is not None and (stored_as := await asyncio.shield(call.later.stored_as)):
+                return Added(stored_as, is_duplicate=True)
+            await self._expiry.announce(holder_id, record)
+            await self._table.write(holder_id, uniqueness.replace(held.record, record), held.version)
+        return Added(holder_id, is_duplicate=True)
+
+
+async def add_prepared(table: JobTable, job_id: str, record: JobRecord) -> None:
+    """Enqueue a job whose id was handed out before. A duplicate is stored as cancelled, so repeating this does nothing."""
+    if not record.needs:
+        await table.add(job_id, record)
+    elif (added := await Adder(table, is_late=True).add(job_id, record)).id != job_id:
+        await table.add(job_id, uniqueness.as_duplicate(record, added.id, wall_time()))
+
+
+async def add_all_prepared(table: JobTable, jobs: Sequence[tuple[str, JobRecord]]) -> None:
+    """Do what `add_prepared` does for the jobs of one call. Those that share a unique key become one job."""
+    records, wall = dict(jobs), wall_time()
+    groups = uniqueness.duplicates((job for job in jobs if job[1].is_unique), wall)
+    ended = {other: uniqueness.as_duplicate(records[other], first, wall) for first, *rest in groups for other in rest}
+    await in_batches(BATCH, (add_prepared(table, *job) for job in jobs if job[0] not in ended))
+    await table.add_many(ended.items())
+
+
+async def admit(table: JobTable, job_id: str, own: Stored, record: JobRecord) -> bool:
+    """Take a step to turn the tentative record ``own`` into a job, and return whether it was the last. Raises `Conflict`.
+
+    Unlike `add_prepared`, this never deletes or creates that record. So it succeeds once, however late it is repeated.
+    """
+    expiry = Expiry(table)
+    await expiry.announce(job_id, record)
+    if not record.is_unique:
+        await table.write(job_id, record, own.version)
+        return True
+    item = await table.store.item(key := pointer_key(record))
+    pointer = Pointer.load(key, item.value)
+    held = await table.read(pointer.id) if pointer.id else None
+    if await table.read(job_id) != own:  # so that a caller that was paused does not replace a later job
+        return False
+    holder = uniqueness.holder_of(key, pointer, held.record if held else None, wall_time())
+    if held is None or holder is Holder.NONE:
+        await table.store.put(key, Pointer(job_id, own.record.token).dump(), version=item.version)
+        await table.write(job_id, uniqueness.confirm(own.record), own.version)
+    elif holder is Holder.UNCONFIRMED:
+        await table.write(pointer.id, uniqueness.confirm(held.record), held.version)
+    elif holder is Holder.OVERDUE:
+        await expiry.drop({pointer.id: held})
+    else:
+        if uniqueness.replaces_late(held.record, record):
+            await expiry.announce(pointer.id, record)
+            await table.write(pointer.id, uniqueness.replace(held.record, record), held.version)
+        await table.write(job_id, uniqueness.as_duplicate(record, pointer.id, wall_time()), own.version)
+    return holder in (Holder.NONE, Holder.WAITING)
+
+
+async def tidy_pointers_forever(table: JobTable) -> None:
+    """Delete the pointers whose jobs have ended. They do no harm, but there is one for each key that was ever used."""
+    kept = 0
+    while True:
+        await asyncio.sleep(_TIDY_INTERVAL + kept * _TIDY_PER_KEY)
+        with suppress(ClusterError):
+            kept = await tidy_pointers(table)
+
+
+async def tidy_pointers(table: JobTable) -> int:
+    """Delete the obsolete pointers, and return how many stay."""
+
+    async def stays(key: str, packed: bytes, version: str) -> bool:
+        with suppress(Conflict, ValueUnreadable):
+            held = await table.read(Pointer.load(key, unpack(packed, key)).id)
+            if uniqueness.is_obsolete(key, held.record if held else None):
+                await table.store.delete(key, version=version)
+                return False
+        return True
+
+    kept = 0
+    async for updates in table.pages(POINTERS):
+        kept += sum(await gather_all(stays(u.key.partition("\0")[2], u.packed, u.version) for u in updates if u.packed))
+    return kept

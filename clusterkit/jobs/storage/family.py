@@ -1,0 +1,228 @@
+"""The stored steps and children of jobs, and the cancelling and deleting that follow from a job's changes.
+
+=========================================  ====================================================================
+``step/<generation>/named/<n>/<name>``     a `Step`, which is the n-th of that name
+``step/<generation>/plan/<group>/<i>``     the records of a group of children from the i-th on, as first planned
+``step/<generation>/planning/<n>/<name>``  how much of a long plan has been written
+``step/<generation>/...``                  the keys of `clusterkit.jobs.storage.waking` and `clusterkit.jobs.storage.inbox`
+``job/<generation>.<group>.<i>/``          a child, whose record holds its result and has no ttl
+``sweep/<time>/<generation>``              the id of a job that may have expired by that time
+=========================================  ====================================================================
+
+The store has no transactions. So a job that ends, or begins to wait for children, is ``unsettled`` in the same write,
+and stays so until `Families.settle` has done what follows from that. Everything here may be repeated, also concurrently.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from math import ceil
+from typing import Any, TypeVar
+
+from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.history import NEVER, Step  # noqa: F401 - earlier releases have it here
+from clusterkit.jobs.model.info import state_of
+from clusterkit.jobs.model.records import CANCELLED, DONE, FAILED, FINAL, HISTORY, JobRecord
+from clusterkit.jobs.storage.inbox import STEP
+from clusterkit.jobs.storage.table import BATCH, JobTable
+from clusterkit.jobs.storage.waking import Waking, children_of, group_of
+from clusterkit.runtime import in_batches, wait_for_event, wall_time
+from clusterkit.wire.payload import decode_plain
+
+T = TypeVar("T")
+
+SWEEP = "sweep/"
+WITH_PARENT = "JobCancelled: its parent was cancelled"
+_LATER = 10.0  # seconds after which writes that were in flight have arrived
+_SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 30.0  # seconds between two looks at the sweeps
+
+
+@dataclass(frozen=True, slots=True)
+class StepInfo:
+    """One stored step of a job. Its ``kind`` is "step", "sleep", "call", "map" or "wait"."""
+
+    name: str
+    kind: str
+    at: datetime
+    result: Any
+    """The result of a "step", or the value that a "wait" has taken, as a plain value."""
+    until: datetime | None
+    """The end of a "sleep", or the deadline of another wait."""
+    job: str | None
+    """The job that the children of a "call" or "map" run."""
+    children: dict[str, str]
+    """The state of each child by its id."""
+    error: str | None = None
+    """The failure that later runs get from it, as ``"ValueError: ..."``."""
+    has_result: bool = False
+    """Whether ``result`` is one, since that may also be None."""
+
+
+class Families:
+    """The steps and children of all jobs. All methods but `sweep_forever` raise the errors of the store."""
+
+    def __init__(self, table: JobTable) -> None:
+        self._table = table
+        self._store = table.store
+        self._waking = Waking(table)
+        self._has_new_sweeps = asyncio.Event()
+        self._steps_of_parents: dict[str, list[Step]] = {}
+        self._reading = asyncio.Lock()
+
+    async def stored_steps(self, generation: str) -> dict[str, Step]:
+        """Return the steps of a job by their keys."""
+        return {key: Step.load(key, value) async for key, value in self._store.items(named_prefix(generation))}
+
+    def children(self, generation: str, group: str = "") -> AsyncIterator[tuple[str, JobRecord]]:
+        """Iterate over the children of a job, in one group or all."""
+        return children_of(self._table, generation, group)
+
+    async def steps(self, job_id: str) -> list[StepInfo]:
+        """Describe the steps of a job, the earliest first."""
+        if (stored := await self._table.read(job_id)) is None or not (generation := stored.record.generation):
+            return []
+        states = {child: state_of(record, wall_time()) async for child, record in self.children(generation)}
+        return [
+            StepInfo(
+                step.name,
+                step.kind,
+                datetime.fromtimestamp(step.at, UTC),
+                decode_plain(step.result) if step.result else None,
+                datetime.fromtimestamp(step.until, UTC) if step.until else None,
+                step.job or None,
+                {child: states[child] for child in step.child_ids(generation) if child in states},
+                step.error or ("CancelledError: the job has cancelled it" if step.cancelled_after else None),
+                bool(step.result),
+            )
+            for step in sorted((await self.stored_steps(generation)).values(), key=lambda step: step.at)
+        ]
+
+    async def has_handled(self, child_id: str, child: JobRecord) -> bool:
+        """Return whether the parent of a child that has failed no longer needs it, or has gone past that failure.
+
+        A parent that has failed with it is asked about in the same way. The steps of each parent are read once, so use a new `Families` for each batch of children.
+        """
+        parent = await self._table.read(child.parent) if child.parent else None
+        if parent is None or (record := parent.record).generation != child_id.partition(".")[0]:
+            return parent is not None or bool(child.parent)
+        if record.state == DONE or await self._waking.waits_without(record, group_of(child_id)):
+            return True
+        async with self._reading:
+            if (steps := self._steps_of_parents.get(record.generation)) is None:
+                steps = [*(await self.stored_steps(record.generation)).values()]
+                steps = self._steps_of_parents[record.generation] = [s._replace(result=b"") for s in steps if s.is_wait]
+        if HISTORY in record.needs.split():
+            is_past = any(step.error and step.group == group_of(child_id) for step in steps)
+        else:  # earlier releases store no failures
+            is_past = record.state != FAILED and any(step.at > child.finished for step in steps)
+        return is_past or (record.state in FINAL and await self.has_handled(child.parent, record))
+
+    # -- after a change of a job
+
+    async def settle(self, ids: Iterable[str]) -> None:
+        """Do what follows from the last change of those jobs that are unsettled."""
+        await each(self._settle, ids)
+        self._has_new_sweeps.set()
+
+    async def _settle(self, job_id: str) -> None:
+        if (stored := await self._table.read(job_id)) is None or not (record := stored.record).unsettled:
+            return
+        if record.state in FINAL:
+            if record.parent:
+                await self._waking.after_child(job_id, record.parent)
+            if record.generation and record.state == CANCELLED:
+                await self._sweep_at(wall_time() + _LATER, job_id, record)  # its attempt may still be adding children
+                await self._cancel_children(record.generation)
+            if record.generation and record.state != FAILED and not record.parent:
+                await self._sweep_at(wall_time() + record.keep, job_id, record)
+        elif await self._waking.after_suspension(job_id, record):
+            return
+        with suppress(Conflict):  # the later write has decided whether it is still unsettled
+            await self._table.write(job_id, record._replace(unsettled=False), stored.version)
+
+    async def _unfinished(self, generation: str, group: str = "") -> list[str]:
+        return [child async for child, record in self.children(generation, group) if record.state not in FINAL]
+
+    async def _cancel_children(self, generation: str) -> None:
+        def cancel(record: JobRecord) -> JobRecord | None:
+            return transitions.cancel(record._replace(error=WITH_PARENT, traceback=""), wall_time())
+
+        await each(lambda child: self._table.change(child, cancel), await self._unfinished(generation))
+        await self.settle([child async for child, record in self.children(generation) if record.generation])
+
+    # -- deleting
+
+    async def purge(self, job_id: str, matches: Callable[[JobRecord], bool]) -> bool:
+        """Delete an ended job with its steps and children. A child stays while its parent may need its result."""
+        await self._settle(job_id)
+        if (stored := await self._table.read(job_id)) is None or not matches(record := stored.record):
+            return False
+        parent = await self._table.read(record.parent) if record.parent else None
+        if parent and parent.record.state != DONE and parent.record.generation == job_id.partition(".")[0]:
+            return False
+        return await self._remove(job_id, record, matches)
+
+    async def _remove(self, job_id: str, record: JobRecord, matches: Callable[[JobRecord], bool]) -> bool:
+        if record.generation:
+            await self._sweep_at(wall_time() + _LATER, job_id, record)  # in case this process dies
+        is_gone = await self._table.remove(job_id, lambda now: now.generation == record.generation and matches(now))
+        if is_gone and record.generation:
+            await self.review(job_id, record.generation)
+        return is_gone
+
+    async def _sweep_at(self, time: float, job_id: str, record: JobRecord) -> None:
+        await self._store.put(f"{SWEEP}{ceil(time):011}/{record.generation}", job_id)
+
+    async def review(self, job_id: str, generation: str) -> None:
+        """Delete the steps and children of a job that is gone, and cancel the children of a cancelled one."""
+        stored = await self._table.read(job_id)
+        if stored is None or (record := stored.record).generation != generation:
+            while children := [child async for child in self.children(generation)]:  # one may just take its first step
+                await each(lambda child: self._remove(*child, lambda _: True), children)
+            await each(self._store.delete, [key async for key, _ in self._store.items(f"{STEP}{generation}/")])
+            return
+        if record.state == CANCELLED:
+            await self._cancel_children(generation)
+        if transitions.ttl_of(record) is not None:
+            await self._sweep_at(max(record.finished + record.keep, wall_time()) + 1, job_id, record)
+
+    async def sweep_forever(self) -> None:
+        """Review each job when its sweep is due."""
+        while True:
+            self._has_new_sweeps.clear()
+            pause = _SHORTEST_PAUSE
+            with suppress(ClusterError):
+                pause = await self._sweep()
+            await wait_for_event(self._has_new_sweeps, pause)
+            await asyncio.sleep(_SHORTEST_PAUSE)
+
+    async def _sweep(self) -> float:
+        """Do the first sweeps that are due, and return the seconds until the next."""
+
+        async def sweep(key: str) -> None:
+            with suppress(ValueUnreadable):  # a later release has taken the id
+                await self.review(due[key], key.rpartition("/")[2])
+            await self._store.delete(key)
+
+        due: dict[str, str] = {}
+        pause = _LONGEST_PAUSE
+        async for key, job_id in self._store.items(SWEEP):
+            if (left := int(key.split("/")[1]) - wall_time()) > 0 or len(due) == 10 * BATCH:
+                pause = min(pause, left)
+                break
+            due[key] = job_id
+        await each(sweep, due)
+        return 0.0 if due else pause
+
+
+def named_prefix(generation: str) -> str:
+    """Return what the keys of the steps of a job begin with."""
+    return f"{STEP}{generation}/named/"
+
+
+async def each(action: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:
+    """Run an action for each item, a batch at a time, so that their writes share commits."""
+    await in_batches(BATCH, map(action, list(items)))

@@ -1,0 +1,98 @@
+"""The values that are sent to a job, for its ``run.wait``.
+
+======================================================  ===========================================================
+``step/<generation>/sent/<channel>/<n>``                the n-th value of a name, from 1, whose hash is ``channel``
+``step/<generation>/sent/<channel>/id/<hash of an id>``  a number that the value with this id is not below
+======================================================  ===========================================================
+
+A sender writes the first free number, on the condition that it is free, so the values of a name have one order and no
+gaps. They are never changed, and are deleted with the steps. A sender with an id first fixes where its search begins.
+Every repetition then passes the same numbers, and finds the value if an earlier one has written it.
+"""
+
+from hashlib import sha256
+from typing import NamedTuple
+
+from clusterkit.errors import Conflict, ValueUnreadable
+from clusterkit.runtime import entropy, wall_time
+from clusterkit.store.store import Store
+
+STEP = "step/"
+"""The prefix of all keys that belong to the steps of jobs."""
+_FORMAT = 1
+
+
+class Sent(NamedTuple):
+    """A value that was sent. ``id`` is the sender's, or else a random one."""
+
+    name: str
+    id: str
+    at: float
+    value: bytes
+
+
+def address_of(name: str, slot: int) -> str:
+    """Return what identifies the n-th value of a name within its job."""
+    return f"{_hashed(name)}/{slot}"
+
+
+def _hashed(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:24]
+
+
+class Inbox:
+    """The values of one job. All methods raise the errors of the store."""
+
+    def __init__(self, store: Store, generation: str) -> None:
+        self._store = store
+        self._prefix = f"{STEP}{generation}/sent/"
+
+    async def read(self, address: str) -> Sent | None:
+        """Return a value; None if it has not been sent yet."""
+        match await self._store.get(key := self._prefix + address):
+            case None:
+                return None
+            case [version, str(name), str(sent_id), float(at), bytes(value), *_] if version == _FORMAT:
+                return Sent(name, sent_id, at, value)
+        raise ValueUnreadable(f"the value {key!r:.200} is not in a known format: upgrade clusterkit", key=key)
+
+    async def first_free(self, name: str) -> int:
+        """Return the number that the next value of a name would get now. This takes about 2 log n reads."""
+        used, free = 0, 1
+        while await self.read(address_of(name, free)):
+            used, free = free, 2 * free
+        while free - used > 1:
+            middle = (used + free) // 2
+            used, free = (middle, free) if await self.read(address_of(name, middle)) else (used, middle)
+        return free
+
+    async def has(self, name: str, sent_id: str) -> bool:
+        """Return whether a value was sent with this name and id."""
+        slot = await self._store.get(self._id_key(name, sent_id))
+        while slot and (sent := await self.read(address_of(name, slot))):
+            if sent.id == sent_id:
+                return True
+            slot += 1
+        return False
+
+    async def append(self, name: str, value: bytes, sent_id: str | None, slot: int) -> bool:
+        """Add a value, given a result of `first_free`. Return False if its id has been used for that name."""
+        if sent_id is not None:
+            try:
+                await self._store.put(key := self._id_key(name, sent_id), slot, version="")
+            except Conflict:
+                slot = await self._store.get(key, slot)
+        sent_id = entropy(8).hex() if sent_id is None else sent_id
+        while True:
+            try:
+                sent = Sent(name, sent_id, wall_time(), value)
+                await self._store.put(self._prefix + address_of(name, slot), [_FORMAT, *sent], version="")
+            except Conflict:
+                if (other := await self.read(address_of(name, slot))) is not None and other.id == sent_id:
+                    return False
+                slot += 1
+            else:
+                return True
+
+    def _id_key(self, name: str, sent_id: str) -> str:
+        return f"{self._prefix}{_hashed(name)}/id/{_hashed(sent_id)}"

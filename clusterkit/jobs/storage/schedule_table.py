@@ -1,0 +1,55 @@
+"""The records of schedules: how far each one has come, and the definitions of the saved ones.
+
+Every schedule has a `ScheduleRecord`. A saved one also has a `Declaration` under a prefix that release 0.3.0 does not read, so
+nothing that its members do can lose it. A change writes the definition first. If it gets no further, a dispatcher completes it.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from clusterkit.errors import Conflict
+from clusterkit.jobs.model.cron import redefine
+from clusterkit.jobs.model.records import CRON, SAVED, Declaration, ScheduleRecord, dump, load
+from clusterkit.runtime import wall_time
+from clusterkit.store.store import Store
+
+
+class ScheduleTable:
+    """Reads and writes schedules. All methods raise `NoQuorum`, `StoreError` and `ValueUnreadable`."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def read(self, name: str) -> tuple[ScheduleRecord | None, str]:
+        """Return the record of a schedule, if any, and its version."""
+        item = await self._store.item(CRON + name)
+        return load(ScheduleRecord, CRON + name, item.value) if item.exists else None, item.version
+
+    async def read_saved(self, name: str) -> tuple[Declaration | None, str]:
+        """Return the definition of a saved schedule, if any, and its version."""
+        item = await self._store.item(SAVED + name)
+        return load(Declaration, SAVED + name, item.value) if item.exists else None, item.version
+
+    async def define(self, name: str, declaration: Declaration, *, is_new: bool = False) -> ScheduleRecord:
+        """Store a new or changed schedule without enqueueing anything, so that it is listed and its downtime counts.
+
+        A schedule that ``is_new`` starts now, even if an earlier one has left a record. Return the current record.
+        """
+        while True:
+            stored, version = await self.read(name)
+            former = stored._replace(expression="") if stored is not None and is_new else stored
+            if (record := redefine(former, declaration, wall_time())) is None:
+                assert stored is not None
+                return stored
+            with suppress(Conflict):
+                await self._store.put(CRON + name, dump(record), version=version)
+                return record
+
+    async def save(self, name: str, decide: Callable[[Declaration | None], Declaration]) -> tuple[Declaration, bool]:
+        """Replace the definition of a saved schedule by what ``decide`` returns. Return that, and whether it is new."""
+        while True:
+            former, version = await self.read_saved(name)
+            with suppress(Conflict):
+                if (saved := decide(former)) != former:
+                    await self._store.put(SAVED + name, dump(saved), version=version)
+                return saved, former is None

@@ -1,0 +1,187 @@
+"""Generated job ids, and the watches that wait for changes of jobs.
+
+Up to 256 consecutive ids of one producer share all but their last two characters. One watch of that prefix serves all
+their handles, so waiting for 10,000 results takes 40 watches. A job with an id of the user's has a watch of its own.
+
+In a ring, a watch costs several requests to every member, and a read costs one request. So in a large ring a node first reads
+the job again at growing intervals, and opens the watch only when its readers have spent about as much as that costs.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from clusterkit.errors import NoQuorum, UsageError
+from clusterkit.jobs.model.records import JOB, RUNNING, WAITING, JobRecord, job_key, state_in
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.obstacles import Obstacles
+from clusterkit.jobs.storage.table import JobTable
+from clusterkit.runtime import Tasks, entropy, wait_for_event, wall_time
+from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent, Synced
+
+_GENERATED = re.compile("[0-9a-f]{22}")
+_GROUP = 256  # ids
+_GROUP_TIME = 10_000  # milliseconds for which a prefix is used, so that ids are roughly in the order of time
+_LINGER = 2.0  # seconds for which an unused watch stays, since a producer usually waits again soon
+_RETRY = 0.5  # seconds
+_CHEAP = 16  # members, up to which a watch is opened immediately
+_FIRST_POLL, _LAST_POLL = 0.005, 0.5  # seconds
+
+
+class JobIds:
+    """Generates increasing ids: the time in milliseconds, a random part and a counter."""
+
+    def __init__(self) -> None:
+        self._group = 0, "", iter(range(0))  # when it began, its prefix, and its unused numbers
+
+    def next(self, wall: float) -> str:
+        """Return a new id. Any thread may call this, since an iterator gives each number out once."""
+        began, prefix, numbers = self._group
+        if wall * 1000 > began + _GROUP_TIME or (number := next(numbers, None)) is None:
+            began = max(began + 1, int(wall * 1000))
+            prefix, number = f"{began:011x}{entropy(5).hex()[:9]}", 0
+            self._group = began, prefix, iter(range(1, _GROUP))
+        return f"{prefix}{number:02x}"
+
+
+class _Group:
+    """One watch, and those who wait for its keys."""
+
+    def __init__(self) -> None:
+        self.is_synced = False
+        self.error: Exception | None = None
+        self.waiters: dict[str, list[Waiter]] = {}  # by key
+        self.task: asyncio.Task[None] | None = None
+        self.timer: asyncio.TimerHandle | None = None
+
+    def apply(self, change: StoreEvent) -> None:
+        if isinstance(change, KeyPut | KeyDeleted):
+            state = state_in(change.value) if isinstance(change, KeyPut) else None
+            for waiter in self.waiters.get(change.key, ()):
+                if waiter.wants_all or state not in (WAITING, RUNNING):
+                    waiter.changed.set()
+        else:
+            self.is_synced = isinstance(change, Synced)
+            self.wake_all()
+
+    def wake_all(self) -> None:
+        for waiters in self.waiters.values():
+            for waiter in waiters:
+                waiter.changed.set()
+
+
+class Waiter(NamedTuple):
+    """One reader of a job. Without ``wants_all`` it is woken only when the job may have ended."""
+
+    changed: asyncio.Event
+    wants_all: bool
+
+
+class JobWatches:
+    """The watches of one node or client. They only wake readers: a watch may lag behind what its caller has written.
+
+    ``watch_cost`` returns how many members a watch asks.
+    """
+
+    def __init__(self, table: JobTable, tasks: Tasks, watch_cost: Callable[[], int], obstacles: Obstacles) -> None:
+        self.obstacles = obstacles
+        self._watch_cost = watch_cost
+        self._table = table
+        self._expiry = Expiry(table)
+        self._tasks = tasks
+        self._groups: dict[str, _Group] = {}  # by prefix
+        self._is_closed = False
+
+    async def follow(self, job_id: str, *, wants_all: bool) -> AsyncGenerator[JobRecord | None, None]:
+        """Yield the record of a job, or None if there is none, now and after changes. It waits while there is no quorum."""
+        key, waiter = job_key(job_id), Waiter(asyncio.Event(), wants_all)
+        prefix = JOB + job_id[:-2] if _GENERATED.fullmatch(job_id) else key
+        record = None
+        if prefix not in self._groups or not self._groups[prefix].is_synced:  # otherwise the loop reads immediately
+            yield (record := await self._read(job_id))
+        group = self._enter(prefix)
+        group.waiters.setdefault(key, []).append(waiter)
+        self.obstacles.add(waiter, job_id)
+        try:
+            if group.is_synced:
+                waiter.changed.set()  # for a change before it has joined the group
+            while True:
+                if record is not None and record.expires and record.state == WAITING:  # there may be no dispatcher
+                    await wait_for_event(waiter.changed, max(record.expires - wall_time(), _RETRY))
+                else:
+                    await waiter.changed.wait()
+                waiter.changed.clear()
+                if group.error is not None:
+                    raise group.error
+                yield (record := await self._read(job_id))
+        finally:
+            self.obstacles.remove(waiter)
+            group.waiters[key].remove(waiter)
+            if not group.waiters[key]:
+                del group.waiters[key]
+            if not group.waiters and group.error is None:
+                group.timer = asyncio.get_running_loop().call_later(_LINGER, self._end, prefix)
+
+    async def _read(self, job_id: str) -> JobRecord | None:
+        while True:
+            with suppress(NoQuorum):
+                stored = await self._expiry.read(job_id)
+                return stored.record if stored else None
+            await asyncio.sleep(_RETRY)
+
+    def _enter(self, prefix: str) -> _Group:
+        if self._is_closed:
+            raise _closed()
+        if (group := self._groups.get(prefix)) is None:
+            group = self._groups[prefix] = _Group()
+            group.task = self._tasks.spawn(self._watch(prefix, group), "watch")
+        if group.timer is not None:
+            group.timer.cancel()
+        return group
+
+    async def _poll(self, group: _Group) -> None:
+        """Let the readers of a group read again, until that has cost as many requests as a watch of a large ring."""
+        budget, pause = self._watch_cost() - _CHEAP, _FIRST_POLL
+        while budget > 0 and not any(waiter.wants_all for waiters in group.waiters.values() for waiter in waiters):
+            await asyncio.sleep(pause)
+            budget -= sum(map(len, group.waiters.values()))
+            pause = min(pause * 1.5, _LAST_POLL)
+            group.wake_all()
+
+    async def _watch(self, prefix: str, group: _Group) -> None:
+        error: Exception | None = None
+        while error is None:
+            await self._poll(group)  # also after a failure, because many watches can overload a large ring
+            try:
+                async with self._table.store.watch(prefix) as changes:
+                    async for change in changes:
+                        group.apply(change)
+                error = _closed()
+            except NoQuorum:
+                await asyncio.sleep(_RETRY)
+            except Exception as failure:  # noqa: BLE001 - the waiters get it
+                error = failure
+        if self._groups.get(prefix) is group:
+            group.task = None
+            self._end(prefix, error)
+
+    def _end(self, prefix: str, error: Exception | None = None) -> None:
+        group = self._groups.pop(prefix)
+        group.error = error or _closed()
+        group.wake_all()
+        for pending in (group.timer, group.task):
+            if pending is not None:
+                pending.cancel()
+
+    def close(self) -> None:
+        """Let all readers raise `UsageError`."""
+        self._is_closed = True
+        self.obstacles.close()
+        for prefix in list(self._groups):
+            self._end(prefix)
+
+
+def _closed() -> UsageError:
+    return UsageError("the node or client was closed before the job ended; the job itself is not affected")

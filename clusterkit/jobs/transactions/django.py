@@ -1,0 +1,324 @@
+"""Django's transactions, and the outbox in its databases. Nothing here imports Django unless the program has done so.
+
+The table belongs to the application ``clusterkit.contrib.django.outbox``. A migration creates it, because no other way works
+on every database: some commit an open transaction when it creates a table, and others let it block all other connections.
+"""
+
+import asyncio
+import logging
+import sys
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from clusterkit.core.trackers import untraced
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.jobs.model.outbox import Row
+from clusterkit.jobs.model.records import JobRecord, job_in
+from clusterkit.runtime import Threads
+
+logger = logging.getLogger("clusterkit.jobs")
+
+T = TypeVar("T")
+
+PREFIX = "django:"
+"""Begins the name of the outbox in one database. The alias follows."""
+APP, LABEL = "clusterkit.contrib.django.outbox", "clusterkit_outbox"
+_TIMEOUT = 60.0  # seconds after which a query is left to its thread
+_IDLE = 3_600.0  # seconds for which the thread keeps its connection
+
+_warned: set[str] = set()
+
+
+def handler() -> Any:
+    """Return ``django.db.connections``; None unless Django is set up."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    return connections if connections is not None and sys.modules["django.conf"].settings.configured else None
+
+
+def is_connection(value: object) -> bool:
+    """Return whether a value is ``django.db.connection`` or one of ``django.db.connections``."""
+    classes = ("django.utils.connection", "ConnectionProxy"), ("django.db.backends.base.base", "BaseDatabaseWrapper")
+    return isinstance(value, tuple(getattr(sys.modules.get(module), name, ()) for module, name in classes))
+
+
+def is_manual(connection: Any) -> bool:
+    """Return whether the program has turned autocommit off, and is outside ``atomic``."""
+    is_off = not (connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit)
+    return is_off and not connection.in_atomic_block
+
+
+def open_transactions(*, with_manual: bool = False) -> list[Any]:
+    """Return this thread's connections that are inside ``atomic``. The blocks that ``TestCase`` adds do not count."""
+    if (connections := handler()) is None:
+        return []
+    return [
+        connection
+        for connection in connections.all(initialized_only=True)
+        if any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+        or (with_manual and is_manual(connection))
+    ]
+
+
+def transaction_for(option: bool | str) -> Any:
+    """Return the connection that ``enqueue_in_transaction`` selects now; None if it has no transaction."""
+    found = {connection.alias: connection for connection in open_transactions(with_manual=True)}
+    if isinstance(option, str):
+        if (connections := handler()) is not None and option not in connections:
+            raise ConfigError(problem_with(option))
+        return found.get(option)
+    if len(found) > 1 and "default" not in found:
+        raise UsageError(
+            f"the databases {' and '.join(map(repr, found))} are both in a transaction, and a job can be in only one: set"
+            " enqueue_in_transaction to its alias"
+        )
+    return found.get("default") or next(iter(found.values()), None)
+
+
+def check_autocommit() -> None:
+    """Raise `UsageError` if this thread has turned autocommit off, also around ``atomic``. Django reports no commit then."""
+    for connection in open_transactions(with_manual=True):
+        if is_manual(connection) or not connection.commit_on_exit:
+            raise UsageError(
+                f"enqueue_on_commit needs autocommit, which is off for the database {connection.alias!r}, so Django would"
+                " not report the commit: use enqueue_in_transaction, or leave autocommit on and use atomic"
+            )
+
+
+class _EarlierSavepoints(set[str | None]):
+    """The savepoints whose rollback drops a callback of ``on_commit``.
+
+    Django notes only those of ``atomic``. It numbers all, so this also has those from ``transaction.savepoint()``.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection.savepoint_ids)
+        self._last: int = connection.savepoint_state
+
+    def __contains__(self, savepoint: object) -> bool:
+        number = str(savepoint).rpartition("_x")[2]
+        return super().__contains__(savepoint) or (number.isdecimal() and int(number) <= self._last)
+
+
+def on_commit(connection: Any, action: Callable[[], object]) -> None:
+    """Call ``action`` after the commit of the current ``atomic``, unless any savepoint before now is rolled back."""
+    connection.on_commit(action)
+    connection.run_on_commit[-1] = (_EarlierSavepoints(connection), *connection.run_on_commit[-1][1:])
+
+
+def after_commits(action: Callable[[], object]) -> None:
+    """Call ``action`` when the current ``atomic`` blocks of all databases have been committed, or now if there are none."""
+    if not (connections := open_transactions()):
+        action()
+    left = {connection.alias for connection in connections}
+
+    def callback_for(alias: str) -> Callable[[], None]:
+        def committed() -> None:
+            left.discard(alias)
+            if not left:
+                action()
+
+        return committed
+
+    for connection in connections:
+        on_commit(connection, callback_for(connection.alias))
+
+
+def warn_once(subject: str, place: str) -> None:
+    """Warn, once for each ``subject``, if this thread is in a transaction. ``place`` is where its options go."""
+    if subject not in _warned and open_transactions():
+        _warned.add(subject)
+        logger.warning(
+            "%s was enqueued inside a transaction. It may start before the commit, and runs even after a rollback. Set"
+            " enqueue_on_commit or enqueue_in_transaction to True in %s, or enqueue_on_commit to False to keep this",
+            *(subject, place),
+        )
+
+
+def warn_of_absence(name: str, option: str) -> None:
+    """Warn, once for each job, that its ``option`` does nothing in this process."""
+    if (subject := f"the job {name!r} has {option}") not in _warned:
+        _warned.add(subject)
+        logger.warning(
+            "%s, which follows only the transactions of Django. That is not set up, so the job is stored now and runs even"
+            " after a rollback. For a transaction of SQLAlchemy, psycopg or asyncpg, give submit its connection=",
+            subject,
+        )
+
+
+# -- the outbox
+
+
+def is_starting() -> bool:
+    """Return whether Django is still loading its applications."""
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return apps is not None and apps.loading and not apps.ready
+
+
+def _model() -> Any:
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return apps.get_model(LABEL, "Entry") if apps is not None and apps.ready and LABEL in apps.app_configs else None
+
+
+def aliases() -> list[str]:
+    """Return the databases in which ``migrate`` may create the table, without the replicas that the settings declare."""
+    if (model := _model()) is None:
+        return []
+    database = sys.modules["django.db"]
+    return [
+        alias
+        for alias, settings in database.connections.settings.items()
+        if not (settings["TEST"]["MIRROR"] or settings["ENGINE"].endswith(".dummy"))
+        and database.router.allow_migrate_model(alias, model)
+    ]
+
+
+def problem_with(option: bool | str) -> str:
+    """Return why the database with an alias, or with True every one, has no outbox; empty if it has one."""
+    if _model() is None:
+        return f"to enqueue in Django's transaction, add {APP!r} to INSTALLED_APPS and run migrate"
+    if option is True or option in aliases():
+        return ""
+    if option not in handler():
+        return f"enqueue_in_transaction is {option!r:.80}: it must be True, or an alias of DATABASES"
+    return (
+        f"the database {option!r} has no outbox: let the routers' allow_migrate accept the application {LABEL!r} there,"
+        f" and run migrate --database {option}"
+    )
+
+
+def check_installed(connection: Any) -> None:
+    """Raise unless workers would find a row that this thread inserts through a connection."""
+    if problem := problem_with(connection.alias):
+        raise ConfigError(problem)
+    own = handler()[connection.alias]
+    if connection is not own and connection.connection is not own.connection:
+        raise UsageError(f"connection= is a copy, or belongs to another thread: use connections[{connection.alias!r}]")
+
+
+def insert(alias: str, group: str, rows: Iterable[Row]) -> None:
+    """Insert rows in this thread's transaction."""
+    model = _model()
+    model.objects.using(alias).bulk_create([model(group=group, **row._asdict()) for row in rows])
+
+
+def find(job_id: str) -> JobRecord | None:
+    """Return a job that is in one of the outboxes, as this thread sees them."""
+    for alias in aliases() if job_id.isalnum() else ():  # a database may refuse other characters
+        if _has_table(alias):
+            for record in _model().objects.using(alias).filter(job_id=job_id).values_list("record", flat=True)[:1]:
+                return job_in(bytes(record))
+    return None
+
+
+def _has_table(alias: str) -> bool:
+    return _model()._meta.db_table in handler()[alias].introspection.table_names()  # noqa: SLF001 - public in Django
+
+
+def _fetch(rows: Any) -> list[Row]:
+    return [Row(row_id, job_id, bytes(record), mark) for row_id, job_id, record, mark in rows.values_list(*Row._fields)]
+
+
+class DjangoOutbox:
+    """Implements `clusterkit.jobs.transactions.draining.Outbox` for the rows of the ``group`` in one database.
+
+    Its queries have a thread and a connection of their own. Tests and producers give ``run``, which lets their own thread
+    make them, and no ``group``, which selects all rows. A producer gives the ids of its rows as ``only``.
+    """
+
+    def __init__(
+        self,
+        alias: str,
+        group: Callable[[], str] | None,
+        run: Callable[[Callable[[], Any]], Awaitable[Any]] | None = None,
+        only: Iterable[str] | None = None,
+    ) -> None:
+        self.name = PREFIX + alias
+        self.is_missing = True
+        self._alias = alias
+        self._group = group
+        self._only = None if only is None else sorted(only)
+        self._run: Callable[[Callable[[], T]], Awaitable[T]] = run or self._in_own_thread
+        self._thread: Threads | None = None
+
+    async def _in_own_thread(self, work: Callable[[], T]) -> T:
+        def tidily() -> T:
+            try:
+                with untraced():
+                    if is_manual(connection := handler()[self._alias]):  # the settings say "AUTOCOMMIT": False
+                        connection.set_autocommit(True)
+                    return work()
+            except Exception:
+                self.is_missing = True  # so the next read looks
+                self._disconnect()
+                raise
+            finally:
+                if handler()[self._alias].vendor == "sqlite":  # an open file would leave no safe moment for a fork
+                    self._disconnect()
+
+        thread = self._thread = self._thread or Threads(1, "clusterkit/outbox", idle=_IDLE)
+        try:
+            async with asyncio.timeout(_TIMEOUT):
+                return await thread.run(tidily)
+        except TimeoutError:
+            self.close()
+            raise TimeoutError(f"the database has not answered within {_TIMEOUT:g} s") from None
+
+    def _disconnect(self) -> None:
+        with suppress(Exception):
+            handler()[self._alias].close()
+
+    def _rows(self) -> Any:
+        rows = _model().objects.using(self._alias)
+        return rows.all() if self._group is None else rows.filter(group__in=["", self._group()])
+
+    def _by_id(self, ids: list[str]) -> list[Any]:
+        """Select rows to change. MySQL may scan the table for a list of ids, and would wait for uncommitted rows."""
+        rows = _model().objects.using(self._alias)
+        is_mysql = handler()[self._alias].vendor == "mysql"
+        return [rows.filter(id=one) for one in ids] if is_mysql else [rows.filter(id__in=ids)]
+
+    async def read(self, after: str, limit: int) -> list[Row]:
+        """Return the first rows that follow an id."""
+
+        def read() -> list[Row]:
+            self.is_missing = self.is_missing and not _has_table(self._alias)
+            rows = (self._rows().filter(id__gt=after) if after else self._rows()).order_by("id")
+            return [] if self.is_missing else _fetch(rows[:limit])
+
+        return await self._run(read if self._only is None else partial(self._read_among, self._only, after, limit))
+
+    def _read_among(self, ids: list[str], after: str, limit: int) -> list[Row]:
+        found: list[Row] = []
+        for start in range(bisect_right(ids, after), len(ids), limit):
+            found += _fetch(self._rows().filter(id__in=ids[start : start + limit]))
+            if len(found) >= limit:
+                break
+        return sorted(found)[:limit]
+
+    async def count(self) -> int:
+        """Return the number of rows."""
+        return int(await self._run(lambda: self._rows().count()))
+
+    async def mark(self, ids: list[str], mark: str) -> dict[str, str]:
+        """Give those of some rows a mark that have none. Return the marks of all of them that exist."""
+
+        def decide() -> dict[str, str]:
+            if sum(rows.filter(mark="").update(mark=mark) for rows in self._by_id(ids)) == len(ids):
+                return dict.fromkeys(ids, mark)
+            return dict(_model().objects.using(self._alias).filter(id__in=ids).values_list("id", "mark"))
+
+        return await self._run(decide)
+
+    async def delete(self, ids: list[str]) -> None:
+        """Delete rows. ``delete()`` would tell the project's receivers of ``post_delete``, which may enqueue more."""
+        await self._run(lambda: [rows._raw_delete(self._alias) for rows in self._by_id(ids)])  # noqa: SLF001
+
+    def close(self) -> None:
+        """Close the connection, and end the thread."""
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            thread.start(self._disconnect)
+            thread.close()

@@ -1,0 +1,227 @@
+"""Moves the committed rows of an outbox into the store of jobs. Any number of members may do this, and any may die.
+
+Storing a job and then deleting its row is not enough. If the drainer dies or is paused in between, the job may run and
+expire, and would then be stored again. So a row takes four steps:
+
+1. Its job is stored as a placeholder with a random mark. That neither runs nor expires.
+2. The row gets that mark, unless it has one. This succeeds once, and is the decision.
+3. The placeholder with the row's mark is replaced by the job. Any other placeholder of that row is deleted.
+4. The row is deleted.
+
+A row with a mark never gets a placeholder that counts again. So if it has none, step 3 was done, whatever became of the job.
+
+Unique jobs wait before step 3 until the pass has read all rows, so that a job cannot start while its duplicates still arrive.
+Meanwhile the placeholders of those duplicates are replaced by cancelled jobs.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, Protocol, TypeVar
+
+from clusterkit.errors import Conflict, MessageTooLarge, ValueUnreadable
+from clusterkit.jobs.model.outbox import DUPLICATE, Placeholder, Row, hold, placeholder_in
+from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_in, job_key
+from clusterkit.jobs.model.uniqueness import as_duplicate, duplicates
+from clusterkit.jobs.storage.adding import admit
+from clusterkit.jobs.storage.table import JobTable, Stored
+from clusterkit.runtime import entropy, gather_all, wall_time
+
+T = TypeVar("T")
+
+PAGE = 200  # rows
+_MAX_PAGES = 25  # for which unique jobs wait, since rows may arrive as fast as they are moved
+UNREADABLE = "it is not in a known format; if a later release wrote it, upgrade the workers"
+
+
+class Outbox(Protocol):
+    """A table of rows. Its methods see only committed rows, and wait for no transaction that is inserting others."""
+
+    name: str
+    is_missing: bool
+    """Whether the table did not exist at the last `read`."""
+
+    async def read(self, after: str, limit: int) -> list[Row]:
+        """Return the first rows that follow an id."""
+
+    async def count(self) -> int:
+        """Return the number of rows."""
+
+    async def mark(self, ids: list[str], mark: str) -> dict[str, str]:
+        """Give those of some rows a mark that have none. Return the marks of all of them that exist."""
+
+    async def delete(self, ids: list[str]) -> None:
+        """Delete rows."""
+
+    def close(self) -> None:
+        """Release the connection, if it has its own."""
+
+
+class _Decided(NamedTuple):
+    """A row after step 2. ``mark`` is empty if the row is gone."""
+
+    job_id: str
+    record: JobRecord
+    mark: str
+
+
+class Drain:
+    """One pass over an outbox. It begins at the first row, because transactions do not commit in the order of their ids."""
+
+    def __init__(self, table: JobTable, outbox: Outbox) -> None:
+        self.moved = 0
+        self.refused: dict[str, str] = {}
+        """Why some rows stay, by their ids."""
+        self._table = table
+        self._outbox = outbox
+        self._decided: dict[str, _Decided] = {}  # the rows that have yet to be deleted, by their ids
+        self._stored: dict[str, Stored] = {}  # their placeholders as they were last seen
+        self._settled: set[str] = set()  # those of them for which step 3 is done
+
+    async def run(self) -> int:
+        """Move all rows that can be moved, and return their number. Raises the errors of the store and of the outbox."""
+        after, pages = "", 0
+        while rows := await self._outbox.read(after, PAGE):
+            pages += 1
+            await self._move(rows, keeps_unique=len(rows) == PAGE and pages % _MAX_PAGES != 0)
+            if len(rows) < PAGE:
+                break
+            after = rows[-1].id
+        await self._finish(keeps_unique=False)
+        return self.moved
+
+    async def _move(self, rows: list[Row], *, keeps_unique: bool) -> None:
+        firsts: dict[str, Row] = {}  # the first row gets a job id, and the others follow when it has
+        jobs = {}
+        for row in rows:
+            if (record := job_in(row.record)) is None:
+                self.refused[row.id] = UNREADABLE
+            else:
+                jobs[row] = record
+                firsts.setdefault(row.job_id, row)
+        await self._decide({row: jobs.pop(row) for row in firsts.values()})
+        done = await self._finish(keeps_unique=keeps_unique)
+        await self._decide({row: record for row, record in jobs.items() if firsts[row.job_id].id in done})
+        if jobs:
+            await self._finish(keeps_unique=keeps_unique)
+
+    async def _decide(self, jobs: dict[Row, JobRecord]) -> None:
+        """Take steps 1 and 2."""
+        marks = {row.id: row.mark for row in jobs if row.mark}
+        new, fresh, wanted = {row.id: row for row in jobs if not row.mark}, entropy(8).hex(), dict[str, list[str]]()
+        held = await self._each(new, lambda row_id: self._hold(new[row_id], jobs[new[row_id]], fresh))
+        for row_id, mark in zip(new, held, strict=True):
+            if mark:
+                wanted.setdefault(mark, []).append(row_id)
+        for mark, ids in wanted.items():
+            marks |= dict.fromkeys(ids, "") | await self._outbox.mark(ids, mark)
+        self._decided |= {row.id: _Decided(row.job_id, jobs[row], marks[row.id]) for row in jobs if row.id in marks}
+
+    async def _finish(self, *, keeps_unique: bool) -> set[str]:
+        """Take steps 3 and 4, and return the rows that are deleted. With ``keeps_unique``, one row of each key stays."""
+        unique = [(row_id, row.record) for row_id, row in self._decided.items() if row.record.is_unique]
+        groups = {group[0]: group for group in duplicates(unique, wall_time())}
+        firsts = await self._each(groups, lambda first: self._collapse(groups[first]))
+        kept = set(firsts) if keeps_unique else set()
+        ready, done = [row_id for row_id in self._decided if row_id not in kept], set()
+        for start in range(0, len(ready), PAGE):
+            await self._each(page := ready[start : start + PAGE], self._settle)
+            if page := [row_id for row_id in page if row_id not in self.refused]:
+                await self._outbox.delete(page)
+                self.moved += len(page)
+                done.update(page)
+        for row_id in ready:
+            del self._decided[row_id]
+            self._settled.discard(row_id)
+        return done
+
+    async def _each(self, row_ids: Iterable[str], step: Callable[[str], Awaitable[T]]) -> list[T | None]:
+        """Take a step for some rows concurrently, so that their writes share commits. A row that is at fault stays."""
+
+        async def guarded(row_id: str) -> T | None:
+            try:
+                return await step(row_id)
+            except (ValueError, ValueUnreadable, MessageTooLarge) as error:
+                self.refused[row_id] = str(error)
+                return None
+
+        return await gather_all(map(guarded, row_ids))
+
+    async def _hold(self, row: Row, record: JobRecord, mark: str) -> str:
+        """Store a placeholder, or find one of another drainer. Return the mark for the row; empty if it has to wait."""
+        held = hold(record, Placeholder(row.id, mark, self._outbox.name))
+        while True:
+            with suppress(Conflict):
+                self._stored[row.id] = Stored(held, await self._table.write(row.job_id, held, ""))
+                return mark
+            if (stored := await self._table.read(row.job_id)) is None:
+                continue
+            if (found := placeholder_in(stored.record)) is None:
+                if stored.record.state == TENTATIVE:  # a producer is enqueueing a job with this id
+                    return ""
+                if stored.record.name == record.name:
+                    return DUPLICATE
+                self.refused[row.id] = f"the id {row.job_id!r} belongs to a job named {stored.record.name!r}"
+                return ""
+            if found.row == row.id:
+                self._stored[row.id] = stored
+                return found.mark
+            if not await self._is_abandoned(found):
+                return ""
+            with suppress(Conflict):
+                await self._table.store.delete(job_key(row.job_id), version=stored.version)
+
+    async def _is_abandoned(self, other: Placeholder) -> bool:
+        """Return whether the placeholder of another row with the same job id can never become a job."""
+        if other.outbox != self._outbox.name:
+            return False
+        return (await self._outbox.mark([other.row], other.mark)).get(other.row) != other.mark
+
+    async def _placeholder(self, row_id: str) -> Stored | None:
+        """Return the placeholder that has the mark of a row, or delete one that has another. It may be out of date."""
+        row, seen = self._decided[row_id], self._stored.pop(row_id, None)
+        while stored := seen or await self._table.read(row.job_id):
+            if (found := placeholder_in(stored.record)) is None or found.row != row_id:
+                break
+            if found.mark == row.mark:
+                return stored
+            with suppress(Conflict):
+                await self._table.store.delete(job_key(row.job_id), version=stored.version)
+                break
+            seen = None
+        self._settled.add(row_id)
+        return None
+
+    async def _collapse(self, group: list[str]) -> str | None:
+        """Cancel the jobs of some `duplicates`, except the first that still has its placeholder. Return that row."""
+        while len(group) > 1 and not await self._renew(group[0]):
+            found = zip(group[1:], await self._each(group[1:], self._placeholder), strict=True)
+            self._stored |= (left := {row_id: stored for row_id, stored in found if stored})
+            group = [*left]
+        if not group:
+            return None
+        await self._each(group[1:], partial(self._settle, duplicate_of=self._decided[group[0]].job_id))
+        return group[0]
+
+    async def _renew(self, row_id: str) -> bool:
+        """Write the placeholder of a row again, and return whether it has one.
+
+        Another drainer may be about to cancel it for a job that it saw waiting before the other rows were committed. That
+        job may have started too early for them. The new version makes that drainer look again.
+        """
+        while stored := await self._placeholder(row_id):
+            with suppress(Conflict):
+                version = await self._table.write(self._decided[row_id].job_id, *stored)
+                self._stored[row_id] = Stored(stored.record, version)
+                return True
+        return False
+
+    async def _settle(self, row_id: str, duplicate_of: str = "") -> None:
+        """Take step 3 for a row, unless that is done."""
+        job_id, record, _ = self._decided[row_id]
+        while row_id not in self._settled and (stored := await self._placeholder(row_id)):
+            with suppress(Conflict):
+                if duplicate_of:
+                    await self._table.write(job_id, as_duplicate(record, duplicate_of, wall_time()), stored.version)
+                if duplicate_of or await admit(self._table, job_id, stored, record):
+                    self._settled.add(row_id)

@@ -1,0 +1,481 @@
+"""One attempt of a job on a worker: claim the record, run the function, record the outcome.
+
+::
+
+    offered --claim--> claimed --start the function--> running --it ends, or is interrupted--> ran
+       '--> declined      '--> not started
+
+Rules:
+
+- The function starts only after the claim is stored, and the outcome is written only over this attempt's own record.
+- A write whose outcome is unknown is repeated until it is known, so a living worker never abandons a claim.
+- An attempt keeps its slots until the function has really ended. A thread cannot be cancelled, so after a timeout its
+  failure is recorded while it still occupies them.
+"""
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from clusterkit.errors import ClusterError, Conflict, NoQuorum, StoreError
+from clusterkit.jobs.declaring.definition import JobType
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.backlog import Offer
+from clusterkit.jobs.model.constants import DURATIONS
+from clusterkit.jobs.model.info import JobProgress
+from clusterkit.jobs.model.records import AHEAD, DONE, FAILED, WAITING, JobRecord, changed
+from clusterkit.jobs.storage.expiry import Expiry
+from clusterkit.jobs.storage.table import JobTable, Stored, stored_in
+from clusterkit.jobs.working.execution import LINGERING, Ending, Execution, Runner
+from clusterkit.jobs.working.keys import warn_of_missing_unique_key, with_current_key
+from clusterkit.jobs.working.lease import RETRY, ClusterLimit, WorkerLease, limits_of
+from clusterkit.jobs.working.slots import Seat, Slots
+from clusterkit.jobs.working.step_store import StepStore
+from clusterkit.runtime import wall_time
+
+logger = logging.getLogger("clusterkit.jobs")
+
+# The reasons for which an attempt is interrupted:
+TIMED_OUT: Final = "timed out"
+SUPERSEDED: Final = "superseded"
+STOPPED: Final = "stopped"
+LAPSED: Final = "lapsed"
+
+_MAX_TASKS = 500  # of one job that are counted separately
+_PROGRESS_INTERVAL = 0.1  # seconds
+_PROGRESS_RATE = 200_000  # bytes a second: each report rewrites the arguments
+_SLOT_DELAYS = (0.02, 0.1, 0.3, 0.5, 0.0)  # seconds after each try to take a slot that its holder is about to release
+
+
+class Phase(Enum):
+    """How far an attempt has come. After ``NOT_STARTED`` and ``RAN`` it writes an outcome."""
+
+    OFFERED = auto()
+    """It takes its slots, and has not written its token into the record."""
+    DECLINED = auto()
+    """It has not got a slot or the claim. The job is offered again, if it still waits."""
+    CLAIMED = auto()
+    """The job is this attempt's, and may have to wait for its turn in the pool."""
+    NOT_STARTED = auto()
+    """It was interrupted between the claim and the start of the function."""
+    RUNNING = auto()
+    RAN = auto()
+    """The outcome is known. The function has ended, unless it ignores its interruption."""
+
+
+class JobStats:
+    """The attempts of one job name on this member."""
+
+    def __init__(self) -> None:
+        self.outcomes: Counter[str] = Counter(dict.fromkeys(("done", "retried", "failed", "interrupted"), 0))
+        self.buckets = [0] * (len(DURATIONS) + 1)
+        self.seconds = 0.0
+        self.tasks: dict[str, JobStats] = {}
+        """The same for each Django task that this job has run."""
+
+    def add(self, outcome: str, seconds: float, task: str = "") -> None:
+        """Count an attempt."""
+        if task:
+            if task not in self.tasks:
+                self.tasks.setdefault(task := task if len(self.tasks) < _MAX_TASKS else "other", JobStats())
+            self.tasks[task].add(outcome, seconds)
+        self.outcomes[outcome] += 1
+        self.buckets[bisect_left(DURATIONS, seconds)] += 1
+        self.seconds += seconds
+
+
+class Workplace(NamedTuple):
+    """The resources that the attempts of one member share."""
+
+    table: JobTable
+    lease: WorkerLease
+    runner: Runner
+    stats: dict[str, JobStats]
+
+
+class Attempt:
+    """Runs an offered job. ``token`` identifies the attempt in the job's record.
+
+    ``previous`` has the job that was offered just before, of the same key or in a serial pool. This one starts after it,
+    or not at all.
+    """
+
+    def __init__(
+        self, place: Workplace, slots: Slots, kind: JobType, offer: Offer, token: str, previous: "Attempt | None"
+    ) -> None:
+        self.id = offer.id
+        self.name = kind.name
+        self.phase = Phase.OFFERED
+        self._place = place
+        self._kind = kind
+        self._offer = offer
+        self._loop = asyncio.get_running_loop()
+
+        self._seat = Seat(slots)
+        self._limits: list[ClusterLimit] = []  # those of which it may hold a slot
+        is_ahead = slots.attempts > slots.concurrency and not self._needs_slot_first
+        self.token = token + AHEAD if is_ahead else token
+        self._is_plain = not (is_ahead or kind.options.has_limits)  # a job that is claimed ahead shares commits anyway
+
+        self._record, self._version = offer.record, offer.version
+        self._unfit_until = inf
+        self._writing = asyncio.Lock()  # while the function runs
+
+        self.steps: StepStore | None = None
+        self._execution: Execution | None = None  # from the start of the function until it has really ended
+        self._timer: asyncio.TimerHandle | None = None
+
+        # What the worker and the function ask of it, in any phase. `_news` wakes it.
+        self.is_stopping = False
+        """Whether the job should go back to the queue before its next step."""
+        self._needs_check = False
+        self._interruption = ""
+        self._progress: JobProgress | None = None
+        self._news = asyncio.Event()
+
+        self._starts: asyncio.Future[bool] | None = (
+            self._loop.create_future() if offer.record.key or slots.is_serial else None
+        )
+        self._previous_starts: asyncio.Future[bool] | None = previous._starts if previous else None  # noqa: SLF001 - this class
+
+    @property
+    def record(self) -> JobRecord:
+        """The job, as this attempt has last written it."""
+        return self._record
+
+    @property
+    def is_executing(self) -> bool:
+        """Whether the function is running."""
+        return self._execution is not None and not self._execution.body.done()
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether it holds a slot of a cluster-wide limit while its function runs."""
+        return bool(self._kind.options.limit or self._kind.options.key_limit)
+
+    @property
+    def _needs_slot_first(self) -> bool:
+        """Whether it must not be claimed ahead: it has limits or a unique key, or has been lost with a worker before."""
+        return self._kind.options.has_limits or self._offer.record.losses > 0 or self._offer.record.is_unique
+
+    @property
+    def changes_order(self) -> bool:
+        """Whether, having left its pool, it has put its job back or freed a limit, so that another job may be first."""
+        return self._version != self._offer.version and (self._kind.options.has_limits or self.phase is not Phase.RAN)
+
+    def interrupt(self, reason: str) -> None:
+        """End the attempt early, unless its function has returned."""
+        if self._interruption or (self._execution is not None and self._execution.body.done()):
+            return
+        self._interruption = reason
+        self._news.set()
+        if self._execution is not None:
+            if reason == TIMED_OUT:
+                self._execution.time_out()
+            self._execution.cancel()
+
+    def check(self) -> None:
+        """Read the record soon, and end the attempt if the job was cancelled or given to another worker."""
+        self._needs_check = True
+        self._news.set()
+
+    async def run(self, on_recorded: Callable[[], None]) -> None:
+        """Run the attempt until its slots are free. ``on_recorded`` is called when nothing is left to write about the job."""
+        ending = None
+        try:
+            await self._begin()
+            if self.phase is Phase.CLAIMED:
+                ending = await self._execute()
+        except (NoQuorum, StoreError):  # before the claim: the job is offered again
+            pass
+        is_lingering = self.is_executing
+        if not is_lingering:
+            while self._limits:  # first, so that they are free when the next job is offered
+                await self._release_slot()
+            self.leave_pool()  # so that the next claim can share a commit with this outcome
+        if ending is not None:
+            await self._record_outcome(ending)
+        on_recorded()
+        if is_lingering and self._execution is not None:
+            await self._execution.wait_until_ended(self._interruption)
+            while self._limits:
+                await self._release_slot()
+        if self._execution is not None:
+            self._execution.close()
+            self._execution = None
+
+    async def _begin(self) -> None:
+        """Claim the job and wait for its turn. Then tell the next attempt whether this one starts."""
+        lapses, starts = self._place.lease.lapses, False
+        try:
+            if not await self._prepare():
+                return
+            is_claimed = await self._claim()
+            if is_claimed:
+                self.phase = Phase.CLAIMED
+                await self._wait_for_turn(lapses)
+                starts = not self._interruption
+        finally:
+            if self.phase is Phase.OFFERED:
+                self.phase = Phase.DECLINED
+            if self._starts is not None and not self._starts.done():  # the next one may have been cancelled
+                self._starts.set_result(starts)
+
+    async def _prepare(self) -> bool:
+        """Get what the claim needs: the whole record, and the slots that must come first. Return whether it has them."""
+        if self._needs_slot_first and not await self._seat.take_slot():
+            return False
+        if not self._offer.is_whole and not await self._read():
+            return False
+        options = self._kind.options
+        if options.unique:
+            warn_of_missing_unique_key(self._kind, self._record)
+        if (self._record.expires or options.expires) and await self._drop_if_overdue():
+            return False
+        return not options.has_limits or await self._take_slots()
+
+    async def _drop_if_overdue(self) -> bool:
+        """Return whether the job is too late. One whose producer did not know ``@job(expires=)`` gets its deadline here."""
+        record = self._record
+        if not (record.expires or record.token):
+            record = self._record = transitions.expiring(record, record.ready_at + self._kind.options.expires)
+        if is_overdue := transitions.is_overdue(record, wall_time()):
+            await Expiry(self._place.table).drop({self.id: Stored(record, self._version)})
+        return is_overdue
+
+    async def _wait_for_turn(self, lapses: int) -> None:
+        """Wait for the previous attempt and for a slot of the pool, and interrupt this one if it must not start."""
+        is_overtaking = self._previous_starts is not None and not await self._previous_starts
+        has_turn = not is_overtaking and await self._seat.take_slot()
+        may_have_lost_slots = bool(self._limits) and not self._place.lease.is_unbroken(lapses)
+        if not has_turn or may_have_lost_slots or (self._record.expires and self._record.expires <= wall_time()):
+            self.interrupt(STOPPED)
+        elif self.token.endswith(AHEAD):
+            self._record = changed(self._record, started=wall_time())
+            if self._needs_check:  # a job that was cancelled while it waited must not start
+                with suppress(ClusterError):
+                    await self._check_record()
+
+    # -- slots
+
+    def leave_pool(self) -> None:
+        """Give the place in the pool back, if it still has one."""
+        self._seat.leave()
+
+    async def _take_slots(self) -> bool:
+        """Take a slot of each limit.
+
+        A job whose key was unknown only gets that, and is offered again: the dispatcher starts those of one key in order.
+        """
+        offered_key, self._record = self._record.key, await with_current_key(self._kind, self.id, self._record)
+        if (key := self._record.key) != offered_key:
+            is_written = await self._write(self._record)
+            if not (is_written and offered_key):
+                return False
+        for limit in limits_of(self._place.table.store, self._kind.options, key):
+            self._limits.append(limit)
+            for delay in _SLOT_DELAYS if key == offered_key else (0.0,):
+                if self._interruption or await limit.acquire(self.token):
+                    break
+                await asyncio.sleep(delay)
+            else:
+                return False
+        return not self._interruption
+
+    async def _release_slot(self) -> None:
+        """Give back the slot that was taken last."""
+        has_started = self.phase in (Phase.RUNNING, Phase.RAN)
+        while True:
+            with suppress(NoQuorum, StoreError):
+                await self._limits[-1].release(self.token.__eq__, has_started=has_started)
+                break
+            await asyncio.sleep(RETRY)
+        self._limits.pop()
+
+    # -- writes
+
+    async def _read(self) -> bool:
+        stored = await self._place.table.read(self.id)
+        if stored is None or stored.version != self._version:
+            return False
+        self._record = stored.record
+        return True
+
+    def _claim(self) -> Awaitable[bool]:
+        record, kind = self._record, self._kind
+        if record.avoid and kind.fingerprint in record.avoid.split():  # a dispatcher offers this when its time is over
+            self._unfit_until = record.unfit_since + kind.options.unfit_timeout
+            record = transitions.reconsider(record, kind.fingerprint)
+        return self._write(transitions.claim(record, self.token, kind.options.policy, wall_time()))
+
+    async def amend(self, change: Callable[[JobRecord], JobRecord]) -> bool:
+        """Change the record of the running job; False if it is no longer this attempt's. Its outcome keeps the change."""
+        async with self._writing:
+            if not transitions.is_held_by(self._record, self.token):
+                return False
+            self._record = change(self._record)
+            return await self._write(self._record)
+
+    async def note_progress(self) -> None:
+        """Note that a new step or wait was stored."""
+        change = partial(transitions.progress, resets_retries=self._kind.options.reset_retries)
+        if (self._record.losses or self._record.attempts > 1) and change(self._record) != self._record:
+            await self.amend(change)
+
+    async def _write(self, record: JobRecord) -> bool:
+        """Write the job's next record, and return False if the job is no longer this attempt's."""
+        is_logged = False
+        while True:
+            try:
+                self._version = await self._place.table.write(self.id, record, self._version, is_plain=self._is_plain)
+            except Conflict as conflict:
+                if (stored := stored_in(self.id, conflict.current)) is None:
+                    return False
+                self._version = stored.version
+                if stored.record != record:  # otherwise an earlier try has succeeded
+                    if transitions.is_held_by(stored.record, self.token):
+                        record = transitions.keep_values(record, stored.record)
+                        continue
+                    return False
+            except (NoQuorum, StoreError) as error:
+                if not is_logged and isinstance(error, StoreError):  # the lease reports a missing quorum
+                    logger.warning("job %s cannot be written, and its worker keeps trying: %s", self.id, error)
+                    is_logged = True
+                await asyncio.sleep(RETRY)
+                continue
+            self._record = record
+            return True
+
+    def _ended_by(self, ending: Ending, *, has_run: bool = True) -> JobRecord:
+        """Return the record that an ending leads to. Any thread may call this."""
+        record = ending(self._with_progress(self._record))
+        if (record.avoid or record.unfit_since) and has_run:
+            record = transitions.after_attempt(record, self._kind.fingerprint, self._unfit_until, wall_time())
+        if self._record.expires and (record.avoid or not has_run):  # its function was never called
+            record = record._replace(expires=self._record.expires)
+        return record
+
+    async def _record_outcome(self, ending: Ending) -> None:
+        record = self._ended_by(ending, has_run=self.phase is Phase.RAN)
+        size = len(record.args) + len(record.kwargs) + len(record.result)
+        if record.result and size > self._place.runner.max_payload:
+            record = record._replace(args=b"", kwargs=b"")  # a job that is done never needs them again
+        seconds = max(0.0, wall_time() - record.started)
+        is_written = False
+        if self._interruption != SUPERSEDED:
+            if self._record.expires and not (record.state == WAITING and record.expires):
+                with suppress(ClusterError):  # first, since a replacement of the retry may need the same notice
+                    await Expiry(self._place.table).withdraw(self.id, self._record)
+            is_written = await self._write(record)
+        if not is_written or self._interruption == STOPPED:
+            outcome = "interrupted"
+        elif record.state == WAITING and self._execution is not None and self._execution.is_suspended:
+            outcome = "suspended"
+        else:
+            outcome = {DONE: "done", FAILED: "failed"}.get(record.state, "retried")
+        self._place.stats[self.name].add(outcome, seconds, "" if self._execution is None else self._execution.task)
+        if self._execution is not None:
+            self._execution.report(record, outcome, seconds)
+
+    def _with_progress(self, record: JobRecord) -> JobRecord:
+        if (progress := self._progress) is None:
+            return record
+        return record._replace(progress=progress.done, total=progress.total or 0.0, message=progress.message)
+
+    # -- the function
+
+    async def _execute(self) -> Ending:
+        """Run the function until it ends or is interrupted, and return the transition for that."""
+        if self._interruption:
+            self.phase = Phase.NOT_STARTED
+            return self._interrupted_ending()
+        execution = self._start_function()
+        self.phase = Phase.RUNNING
+        try:
+            if self._limits and self._limits[-1].period:
+                await self._release_slot()
+            await self._attend(execution)
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+        ending = await self._ending_of(execution)
+        self.phase = Phase.RAN
+        return ending
+
+    def _start_function(self) -> Execution:
+        runner, timeout = self._place.runner, self._kind.options.timeout
+        execution = Execution(runner, self._kind, self.id, self._record, self._report, self._steps, self._ended_by)
+        self._execution = execution
+        execution.body.add_done_callback(lambda _: self._news.set())
+        if timeout is not None and execution.on_begin is not None:
+            execution.on_begin.append(partial(self._start_timer, timeout))
+        elif timeout is not None:
+            self._start_timer(timeout)
+        return execution
+
+    async def _ending_of(self, execution: Execution) -> Ending:
+        if self._interruption == TIMED_OUT:
+            ending = execution.timeout_ending()
+        elif self._interruption or execution.body.cancelled():
+            return self._interrupted_ending()
+        else:
+            ending = execution.ending()
+        if self.steps is not None and execution.has_failed:
+            await self.steps.ask("forget")
+        return ending
+
+    def _interrupted_ending(self) -> Ending:
+        if self._interruption == LAPSED:
+            return partial(transitions.lose, now=wall_time(), chance=self._place.runner.chance())
+        return transitions.release
+
+    def _start_timer(self, timeout: float) -> None:
+        self._timer = self._loop.call_later(timeout, self.interrupt, TIMED_OUT)
+
+    def _steps(self) -> StepStore:
+        self.steps = StepStore(self._place.table, self, self._place.runner.max_payload)
+        return self.steps
+
+    async def _attend(self, execution: Execution) -> None:
+        """Store the progress of the function, and check the record when asked to, until it ends or is interrupted."""
+        body = execution.body
+        while not (body.done() or self._interruption):
+            await self._news.wait()
+            self._news.clear()
+            if body.done() or self._interruption:
+                break
+            with suppress(ClusterError):  # the next report or check tries again
+                if self._with_progress(self._record) != self._record:
+                    await self._store_progress(body)
+                if self._needs_check:
+                    await self._check_record()
+        if not body.done() and not execution.is_in_thread:
+            await asyncio.wait([body], timeout=LINGERING)  # so that its cleanup does not overlap with the next attempt
+
+    async def _check_record(self) -> None:
+        self._needs_check = False
+        stored = await self._place.table.read(self.id)
+        if stored is None or not transitions.is_held_by(stored.record, self.token):
+            self.interrupt(SUPERSEDED)
+
+    async def _store_progress(self, body: asyncio.Future[Any]) -> None:
+        is_written = await self.amend(self._with_progress)
+        if not is_written:
+            self.interrupt(SUPERSEDED)
+            return
+        record = self._record
+        await asyncio.wait([body], timeout=_PROGRESS_INTERVAL + len(record.args + record.kwargs) / _PROGRESS_RATE)
+
+    def _report(self, progress: JobProgress) -> None:
+        """Take a report, possibly in a thread."""
+        self._progress = progress
+        if not self._news.is_set():
+            self._loop.call_soon_threadsafe(self._news.set)

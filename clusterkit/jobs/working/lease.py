@@ -1,0 +1,173 @@
+"""A worker's lease in the store, and the cluster-wide limits that depend on it.
+
+The lease is a key that expires after `Config.lock_lease` seconds unless the worker renews it. It proves that the worker is
+alive even to members that cannot reach it, and lists the jobs and schedules of its code.
+
+Rules for limits:
+
+- An attempt starts only after its token is in the list of its limit, which never has more tokens than the limit.
+- Others remove a token only after they have seen that its worker has no lease.
+- A worker that cannot renew its lease cancels its limited attempts before the lease can have expired.
+- A token of a rate limit is given back when its function has started, and then counts for one more period.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from clusterkit.errors import ClusterError, Conflict
+from clusterkit.jobs.declaring.definition import JobOptions
+from clusterkit.jobs.model.records import (
+    FORMAT,
+    LIMIT,
+    RATE,
+    WORKER,
+    Holders,
+    WorkerRecord,
+    dump_holders,
+    dump_worker,
+    load_holders,
+    worker_of,
+)
+from clusterkit.locks.lease import HOLD
+from clusterkit.locks.lease_timer import LeaseTimer
+from clusterkit.runtime import wait_for_event, wall_time
+from clusterkit.store.store import Store
+
+logger = logging.getLogger("clusterkit.jobs")
+
+RETRY = 0.25  # seconds before a failed write is repeated
+_RENEW = 0.25  # of the duration
+_KEY = "\t"  # between the name of a job and its key
+_HELD, _EMPTY = 1e9, 60.0  # seconds for which the record of a key is kept
+
+
+class WorkerLease:
+    """The lease of one worker. ``on_lapse`` is called when it can no longer be trusted."""
+
+    def __init__(self, store: Store, worker: str, duration: float, on_lapse: Callable[[], None]) -> None:
+        self.worker = worker
+        self.record = WorkerRecord({}, {})
+        """Call `publish` after changing it."""
+        self.interval = duration * _RENEW
+        self.valid = asyncio.Event()
+        self.lapses = 0
+        self._store = store
+        self._duration = duration
+        self._on_lapse = on_lapse
+        self._changed = asyncio.Event()
+        self._writing = asyncio.Lock()  # so that an older record does not replace a newer one
+        self._timer = LeaseTimer(HOLD, self._lapse)
+
+    def publish(self) -> None:
+        """Renew the lease now, with the current record."""
+        self._changed.set()
+
+    def is_unbroken(self, lapses: int) -> bool:
+        """Return whether the lease has been valid without a gap since `lapses` had this value."""
+        return self.lapses == lapses and self._timer.is_valid
+
+    async def keep(self) -> None:
+        """Renew the lease until cancelled."""
+        is_failing = False
+        try:
+            while True:
+                self._changed.clear()
+                self._timer.check()
+                try:
+                    await self.renew()
+                    is_failing = False
+                except ClusterError as error:
+                    if not is_failing:
+                        logger.warning("worker %s cannot renew its lease, and keeps trying: %s", self.worker, error)
+                    is_failing = True
+                await wait_for_event(self._changed, RETRY if is_failing else self.interval)
+        finally:
+            self._timer.stop()
+
+    async def renew(self) -> None:
+        """Write the lease with the current record. Raises the errors of the store."""
+        async with self._writing:
+            sent = self._timer.clock()
+            await self._store.put(WORKER + self.worker, dump_worker(self.record), ttl=self._duration)
+        self._timer.extend(sent, self._duration)
+        if self._timer.is_valid:
+            self.valid.set()
+
+    def _lapse(self) -> None:
+        self.valid.clear()
+        self.lapses += 1
+        self._on_lapse()
+
+    async def give_up(self) -> None:
+        """Delete the lease, after `keep` has ended."""
+        await self._store.delete(WORKER + self.worker)
+
+
+class _FullError(Exception):
+    """Ends an update of a limit without a write."""
+
+
+class ClusterLimit:
+    """One limit. With a ``period`` it limits the starts in that time. Its methods raise the errors of the store."""
+
+    def __init__(self, store: Store, key: str, limit: int, period: float = 0.0) -> None:
+        self.period = period
+        self._store = store
+        self._key = key
+        self._limit = limit
+        self._ttl = _HELD if _KEY in key else None
+
+    async def acquire(self, token: str) -> bool:
+        """Take a slot if one is free, or if its holder has no lease."""
+
+        def add(holders: Holders) -> Holders:
+            others = holders.without(token.__eq__, wall_time(), 0.0)
+            if others.count(wall_time()) >= self._limit:
+                raise _FullError(others.tokens)
+            return others._replace(tokens=[*others.tokens, token])
+
+        try:
+            await self._change(add)
+        except _FullError as full:
+            workers = {worker_of(holder): WORKER + worker_of(holder) for holder in full.args[0]}
+            leases = await self._store.get_many(workers.values())
+            if not (gone := {holder for holder in full.args[0] if workers[worker_of(holder)] not in leases}):
+                return False
+            await self.release(gone.__contains__)
+            return await self.acquire(token)
+        return True
+
+    async def release(self, is_gone: Callable[[str], bool], *, has_started: bool = True) -> None:
+        """Give slots back. It always writes, so that an `acquire` whose outcome is unknown cannot take effect later."""
+        period = self.period if has_started else 0.0
+        if await self._change(lambda holders: holders.without(is_gone, wall_time(), period)) == [FORMAT] and self._ttl:
+            with suppress(Conflict):  # there may be millions of keys, so their records expire once they are empty
+                if (item := await self._store.item(self._key)).value == [FORMAT]:
+                    await self._store.put(self._key, [FORMAT], version=item.version, ttl=_EMPTY)
+
+    async def _change(self, decide: Callable[[Holders], Holders]) -> Any:
+        key, update = self._key, self._store.update
+        while True:
+            with suppress(Conflict):  # other workers kept changing it, and giving up would leave a slot taken
+                return await update(key, lambda value: dump_holders(decide(load_holders(key, value))), ttl=self._ttl)
+
+
+def limits_of(store: Store, options: JobOptions, key: str) -> list[ClusterLimit]:
+    """Return the limits that an attempt has to take, in that order."""
+    name, (starts, period) = LIMIT + options.name, options.rate
+    limits = [ClusterLimit(store, name + _KEY + key, options.key_limit)] if key else []
+    if options.limit:
+        limits.append(ClusterLimit(store, name, options.limit))
+    return [*limits, ClusterLimit(store, RATE + options.name, starts, period)] if starts else limits
+
+
+async def free_limits(store: Store, options: Mapping[str, JobOptions], is_abandoned: Callable[[str], bool]) -> None:
+    """Give back the slots of the tokens that meet a condition, in all limits. ``options`` are by job name."""
+    for prefix in (LIMIT, RATE):
+        async for key, value in store.items(prefix):
+            if any(map(is_abandoned, load_holders(key, value).tokens)):
+                period = options[key.removeprefix(RATE)].rate[1] if prefix == RATE else 0.0
+                await ClusterLimit(store, key, 0, period).release(is_abandoned)

@@ -1,0 +1,314 @@
+"""The worker of a member: pools of slots that ask a dispatcher for jobs, and the attempts that run in them."""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import count
+from types import MappingProxyType
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import ClusterError
+from clusterkit.jobs.declaring.declarations import Order
+from clusterkit.jobs.declaring.definition import JobType
+from clusterkit.jobs.dispatch.dispatcher import Dispatchers
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.backlog import Demand, Offer, Terms, is_suspect
+from clusterkit.jobs.model.django_tasks import title_of
+from clusterkit.jobs.model.info import state_of
+from clusterkit.jobs.model.queues import takes
+from clusterkit.jobs.model.records import FEATURES, RUNNING, WAITING, JobRecord, worker_of
+from clusterkit.jobs.running.cluster_access import ClusterAccess
+from clusterkit.jobs.storage.index import DatabaseIndex
+from clusterkit.jobs.storage.table import JobTable
+from clusterkit.jobs.working.attempt import LAPSED, STOPPED, Attempt, JobStats, Workplace
+from clusterkit.jobs.working.execution import Runner
+from clusterkit.jobs.working.lease import WorkerLease, free_limits
+from clusterkit.jobs.working.slots import Slots
+from clusterkit.runtime import Tasks, now, rng, until, wait_for_event, wall_time
+from clusterkit.store.sql.database import Database, database_of
+
+logger = logging.getLogger("clusterkit.jobs")
+
+_REQUEUE = 0.85  # the share of the time for closing in which interrupted jobs are requeued
+_CLAIM_TURNS = 3  # of the event loop, in which new attempts send their claims before the pool asks again
+_CLOSING_TICK = 0.05  # seconds between checks whether the time for closing was cut short
+
+Selections = Mapping[str, frozenset[str]]
+"""The queues of the job names that a pool does not take from all."""
+
+
+class Pool:
+    """Slots that the jobs of one call of ``work`` share."""
+
+    def __init__(self, kinds: list[JobType], concurrency: int, order: Order, selections: Selections) -> None:
+        self.kinds = {kind.name: kind for kind in kinds}
+        self.selections = selections
+        self.slots = Slots(concurrency, is_serial=concurrency == 1 and order == "oldest")
+        self.batch: list[Attempt] = []
+        """In a serial pool, the attempts of the last reply."""
+        self._terms = {kind.name: _terms_of(kind)._replace(oldest_first=order == "oldest") for kind in kinds}
+        for name, selection in selections.items():
+            self._terms[name] = self._terms[name]._replace(selection=sorted(selection))
+        self.was_stuck = False
+        self.task: asyncio.Task[None] | None = None
+
+    def terms(self) -> dict[str, Terms]:
+        """Return what to ask a dispatcher for."""
+        if not self.slots.is_serial:
+            return self._terms
+        last = [attempt for attempt in self.batch if attempt.changes_order]
+        return {
+            name: terms._replace(follows=[attempt.id for attempt in last if attempt.name == name])
+            for name, terms in self._terms.items()
+        }
+
+
+def _terms_of(kind: JobType) -> Terms:
+    options = kind.options
+    return Terms(kind.fingerprint, options.limit, options.key_limit, options.rate[0], options.unfit_timeout, FEATURES)
+
+
+class Worker:
+    """Runs jobs on one member. ``worker`` is its id."""
+
+    def __init__(
+        self,
+        node: Host,
+        access: ClusterAccess,
+        worker: str,
+        table: JobTable,
+        dispatchers: Dispatchers,
+        max_payload: int,
+        parent: Tasks,
+    ) -> None:
+        me = node.kernel.id
+        self.lease = WorkerLease(table.store, worker, node.kernel.config.lock_lease, self._lapsed)
+        self.stats: dict[str, JobStats] = {}
+        self._node = node
+        self._dispatchers = dispatchers
+        self._upkeep = Tasks(f"jobs/{me.name}", parent)
+        self._tasks = Tasks(f"job/{me.name}", parent)
+        self.runner = Runner(node, access, self._tasks, rng(f"jobs:{me.name}").random, max_payload)
+        self._place = Workplace(table, self.lease, self.runner, self.stats)
+        self._pools: dict[str, Pool] = {}  # by job name
+        self._attempts: dict[str, Attempt] = {}  # by token
+        self._unrecorded: set[Attempt] = set()
+        self._all_recorded = asyncio.Event()
+        self._suspects = 0
+        self._numbers = count(1)
+        self._is_started = self._is_closing = self._has_worked = False
+        dispatchers.on_change = self._ask_again
+
+    def add(
+        self, kinds: list[JobType], concurrency: int, order: Order, selections: Selections = MappingProxyType({})
+    ) -> None:
+        """Run jobs of some types in a new pool, which replaces the pools that ``cron`` has made for them."""
+        pool = Pool(kinds, concurrency, order, selections)
+        for name, kind in pool.kinds.items():
+            if (former := self._pools.get(name)) is not None and former.task is not None:
+                former.task.cancel()
+            self._pools[name] = pool
+            self.stats.setdefault(name, JobStats())
+            self.lease.record.jobs[name] = kind.fingerprint
+        every = {name: its.selections[name] for name, its in self._pools.items() if name in its.selections}
+        self.lease.record = self.lease.record._replace(selections=every)
+        self.runner.add(kinds)
+        self.lease.publish()
+        self._ask(pool)
+
+    def start(self) -> None:
+        """Take the lease, after which the pools ask for jobs."""
+        self._is_started = True
+        self._upkeep.spawn(self.lease.keep(), "lease")
+        self._upkeep.spawn(self._check_attempts(), "checks")
+        if (database := database_of(self._node)) is not None:
+            self._upkeep.spawn(self._follow_failovers(database), "failovers")
+
+    # -- asking for jobs
+
+    def _ask(self, pool: Pool) -> None:
+        if pool.task is not None:
+            pool.task.cancel()
+        if self._is_closing:
+            pool.slots.turn_away()
+        else:
+            pool.task = self._upkeep.spawn(self._fill(pool), "pool")
+
+    def _ask_again(self) -> None:
+        for pool in dict.fromkeys(self._pools.values()):
+            self._ask(pool)
+
+    async def _fill(self, pool: Pool) -> None:
+        while True:
+            await self.lease.valid.wait()
+            if not (room := pool.slots.room()):
+                pool.slots.has_room.clear()
+                await pool.slots.has_room.wait()
+                continue
+            demand = Demand(self.lease.worker, pool.terms(), takes_suspect=not self._suspects)
+            self._begin_all(pool, await self._dispatchers.take(demand, room))
+            for _ in range(_CLAIM_TURNS):
+                await asyncio.sleep(0)
+
+    def _begin_all(self, pool: Pool, offers: list[Offer]) -> None:
+        """Begin an attempt for each offer. Those of a serial pool, and those of one key, follow each other."""
+        pool.batch = []
+        last_of_key: dict[tuple[str, str], Attempt] = {}
+        for offer in offers:
+            if pool.selections and not takes(pool.selections.get(offer.record.name), offer.record.needs):
+                continue  # a dispatcher of an earlier release knows no queues
+            if pool.slots.is_serial:
+                pool.batch.append(self._begin(pool, offer, pool.batch[-1] if pool.batch else None))
+                continue
+            key = offer.record.name, offer.record.key
+            attempt = self._begin(pool, offer, last_of_key.get(key))
+            if offer.record.key and pool.kinds[offer.record.name].options.key_limit:
+                last_of_key[key] = attempt
+
+    def _begin(self, pool: Pool, offer: Offer, previous: Attempt | None) -> Attempt:
+        token, suspect = f"{self.lease.worker}/{next(self._numbers)}", is_suspect(offer.record)
+        attempt = Attempt(self._place, pool.slots, pool.kinds[offer.record.name], offer, token, previous)
+        self._attempts[attempt.token] = attempt
+        self._has_worked = True
+        self._suspects += suspect
+        self._unrecorded.add(attempt)
+        self._tasks.spawn(self._run(attempt, suspect=suspect), "attempt")
+        return attempt
+
+    async def _run(self, attempt: Attempt, *, suspect: bool) -> None:
+        try:
+            await attempt.run(lambda: self._recorded(attempt))
+        finally:
+            attempt.interrupt(STOPPED)
+            if attempt.steps is not None:
+                attempt.steps.close()
+            self._recorded(attempt)
+            if not attempt.is_executing:
+                del self._attempts[attempt.token]
+            attempt.leave_pool()
+            self._suspects -= suspect
+            if suspect:
+                self._ask_again()
+
+    def _recorded(self, attempt: Attempt) -> None:
+        self._unrecorded.discard(attempt)
+        if not self._unrecorded:
+            self._all_recorded.set()
+
+    # -- attempts that have lost their job
+
+    def check(self, token: str) -> None:
+        """Let an attempt check whether it is still the current one."""
+        if (attempt := self._attempts.get(token)) is not None:
+            attempt.check()
+
+    async def _check_attempts(self) -> None:
+        """Check long attempts regularly, because the notice of a dispatcher may be lost."""
+        while True:
+            attempts = list(self._attempts)
+            await asyncio.sleep(self.lease.interval)
+            for token in attempts:
+                self.check(token)
+            for pool in dict.fromkeys(self._pools.values()):
+                with suppress(ClusterError):
+                    await self._warn_if_stuck(pool, attempts)
+
+    async def _warn_if_stuck(self, pool: Pool, tokens: list[str]) -> None:
+        """Warn once if these attempts fill a pool, all wait for results, and one of those needs a slot of the pool."""
+        attempts = filter(None, map(self._attempts.get, tokens))
+        awaited = [a.steps.awaited for a in attempts if a.name in pool.kinds and a.steps and a.steps.awaited]
+        for job_id in awaited if len(awaited) >= pool.slots.concurrency and not pool.was_stuck else ():
+            stored = await self._place.table.read(job_id)
+            if stored and stored.record.name in pool.kinds and state_of(stored.record, wall_time()) == WAITING:
+                pool.was_stuck = True
+                logger.warning(
+                    "all %d slots are waiting in handle.result(), and job %s (%s) needs one of them. Use run.call or"
+                    " run.map of current_job(), which release the slot",
+                    *(pool.slots.concurrency, job_id, stored.record.name),
+                )
+                return
+
+    async def _follow_failovers(self, database: Database) -> None:
+        """Give back the jobs and slots of attempts whose end a failover has lost. Others do so only for dead workers."""
+        known = None
+        while True:
+            with suppress(ClusterError):
+                if (epoch := await database.epoch()) is None:
+                    return
+                if epoch != known and self._has_worked:
+                    await self._give_back(DatabaseIndex(database))
+                known = epoch
+            await asyncio.sleep(self.lease.interval)
+
+    async def _give_back(self, index: DatabaseIndex) -> None:
+        def is_abandoned(token: str) -> bool:
+            return worker_of(token) == self.lease.worker and token not in self._attempts
+
+        def release(record: JobRecord) -> JobRecord | None:
+            return transitions.release(record) if record.state == RUNNING and is_abandoned(record.token) else None
+
+        table = self._place.table
+        options = {name: pool.kinds[name].options for name, pool in self._pools.items()}
+        await free_limits(table.store, options, is_abandoned)
+        after: str | None = ""
+        while after is not None:
+            if await index.is_usable():
+                await index.complete()
+                jobs, after = await table.read_many(await index.active()), None
+            else:
+                jobs, after = await table.page(after)
+            for job_id, (record, _) in jobs.items():
+                if release(record) and await table.change(job_id, release):
+                    logger.warning(
+                        "job %s (%s) will run again: a failover has lost its outcome", job_id, title_of(record)
+                    )
+
+    def _lapsed(self) -> None:
+        for attempt in self._attempts.values():
+            if attempt.is_limited:
+                attempt.interrupt(LAPSED)
+
+    # -- closing
+
+    async def drain(self, timeout: float, *, hands_back: bool = False) -> None:
+        """Take no more jobs, and wait up to ``timeout`` seconds until the outcomes of the running ones are recorded.
+
+        With ``hands_back``, a job with steps returns to the queue instead of beginning another one.
+        """
+        self._is_closing = True
+        for attempt in self._attempts.values():
+            attempt.is_stopping |= hands_back
+        self._ask_again()
+        self.lease.record.jobs.clear()
+        self.lease.record.schedules.clear()
+        if self._unrecorded and timeout > 0:
+            self.lease.publish()
+            self._all_recorded.clear()
+            await wait_for_event(self._all_recorded, timeout)
+
+    async def aclose(self) -> None:
+        """Requeue the jobs that still run after `drain`, and give up the lease."""
+        began = now()
+        await self.drain(0.0)
+        try:
+            for attempt in self._attempts.values():
+                attempt.interrupt(STOPPED)
+            while self._unrecorded and (left := self._deadline(began, _REQUEUE) - now()) > 0:
+                self._all_recorded.clear()
+                await wait_for_event(self._all_recorded, min(_CLOSING_TICK, left))
+            await self._upkeep.aclose()
+            if self._unrecorded:
+                logger.warning(
+                    "%d job(s) could not be requeued, and restart as if their worker had died", len(self._unrecorded)
+                )
+            if self._is_started and not any(a.is_limited and a.is_executing for a in self._attempts.values()):
+                with suppress(ClusterError, TimeoutError):  # the lease expires
+                    await until(min(now() + 1, self._deadline(began, 1.0)), self.lease.give_up())
+        finally:
+            await self._upkeep.aclose()
+            await self._tasks.aclose()
+            await self.runner.aclose()
+
+    def _deadline(self, began: float, share: float) -> float:
+        return began + (self._node.closing_deadline - began) * share

@@ -1,0 +1,110 @@
+"""Tells whether a `CancelledError` means that the running task was cancelled, or only something that it awaited.
+
+`asyncio.Task.cancelling` cannot tell, because the count stays up when code handles a cancellation without `uncancel`.
+Home-made timeouts do that, and so does a failed `TaskGroup` before Python 3.13.
+
+The rule here is that an error cancels a task if it delivered a request of `Task.cancel` that had not been delivered
+before, and that nobody has withdrawn since. `Observed` sees each delivery, and marks the error.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from clusterkit.runtime import task_of
+
+R = TypeVar("R")
+_MARK = "_clusterkit_cancels"  # on an error: the id of the task, and its count before the request
+
+
+class TaskBody(Coroutine[Any, Any, R]):
+    """Like `Observed`, for the whole coroutine of a task, and without Python code in its ordinary steps.
+
+    That code would make a local call 19 % slower. So this class misses a request that never arrives, because an awaited
+    task has swallowed it, until the owner calls `settle`.
+    """
+
+    __slots__ = ("_loop", "_work", "handled", "send")
+
+    def __init__(self, work: Coroutine[Any, Any, R], loop: asyncio.AbstractEventLoop) -> None:
+        self._work = work
+        self._loop = loop
+        self.handled = 0
+        """How many of the requests that the task counts it has already seen."""
+        self.send: Callable[[Any], Any] = work.send
+
+    def _set_handled(self, count: int) -> None:
+        self.handled = count
+        self.send = self._send if count else self._work.send
+
+    def _send(self, value: Any = None) -> Any:
+        if (task := task_of(self._loop)) is None:
+            return self._work.send(value)
+        return self._step(task, self._work.send, value)
+
+    def throw(self, error: Any, *rest: Any) -> Any:
+        """Run the next step with an error."""
+        if (task := task_of(self._loop)) is None:
+            return self._work.throw(error, *rest)
+        if isinstance(error, asyncio.CancelledError) and task.cancelling() > self.handled:
+            setattr(error, _MARK, (id(task), self.handled))
+        try:
+            return self._step(task, self._work.throw, error, *rest)
+        finally:
+            del error  # its traceback refers to this frame: a reference cycle
+
+    def _step(self, task: "asyncio.Task[Any]", step: Any, *arguments: Any) -> Any:
+        before = task.cancelling()
+        try:
+            return step(*arguments)
+        finally:
+            self._set_handled(min(before, task.cancelling()))  # a request made during the step arrives with the next
+            del arguments
+
+    def close(self) -> None:
+        """Close the coroutine."""
+        self._work.close()
+
+    def __await__(self) -> Any:
+        return Observed(self._work)  # a task factory has wrapped it
+
+    def __getattr__(self, name: str) -> Any:
+        """Show the coroutine's name and frames to code that inspects a waiting task."""
+        return getattr(self._work, name)
+
+
+class Observed(TaskBody[R]):
+    """A coroutine that does the same as ``work``. Inside it, and for an error that leaves it, `is_cancelled` works."""
+
+    __slots__ = ()
+    __next__ = TaskBody._send
+
+    def __init__(self, work: Coroutine[Any, Any, R]) -> None:
+        super().__init__(work, asyncio.get_running_loop())
+
+    def __await__(self) -> Any:
+        return self
+
+
+def is_cancelled(error: BaseException | None) -> bool:
+    """Return whether an error cancels the running task, or arose while the task was cleaning up after one that does."""
+    if (task := asyncio.current_task()) is None:
+        return True
+    while isinstance(error, asyncio.CancelledError):
+        target, before = getattr(error, _MARK, (0, 0))
+        if target == id(task) and task.cancelling() > before:
+            return True
+        error = error.__context__
+    return False
+
+
+def settle(task: "asyncio.Task[Any]") -> None:
+    """Count all of a task's requests so far as handled."""
+    if isinstance(work := task.get_coro(), TaskBody):
+        work._set_handled(task.cancelling())
+
+
+def has_request(task: "asyncio.Task[Any]") -> bool:
+    """Return whether a task has been asked to cancel, and has not seen that yet."""
+    work = task.get_coro()
+    return task.cancelling() > (work.handled if isinstance(work, TaskBody) else 0)

@@ -1,0 +1,77 @@
+"""Marks of the voters' files, by which a voter recognizes that its own file was restored or cloned.
+
+As a replica's file does, a voter's file has a lineage (`clusterkit.store.protocol.lineage`). The voters tell each other how far
+their files have come, keep that on disk, and pass it on. A file that lacks such a commit has forgotten votes.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from clusterkit.locks.session import FAILURES
+from clusterkit.runtime import gather_all, now, until, wait_for_event
+from clusterkit.store.protocol.lineage import Lineage, unpack_lineage, with_mark
+
+Marks = Mapping[str, tuple[Lineage, ...]]
+"""The latest known states of files, by `mark_key`. A file has two if copies of it contradict each other."""
+
+_INTERVAL = 0.5  # seconds between two marks of a file that keeps changing
+_IDLE = 2.0  # seconds after which a voter asks again, because a clone that nobody talks to learns nothing otherwise
+_CLOSE_TIMEOUT = 0.25  # seconds
+
+
+def mark_key(voter: str, file_id: str) -> str:
+    """Return the key of a file's marks. It has the voter's name, because a clone has the id of its original."""
+    return f"{voter} {file_id}"
+
+
+def unpack_marks(plain: Mapping[str, Sequence[Any]]) -> Marks:
+    """Read marks from plain lists."""
+    return {key: tuple(map(unpack_lineage, marks)) for key, marks in plain.items()}
+
+
+def merged(known: Marks, learned: Marks) -> Marks:
+    """Return the latest marks of both.
+
+    >>> merged({"a 1": (Lineage((), 3),)}, {"a 1": (Lineage((), 5), Lineage((), 4))})
+    {'a 1': (Lineage(runs=(), commits=5, holder=''),)}
+    """
+    result = dict(known)
+    for key, marks in learned.items():
+        for mark in marks:
+            result[key] = with_mark(result.get(key, ()), mark)
+    return result
+
+
+class MarkExchange:
+    """Decides when a voter compares marks with the others. ``compare`` does that with one, or raises one of `FAILURES`."""
+
+    def __init__(self, others: Sequence[str], compare: Callable[[str], Awaitable[None]]) -> None:
+        self._is_due = {voter: asyncio.Event() for voter in others}
+        self._compare = compare
+
+    def changed(self) -> None:
+        """Note that this voter's file has a new commit."""
+        for is_due in self._is_due.values():
+            is_due.set()
+
+    async def run(self) -> None:
+        """Keep each of the other voters informed. A slow one delays no other."""
+        await asyncio.gather(*map(self._keep_informed, self._is_due))
+
+    async def _keep_informed(self, voter: str) -> None:
+        while True:
+            await wait_for_event(self._is_due[voter], _IDLE)
+            self._is_due[voter].clear()
+            await self._try(voter)
+            await asyncio.sleep(_INTERVAL)
+
+    async def tell_all(self) -> None:
+        """Send the last mark before this voter stops."""
+        with suppress(TimeoutError):
+            await until(now() + _CLOSE_TIMEOUT, gather_all(map(self._try, self._is_due)))
+
+    async def _try(self, voter: str) -> None:
+        with suppress(*FAILURES):
+            await self._compare(voter)

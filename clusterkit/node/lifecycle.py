@@ -1,0 +1,345 @@
+"""Opening and closing a node: the order of the steps, and what happens when one is cancelled or fails.
+
+Rules:
+
+- If `Lifecycle.open` fails or is cancelled, it first releases everything that it has acquired.
+- Closing runs in its own task and performs every step, even if its caller is cancelled or an earlier step fails.
+- Cancelling a caller of `Lifecycle.aclose` stops the draining, and the remaining steps get half a second.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from clusterkit.actors.capability import Capability
+from clusterkit.actors.table import ActorTable
+from clusterkit.core.identity import NodeId, is_loopback
+from clusterkit.disk.state_file import StateFile
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.gossip.addresses import every_address, is_own_loopback_name
+from clusterkit.gossip.group import Group
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.gossip.takeover import Takeover
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
+from clusterkit.settings.node import NodeSettings
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
+from clusterkit.store.sql.secret import find_secret
+from clusterkit.store.sql.url import SqliteUrl
+from clusterkit.store.stores import Stores
+from clusterkit.wire.channel import Reason
+
+if TYPE_CHECKING:
+    from clusterkit.sync.in_job import BlockingCluster, WorkerClient
+
+logger = logging.getLogger("clusterkit.node")
+
+_WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
+_ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
+
+
+@dataclass(frozen=True, slots=True)
+class NodePlan:
+    """The arguments of a node. The node of a group gets its name and port when it opens."""
+
+    address: NodeId
+    listen: tuple[str, int]
+    group: Group | None
+    settings: NodeSettings
+    make_kernel: Callable[[NodeId], Kernel]
+    make_capabilities: Callable[[], Iterable[Capability]]
+    has_cookie: bool
+
+
+class JobAccess:
+    """The `ClusterAccess` of every node's jobs. The blocking wrappers are built on `Node`, so they load on first use."""
+
+    def blocking(self, node: Any, home: asyncio.AbstractEventLoop) -> "BlockingCluster":
+        """Return a node with blocking methods."""
+        from clusterkit.sync.in_job import BlockingCluster  # noqa: PLC0415
+
+        return BlockingCluster.of(node, home)
+
+    def child_client(self, worker: Kernel) -> "WorkerClient":
+        """Return the client for the child processes of a worker."""
+        from clusterkit.sync.in_job import WorkerClient  # noqa: PLC0415
+
+        return WorkerClient.of(worker)
+
+
+class _Step(NamedTuple):
+    """One step of closing."""
+
+    run: Callable[[], Awaitable[object]]
+    drains: bool = False
+    """Whether the step waits until the deadline, and so may be cancelled and run again with an earlier deadline."""
+
+
+class Lifecycle:
+    """The resources of one node, from `open` to `aclose`."""
+
+    def __init__(self, plan: NodePlan, actors: ActorTable, tasks: Tasks) -> None:
+        self.address = plan.address
+        self.kernel: Kernel | None = None
+        self.ring: GossipRing | None = None
+        self.watchdog: Watchdog | None = None
+        self.state_directory = StateDirectory(None)
+        self.state_directory.is_spare = plan.settings.is_spare
+        self.database: Database | None = None
+        self.database_secret: bytes | None = None
+        """The secret next to the SQLite database, if the node has no cookie of its own."""
+        self.deadline = 0.0
+        """The loop time by which a closing node must be closed."""
+        self._plan, self._settings = plan, plan.settings
+        self._actors = actors
+        self._tasks = tasks
+        self._capabilities: list[Capability] = []
+        self._takeover: Takeover | None = None
+        self._opening: asyncio.Event | None = None
+        self._closing: Uninterrupted[None] | None = None
+        self._drain = False
+        self._step: _Step | None = None
+
+    @property
+    def why_not_ready(self) -> str:
+        """Why the node cannot serve shared state now; empty if it can."""
+        ring = self.ring
+        if self._closing is not None:
+            reason = "is closing or closed"
+        elif ring is None or self._opening is not None:
+            reason = "is not open yet"
+        elif not ring.id:
+            reason = ring.exclusion or ring.unformed or "has not joined a ring: call ring.join, or set CLUSTERKIT_RING"
+        elif not (reason := ring.exclusion):
+            return self._storage_obstacle()
+        return f"node {self.address.name} {reason}"
+
+    def _storage_obstacle(self) -> str:
+        if self.database is None:
+            return next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
+        failure = self.database.roster.failure
+        return failure and f"node {self.address.name} cannot use its database: {failure}"
+
+    # -- opening
+
+    async def open(self) -> None:
+        """Acquire everything, start the capabilities and listen. Raises `UsageError` if the node was opened before."""
+        if self.kernel is not None or self._opening is not None:
+            state = "closed" if self.kernel is not None and self.kernel.closed else "already open"
+            raise UsageError(f"node {self.address.name} is {state}: a Node cannot be restarted; create a new one")
+        opening = self._opening = asyncio.Event()
+        try:
+            await self._open()
+        except BaseException:
+            await self._begin_closing(Reason.STOP, _WITHOUT_DRAIN, drain=False).wait()
+            raise
+        finally:
+            self._opening = None
+            opening.set()
+
+    async def _open(self) -> None:
+        group = self._plan.group
+        await self._open_database()
+        roster = self.database.roster if self.database is not None else None
+        if group is not None:
+            self.address = await group.enter(roster)
+        kernel, ring = await self._start()
+        if group is not None and self.database is None:
+            await group.check_site(self.state_directory)
+        await self._listen(kernel)
+        if roster is not None:
+            await roster.announce(group.name if group is not None else "", kernel.id)
+            if isinstance(self._settings.database, SqliteUrl) or kernel.config.discovery:
+                ring.discover_through(roster.addresses)
+        if group is not None:
+            await group.join(kernel, ring)
+        if self.database is not None:
+            self.database.attend(kernel, ring)
+        if self._settings.ring is not None:
+            await ring.join_preset(self._settings.ring, self._settings.seeds)
+        if self.state_directory.shared is not None:
+            self._takeover = Takeover(ring, kernel.id.name, self._tasks)
+        if self.database is not None and self._settings.state_dir is not None:
+            await note_database(Path(self._settings.state_dir), self.database)
+        if roster is not None:
+            await roster.flush()  # others do not report a node as missed while its record says that it is joining
+
+    async def _listen(self, kernel: Kernel) -> None:
+        host, port = self._plan.listen
+        if (group := self._plan.group) is not None:
+            port = await group.listen(kernel.id.host, kernel.links.listen)
+        else:
+            is_hidden = host == self.address.host and await is_own_loopback_name(host)
+            port = await kernel.links.listen(every_address(host) if is_hidden else host, port)
+        if not self.address.port:
+            kernel.set_port(port)
+
+    async def _open_database(self) -> None:
+        url, directory, group = self._settings.database, self._settings.state_dir, self._plan.group
+        if url is None and self._settings.config.discovery:
+            raise ConfigError("discovery is 'database', but there is no database: set database= or CLUSTERKIT_DATABASE")
+        if isinstance(url, SqliteUrl) and group is not None and not is_loopback(await group.addresses.find_host()):
+            raise ConfigError(
+                f"{url} can serve the workers of only one machine, but this group has seeds for several machines."
+                " Remove the seeds, or use database='postgresql://...', or use state_dir= without a database"
+            )
+        if url is not None:
+            ring = group.name if group is not None else self._settings.ring or ""
+            self.database = await open_database(url, self._settings.config, ring)
+        if isinstance(url, SqliteUrl) and self.database is not None and not self._plan.has_cookie:
+            self.database_secret = await find_secret(url, self.database.roster)
+        if directory is not None:
+            await check_state_directory(Path(directory), self.database)
+
+    @uninterrupted  # threads open and lock files here, and a thread cannot be cancelled
+    async def _start(self) -> tuple[Kernel, GossipRing]:
+        if (directory := self._settings.state_dir) is not None:
+            self.state_directory = await self._open_state_directory(directory)
+        kernel = self.kernel = self._plan.make_kernel(self.address.with_incarnation(await self.state_directory.draw()))
+        if self.database is not None:
+            kernel.links.probes = self.database.probes
+            self.database.on_identity(partial(_present_database, kernel))
+        ring = self.ring = GossipRing(kernel, self.state_directory)
+        if (limit := kernel.config.watchdog) is not None:
+            self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
+            self.watchdog.start()
+        self._capabilities.extend(self._plan.make_capabilities())
+        for process in list(self._actors.processes.values()):
+            await self._actors.started(process)
+        return kernel, ring
+
+    async def _open_state_directory(self, directory: str | os.PathLike[str]) -> StateDirectory:
+        if (group := self._plan.group) is None:
+            return StateDirectory(await in_thread(partial(StateFile.open, directory, self.address.name)))
+        shared = group.share(directory, self.address.name)
+        return StateDirectory(await in_thread(shared.open), shared, group.machine_names(self.address.host))
+
+    # -- closing
+
+    async def aclose(self, *, drain: bool, leave: bool | None) -> None:
+        """Close the node as `Node.aclose` describes. If the node is still opening, wait for that first."""
+        if self._opening is not None:
+            await self._opening.wait()
+        kernel, ring, closing = self.kernel, self.ring, self._closing
+        if kernel is None or ring is None or (closing is not None and closing.task.done()):
+            return
+        kernel.check_loop()
+        if self._actors.current is not None:
+            raise UsageError("an actor cannot close its own node: the node waits for its actors")
+        if closing is None:
+            if leave is None:
+                leave = kernel.config.leave_on_close or self.state_directory.is_spare
+                self.state_directory.is_restarting = not leave
+            reason = Reason.LEAVE if leave and ring.id else Reason.STOP
+            closing = self._begin_closing(reason, kernel.config.drain_timeout if drain else _WITHOUT_DRAIN, drain=drain)
+        await closing.wait(on_cancel=self._stop_draining)
+
+    def _begin_closing(self, reason: Reason, timeout: float, *, drain: bool) -> Uninterrupted[None]:
+        self.deadline, self._drain = now() + timeout, drain
+        closing = Uninterrupted(self._close(reason, timeout), f"node/{self.address.name}/closing")
+        if self.kernel is not None:  # without one, the node may be opened again
+            self._closing = closing
+        return closing
+
+    def _stop_draining(self) -> None:
+        self._drain = False
+        if self.deadline > now() + _WITHOUT_DRAIN:
+            self.deadline = now() + _WITHOUT_DRAIN
+            if self._closing is not None and self._step is not None and self._step.drains:
+                self._closing.task.cancel()
+
+    def _steps(self, reason: Reason, timeout: float) -> Iterable[_Step]:
+        """Yield the steps of closing in their order. Each reads the deadline when it runs."""
+        kernel, ring = self.kernel, self.ring
+        for capability in self._capabilities:
+            if isinstance(capability, LazyJobs) and capability.used is not None:
+                yield _Step(partial(self._drain_jobs, capability, timeout), drains=True)
+        if self._plan.group is not None:
+            yield _Step(self._plan.group.stop)
+        if kernel is not None and ring is not None:
+            for capability in reversed(self._capabilities):
+                yield _Step(capability.aclose)
+            reason = Reason.LEAVE if self._is_relieved(ring) else reason
+            if reason is Reason.LEAVE:
+                yield _Step(partial(self._hand_over, ring, timeout), drains=True)
+            kernel.links.leaving = True
+            yield _Step(lambda: self._actors.stop_all(self.deadline, drain=self._drain), drains=True)
+            if self._takeover is not None:
+                yield _Step(self._takeover.aclose)
+            yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
+            if self._takeover is not None:
+                yield _Step(self.state_directory.aclose)  # early, because another worker may be waiting for it
+            yield _Step(lambda: kernel.aclose(reason, self.deadline), drains=True)
+            yield _Step(lambda: kernel.events.callbacks.aclose(self.deadline))
+            yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.deadline))
+            yield _Step(self._tasks.aclose)
+        if self.database is not None:
+            yield _Step(self.database.aclose)
+        yield _Step(self.state_directory.aclose)
+        if self._plan.group is not None:
+            yield _Step(self._plan.group.leave)
+        if self.watchdog is not None:
+            self.watchdog.close()
+
+    def _is_relieved(self, ring: GossipRing) -> bool:
+        """Return whether a worker leaves without `Config.leave_on_close`, because another one keeps its machine's directory.
+
+        After a reload, no worker may take its name, and it would stay in the ring as a member that is down.
+        """
+        return self.state_directory.is_restarting and bool(ring.id) and self.state_directory.leave()
+
+    async def _drain_jobs(self, jobs: LazyJobs, timeout: float) -> None:
+        """Let jobs finish first, while they can still use all of the node. The other steps keep their own time."""
+        if self._drain:
+            self.deadline = inf
+            try:
+                await jobs.drain()
+            finally:
+                self.deadline = min(self.deadline, now() + timeout)
+
+    async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
+        """Give the store the whole timeout to hand over, and caches a quarter. Actors keep their own time."""
+        if self._drain:
+            await ring.presence.hand_over(now() + timeout / 4, now() + timeout)
+        if self._drain:
+            self.deadline = max(self.deadline, now() + timeout * 3 / 4)
+
+    async def _close(self, reason: Reason, timeout: float) -> None:
+        """Run all steps; then raise the first error. Later errors are logged."""
+        errors: list[Exception] = []
+        for step in self._steps(reason, timeout):
+            try:
+                await self._run(step)
+            except Exception as error:
+                if errors:
+                    logger.exception("node %s could not close one of its parts", self.address.name)
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    async def _run(self, step: _Step) -> None:
+        """Run a step, and repeat it if it is cancelled by `_stop_draining` or by a program that cancels all tasks."""
+        self._step = step
+        for _ in range(_ATTEMPTS):
+            try:
+                await step.run()
+                break
+            except asyncio.CancelledError:
+                self._step = None
+                self._stop_draining()
+                if (task := asyncio.current_task()) is not None:
+                    task.uncancel()
+
+
+def _present_database(kernel: Kernel, identity: str) -> None:
+    kernel.links.me = replace(kernel.links.me, database=identity)

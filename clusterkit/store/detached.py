@@ -1,0 +1,63 @@
+"""The stores of a member's database on another event loop, for callers that block the member's own loop.
+
+It has connections of its own, and is no member: it needs nothing from the member's loop, and only tells it of its commits.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from typing import Self, cast
+
+from clusterkit.errors import StoreError
+from clusterkit.kernel.home import Home
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.store.backend import Backend
+from clusterkit.store.backup.archive import Block
+from clusterkit.store.sql.backend import DatabaseBackend, SqlBackend
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.opening import open_database
+from clusterkit.store.sql.plan import RowChange
+from clusterkit.store.stores import StoreFactory
+
+
+class _Place:
+    """The parts of a kernel that stores need: the member's name and settings, but the current event loop."""
+
+    def __init__(self, member: Kernel) -> None:
+        self.id, self.config, self.home = member.id, member.config, Home(member.id.name)
+        self.loop, self.check_loop = self.home.loop, self.home.check_loop
+
+
+class _DetachedBackend(DatabaseBackend):
+    def __init__(self, place: Kernel, database: Database, member: SqlBackend) -> None:
+        super().__init__(place, database)
+        self._member = member
+
+    def _committed(self, changes: Sequence[RowChange]) -> None:
+        self._committed_in_thread(changes)
+
+    def _committed_in_thread(self, changes: Sequence[RowChange]) -> None:
+        self._member._committed_in_thread(changes)  # noqa: SLF001 - the same class
+
+    def is_watched(self, store: str) -> bool:
+        return self._member.is_watched(store)
+
+    async def aclose(self) -> None:
+        await self.database.aclose()
+
+
+class DetachedStores(StoreFactory):
+    """Stores without watches and exports. Create it with `open`."""
+
+    @classmethod
+    async def open(cls, kernel: Kernel, member: SqlBackend) -> Self:
+        """Connect to the database of a member, on the current event loop. Raises `StoreError`."""
+        place, database = cast("Kernel", _Place(kernel)), await open_database(member.database.url, kernel.config)
+        if database.lineage != member.database.lineage:
+            await database.aclose()
+            raise StoreError(
+                f"{database.url} now leads to other tables than when this node started. If they are in another schema,"
+                " add schema= with the former one to the parameters of the URL. Then restart the node"
+            )
+        return cls(place, cast("Backend", _DetachedBackend(place, database, member)), {}, has_database=True)
+
+    def _blocks(self) -> AsyncGenerator[Block]:
+        raise NotImplementedError("only the member exports")

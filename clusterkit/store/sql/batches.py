@@ -1,0 +1,159 @@
+"""Runs the batches of a `clusterkit.store.sql.lane.Lane`: reads their rows, plans them, and commits the plans."""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import Any, TypeVar
+
+from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
+from clusterkit.store.sql import additions
+from clusterkit.store.sql.assumptions import Assumptions
+from clusterkit.store.sql.dialect import LOAD, Attempt, Dialect, ServerDialect, Unavailable
+from clusterkit.store.sql.lane import QueuedOperation
+from clusterkit.store.sql.plan import LOWEST, NOTHING_READ, Plan, Row, RowChange, Snapshot, keys_to_read
+
+T = TypeVar("T")
+
+_NO_KEY = b"\0"  # of a change that only records a request id
+
+
+class Batches:
+    """The batches of one node. ``server`` is the same as ``dialect``, or None for SQLite."""
+
+    def __init__(
+        self,
+        dialect: Dialect,
+        server: ServerDialect | None,
+        new_request: Callable[[], bytes],
+        on_commit: Callable[[Sequence[RowChange]], object],
+    ) -> None:
+        self._dialect = dialect
+        self._server = server
+        self._new_request = new_request
+        self._on_commit = on_commit
+        self._assumptions = Assumptions()
+        self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
+
+    async def load(self, keys: Collection[str], requests: list[bytes]) -> Snapshot:
+        """Read some keys, and which of some requests were applied."""
+        return snapshot_of(await self._dialect.query(LOAD, [key.encode() for key in keys], requests))
+
+    async def read(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
+        """Run a batch that only reads."""
+        operations = [queued.operation for queued in batch]
+        snapshot = await self.load(keys := keys_to_read(operations), [])
+        if self._server is not None and LOWEST in keys:
+            self._assumptions.note_read(keys, snapshot.rows)
+        return Plan(operations, snapshot).outcomes
+
+    async def write(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
+        """Decide and commit a batch, and start again whenever another process was faster."""
+        await self._settle()
+        operations = [queued.operation for queued in batch]
+        keys, requests = keys_to_read(operations), [operation.request for operation in operations]
+        if not keys:
+            snapshot = NOTHING_READ
+        elif (server := self._server) is not None and (assumed := self._assumptions.plan(operations)) is not None:
+            if not (rows := await self._attempt(batch, lambda attempt: server.commit_assumed(assumed, attempt, keys))):
+                return self._committed(assumed, keys)
+            snapshot = snapshot_of(rows)
+        else:
+            snapshot = await self.load(keys, requests)
+        while True:
+            if self._server is not None:
+                self._assumptions.note_read(keys, snapshot.rows)
+            plan = Plan(operations, snapshot)
+            if not plan.changes:
+                return plan.outcomes
+            if await self._commit(plan, batch):
+                return self._committed(plan, keys)
+            snapshot = await self.load(keys, requests)
+
+    def _commit(self, plan: Plan, batch: Sequence[QueuedOperation]) -> Awaitable[bool]:
+        return self._attempt(batch, lambda attempt: self._dialect.commit(plan, attempt), plan)
+
+    def _committed(self, plan: Plan, keys: Collection[str]) -> Sequence[Outcome]:
+        if self._server is not None and keys:
+            self._assumptions.note_written(plan.changes)
+        self._on_commit(plan.changes)
+        return plan.outcomes
+
+    async def _attempt(
+        self, batch: Sequence[QueuedOperation], commit: Callable[[Attempt], Awaitable[T]], plan: Plan | None = None
+    ) -> T:
+        """Try to commit a batch, or the part of it that writes according to a plan. Keep track of an unknown outcome."""
+        attempt = Attempt(self._new_request())
+        try:
+            return await commit(attempt)
+        except BaseException:
+            if not attempt.abandon():
+                self._in_doubt.append(attempt.id)
+                written = None if plan is None else {change.request for change in plan.changes}
+                for queued in batch:
+                    if written is None or queued.operation.request in written:
+                        queued.executed = "maybe"
+            raise
+
+    async def add(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
+        """Run a batch of `clusterkit.store.counters.Addition`."""
+        await self._settle()
+        outcomes: dict[QueuedOperation, Outcome] = {}
+        if (server := self._server) is not None and server.can_add:
+            for part in additions.rounds([queued for queued in batch if queued.operation.packed is not None]):
+                outcomes.update(zip(part, await self._add(server, part), strict=True))
+        return [outcomes.get(queued) or await self._withdraw(queued.operation) for queued in batch]
+
+    async def _add(self, server: ServerDialect, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
+        operations, answers = [queued.operation for queued in batch], None
+        while answers is None:
+            answers = await self._attempt(batch, lambda attempt: server.add(operations, attempt))
+        outcomes = list(map(additions.outcome_of, operations, answers))
+        added = [queued for queued, outcome in zip(batch, outcomes, strict=True) if outcome.code == OK]
+        for queued in added:
+            queued.executed = "maybe"  # if a later part of its batch fails
+        self._on_commit([RowChange(queued.operation.key.encode(), b"", queued.operation.request) for queued in added])
+        return outcomes
+
+    async def _withdraw(self, addition: KeyOperation) -> Outcome:
+        """Make sure that an addition does not happen from now on, and return whether it has."""
+        withdrawal = addition.request + additions.WITHDRAWN
+        await self._record(withdrawal)
+        recorded = {
+            request for (request,) in await self._dialect.query(additions.RECORDED, *additions.id_range(addition))
+        }
+        if withdrawal not in recorded:
+            raise Unavailable("another transaction was faster")
+        return additions.outcome_of(addition, min(recorded - {withdrawal}, default=None))
+
+    async def _settle(self) -> None:
+        """Make sure that no earlier attempt commits a conditional write or an addition from now on.
+
+        A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
+        and then be applied by its first attempt.
+
+        This always ends with a commit. A statement that is cancelled while it waits for a synchronous standby is visible
+        although the standby lacks it, so its writes may be acknowledged only after a later commit has arrived there.
+        """
+        for attempt_id in tuple(self._in_doubt):
+            if not await self._record(attempt_id) and not (
+                (await self.load((), [attempt_id])).applied and await self._record(self._new_request())
+            ):
+                raise Unavailable("another transaction was faster")
+            if attempt_id in self._in_doubt:  # another lane may have removed it
+                self._in_doubt.remove(attempt_id)
+
+    async def _record(self, request: bytes) -> bool:
+        plan = Plan((), NOTHING_READ)
+        plan.changes.append(RowChange(_NO_KEY, None, request))
+        return await self._dialect.commit(plan, Attempt(self._new_request()))
+
+
+def snapshot_of(loaded: Sequence[Sequence[Any]]) -> Snapshot:
+    """Convert the answer to `clusterkit.store.sql.dialect.LOAD`."""
+    rows, applied, time = {}, set(), 0.0
+    for key, value, version, expires in loaded:
+        if key is not None:
+            rows[key.decode()] = Row(value, version, expires)
+        elif version is not None:
+            applied.add(version)
+        else:
+            time = expires
+    return Snapshot(rows, applied, time)

@@ -1,0 +1,364 @@
+"""The member and the client of this process in each group, and the settings that their users have given."""
+
+import io
+import logging
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any, Protocol, TypedDict, cast
+from weakref import WeakSet, WeakValueDictionary
+
+from clusterkit.actors.process import Process
+from clusterkit.client.client import ClusterClient, new_client
+from clusterkit.client.target import Cookie
+from clusterkit.config import Config
+from clusterkit.core.redaction import Hidden, hides_variables
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.gossip.detection import STALL_KEY
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.jobs.declaring.declarations import Declarations
+from clusterkit.node import Node
+from clusterkit.settings.node import resolve_settings
+from clusterkit.settings.variables import warn_once
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.sql.url import PostgresUrl
+from clusterkit.sync import loop
+from clusterkit.sync.django_settings import configured_backends
+from clusterkit.sync.hosted import Hosted
+from clusterkit.sync.lazy import Lazy
+from clusterkit.sync.servers import may_fork_from_c
+from clusterkit.sync.workplace import Workplace
+from clusterkit.system.forks import run_in_children
+from clusterkit.transport.tls import TLS
+
+logger = logging.getLogger("clusterkit.sync")
+
+MAX_STALL = 15
+"""Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter
+lock stops its loop, and the program cannot avoid that. A process that has ended is still noticed immediately."""
+_CLIENT_SETTINGS = frozenset({"seeds", "cookie", "tls", "config", "database"})
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of `Node`."""
+
+    listen: str | None
+    advertise: str | None
+    cookie: Cookie | None
+    tls: TLS | None
+    config: Config | None
+    state_dir: str | os.PathLike[str] | None
+    seeds: Seeds
+    database: str | None
+
+
+class User(Protocol):
+    """A `clusterkit.sync.shared.SharedNode`, as its group sees it."""
+
+    may_block_loop: bool
+
+
+class Offer:
+    """The settings of a lifespan, which apply to its group for as long as the lifespan exists."""
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self.settings = normalized(
+            cast("Settings", {key: value for key, value in settings.items() if value is not None})
+        )
+        self._site = ""
+
+    def renew(self) -> None:
+        """Apply the settings to the group as this process finds it now."""
+        self._site = os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+
+    @property
+    def applies(self) -> bool:
+        """False in a test that has imported the application, and then chosen another folder for its groups."""
+        return self._site == os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+
+
+class SharedGroup:
+    """The node of one group, and those who use it."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.settings: dict[str, Any] = {}
+        self.users: WeakSet[User] = WeakSet()
+        self.node = Lazy(self._open_node)
+        self.client = Lazy(self._connect)
+        self._former_clients: list[Lazy[ClusterClient]] = []  # their requests and subscriptions may still be under way
+        self.setups: dict[Hashable, Callable[[Node], Awaitable[object]]] = {}
+        self.declared = Declarations()
+        self.workplace = Workplace(name)
+        self.make: Callable[..., Node] | None = None
+        self.opened_with = Hidden[dict[str, Any]]({})
+        """The settings with which the node on the background loop was opened."""
+        self.blocks: WeakSet[object] = WeakSet()
+        """The locks, subscriptions and watches that blocking code has entered."""
+
+    def _new_node(self, settings: Hidden[dict[str, Any]]) -> Node:
+        return (self.make or partial(Node, self.name))(**settings.value)
+
+    async def _open_node(self) -> Node:
+        self.opened_with = settings = self._current_settings()
+        node = await _unless_refused(self._new_node(settings)).open()
+        self.workplace.note_member(node)
+        await self.set_up(node)
+        if may_fork_from_c() and node.database is None and not resolve_settings(self.name, **settings.value).state_dir:
+            loop.close_at_exit(partial(self._save_for_workers, node))
+        return node
+
+    async def set_up(self, node: Node) -> None:
+        """Apply what the users have declared to a node that has opened, on its loop."""
+        if self.users:
+            node.ring.presence.put(STALL_KEY, MAX_STALL)
+        for setup in list(self.setups.values()):
+            try:
+                await setup(node)
+            except Exception:  # it must not keep others from using the node
+                logger.exception("could not set up the node %s", node.id.name)
+
+    async def _save_for_workers(self, node: Node) -> None:
+        """Keep the stores of a node that closes before uWSGI forks, if nobody else has them. The workers restore them."""
+        if node.kernel.closed or len(node.ring) > 1 or not node.store.is_used or not may_fork_from_c():
+            return
+        await node.store.export(archive := io.BytesIO())
+        cast("RingBackend", node.store.backend).service.is_passed_on = True
+
+        async def restore(worker: Node) -> None:
+            if not await (restored := worker.store("clusterkit.restored")).get(str(node.id)):
+                await worker.store.import_(io.BytesIO(archive.getvalue()), keep_existing=True)
+                await restored.put(str(node.id), True)
+
+        self.setups = {node.id: restore, **self.setups}
+
+    @hides_variables
+    def new_client(self) -> ClusterClient:
+        """Return a client with the group's settings, which is not open yet."""
+        settings = self._current_settings().value
+        return new_client(self.name, **{key: settings[key] for key in settings.keys() & _CLIENT_SETTINGS})
+
+    async def _connect(self) -> ClusterClient:
+        return await self.new_client().open()
+
+    @hides_variables
+    def _current_settings(self) -> Hidden[dict[str, Any]]:
+        """Return the settings, including a lifespan's and those that Django has loaded since the last user was added."""
+        with groups.lock:
+            self.settings = _with_django_settings(self.name, self.settings)
+            offer = None if self.make else groups.offers.get(self.name)  # a command has settings of its own
+            is_offered = offer is not None and offer.applies and not _contradiction(self.settings, offer.settings)
+            return Hidden(self.settings | offer.settings if offer is not None and is_offered else self.settings)
+
+    # -- for a lifespan
+
+    @hides_variables
+    def settings_with(self, offer: Offer) -> Hidden[dict[str, Any]] | None:
+        """Return the settings of a lifespan's member. None, with a warning, if the other users cannot share it."""
+        with groups.lock:
+            self._forget_unused(_with_django_settings(self.name, {}) | offer.settings)
+            own = _with_django_settings(self.name, self.settings)
+        opened = self.opened_with.value if self.node.is_used else {}
+        if key := _contradiction(own, offer.settings) or _contradiction(opened, offer.settings):
+            _warn_of_second_member(self.name, key)
+            return None
+        return Hidden(opened | own | offer.settings)
+
+    @property
+    def may_block_loop(self) -> bool:
+        """Whether the process has a back end that a library may call from an event loop, or a library is about to make one."""
+        with groups.lock:
+            return (
+                any(user.may_block_loop for user in self.users)
+                or any(
+                    backend.group == self.name and backend.path.startswith("clusterkit.contrib.django")
+                    for backend in configured_backends()
+                )
+                or _expects_slowapi()
+            )
+
+    async def former_member(self) -> tuple[Node | None, bool]:
+        """Return the node on the background loop, and whether the program has something on it that cannot move."""
+        try:
+            node = await self.node.get()
+        except ClusterError:  # its callers get the error
+            return None, False
+        return node, bool(self.blocks) or any(map(_is_programs, list(node._actors.processes.values())))  # noqa: SLF001
+
+    async def retire(self) -> None:
+        """Close the node and the client of the background loop, which a lifespan's member has replaced."""
+        retired: list[Lazy[Any]] = [self.node, self.client, *self._former_clients]
+        self.node, self.client, self._former_clients = Lazy(self._open_node), Lazy(self._connect), []
+        for part in reversed(retired):
+            await part.aclose()
+
+    # -- for the users
+
+    async def drain(self) -> None:
+        """Let the running jobs finish, while they can still use the node."""
+        if (node := self.node.opened) is not None:
+            await LazyJobs.of(node).drain()
+
+    async def aclose(self) -> None:
+        """Close the node and the clients of the background loop."""
+        async with AsyncExitStack() as steps:
+            steps.push_async_callback(self.node.aclose)
+            for client in (self.client, *self._former_clients):
+                steps.push_async_callback(client.aclose)
+
+    def _forget_unused(self, next_settings: dict[str, Any]) -> None:
+        """Forget the settings of users that were garbage collected before the node opened."""
+        if not self.users and not self.node.is_used:
+            if lost := sorted(self.settings.keys() - next_settings.keys()):
+                warn_once(
+                    f"{lost[0]}= does not apply to the group {self.name!r}, because the clusterkit.sync.Node or back end that"
+                    " was given it no longer exists. Keep that object in a variable of a module, or repeat the setting"
+                )
+            self.settings = {}
+
+    def add(self, user: User, settings: dict[str, Any]) -> None:
+        """Add a user and its settings, under the lock of `groups`. Raises `ConfigError`."""
+        settings = _with_django_settings(self.name, settings)
+        self._forget_unused(settings)
+        for key, value in settings.items():
+            if key in self.settings and self.settings[key] != value:
+                raise _conflict(self.name, f"was given two different values of {key}=")
+            if key not in self.settings and self.node.is_used and self.opened_with.value.get(key) != value:
+                raise _conflict(self.name, f"is already open without {key}=")
+        added = settings.keys() - self.settings.keys()
+        if added or not self.users:
+            self._new_node(Hidden(self.settings | settings))  # reports invalid settings now, and opens nothing
+        self.settings = self.settings | settings
+        self.users.add(user)
+        groups.note_user(self.name, settings, user)
+        if added & _CLIENT_SETTINGS and self.client.is_used:  # it may be connected to a ring with another database
+            self._former_clients.append(self.client)
+            self.client = Lazy(self._connect)
+
+
+def _unless_refused(node: Node) -> Node:
+    """Return a node that is about to open, or raise what an application's node would answer if its loop were not blocked."""
+    own = node._settings  # noqa: SLF001 - hidden from programs
+    for other in list(groups.applications):
+        theirs = other._settings  # noqa: SLF001
+        may_be_same = theirs.database == own.database or {type(theirs.database), type(own.database)} == {PostgresUrl}
+        if other.kernel.home.thread and theirs.address == own.address and not may_be_same:
+            raise _conflict(own.address, "has another database= in the lifespan")
+    return node
+
+
+def _expects_slowapi() -> bool:
+    """Return whether the program has imported slowapi and our storage for it, but has not created its limiter yet."""
+    return (
+        "slowapi" in sys.modules
+        and "clusterkit.contrib.limits" in sys.modules
+        and not any(user.may_block_loop for group in groups.by_name.values() for user in group.users)
+    )
+
+
+def _is_programs(process: Process) -> bool:
+    """Return whether the program has started an actor itself. Actors by key have a parent, and move by themselves."""
+    return process.parent is None and not type(process.actor).__module__.startswith("clusterkit.")
+
+
+def _contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
+    """Return a setting in which two users differ. A database would hide the data in the other one's directory."""
+    for one, other in ((first, second), (second, first)):
+        if one.get("database") and "state_dir" in other and not other.get("database"):
+            return "database"
+    return next((key for key, value in first.items() if second.get(key, value) != value), "")
+
+
+def _warn_of_second_member(group: str, key: str) -> None:
+    warn_once(
+        f"the lifespan of {group!r} and a back end or clusterkit.sync.Node differ in {key}=, so this process has two"
+        " members, and a blocking call from the event loop may time out. Give the setting only to the lifespan"
+    )
+
+
+def _with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
+    """Add the settings that the caches and channel layers of a Django project give to a group."""
+    merged = dict(settings)
+    for backend in configured_backends():
+        if backend.group == group:
+            given: Any = {key: value for key, value in backend.options.items() if key in Settings.__annotations__}
+            for key, value in normalized(given).items():
+                if merged.setdefault(key, value) != value:
+                    raise _conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
+    return merged
+
+
+def _conflict(group: str, problem: str) -> ConfigError:
+    return ConfigError(  # without the values, which may be secrets
+        f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
+        " clusterkit.sync.Node, to every back end and to the lifespan, or to only one of them"
+    )
+
+
+class _Groups:
+    """All groups of this process. A forked child keeps their settings."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, SharedGroup] = {}
+        self.offers: WeakValueDictionary[str, Offer] = WeakValueDictionary()
+        """The settings of the latest lifespan of each group."""
+        self.applications: WeakSet[Node] = WeakSet()
+        """The nodes of lifespans, whether or not they are shared."""
+        self._hosts: dict[str, tuple[Hosted, Hidden[dict[str, Any]]]] = {}
+        self.renew_lock()
+
+    def renew_lock(self) -> None:
+        self.lock = threading.Lock()
+
+    def get(self, name: str) -> SharedGroup:
+        """Return a group, which may have no users."""
+        return self.by_name.setdefault(name, SharedGroup(name))
+
+    def host(self, name: str) -> Hosted | None:
+        """Return the member that an application of this process has in a group."""
+        found = self._hosts.get(name)
+        return found[0] if found is not None and found[0].pid == os.getpid() else None
+
+    def share(self, name: str, hosted: Hosted, settings: Hidden[dict[str, Any]]) -> None:
+        """Let the users of a group use an application's member."""
+        with self.lock:
+            self._hosts[name] = hosted, settings
+        if self.get(name).may_block_loop:
+            hosted.want_storage_node()
+
+    def withdraw(self, name: str, hosted: Hosted) -> None:
+        """Undo `share`."""
+        with self.lock:
+            if self.host(name) is hosted:
+                del self._hosts[name]
+
+    def note_user(self, name: str, settings: dict[str, Any], user: User) -> None:
+        """Prepare an application's member for a new user, or stop sharing it if it lacks the user's settings."""
+        if (hosted := self.host(name)) is None:
+            return
+        if key := next((key for key in settings if self._hosts[name][1].value.get(key) != settings[key]), ""):
+            del self._hosts[name]
+            _warn_of_second_member(name, key)
+        elif user.may_block_loop:
+            hosted.want_storage_node()
+
+
+groups = _Groups()
+run_in_children(groups.renew_lock)
+
+
+def normalized(settings: Settings) -> dict[str, Any]:
+    """Return the settings that were given, in a form in which equal ones compare equal."""
+    if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
+        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
+    given: dict[str, Any] = {}
+    for key, value in settings.items():
+        if isinstance(value, list | tuple | Iterator):
+            given[key] = list(value)
+        else:
+            given[key] = os.fspath(value) if isinstance(value, os.PathLike) and key != "cookie" else value
+    return {key: value for key, value in given.items() if value is not None and (key, value) != ("seeds", [])}

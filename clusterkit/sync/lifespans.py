@@ -1,0 +1,169 @@
+"""Makes the node of a web application the member that `clusterkit.sync.Node` and the back ends of its group use.
+
+The node runs on the application's event loop, because its actors and jobs may use the application's connections.
+`clusterkit.sync.hosted` explains how other threads and loops reach it.
+
+Rules:
+
+- The member has the settings of the lifespan and of the group's other users together. If those contradict each other, the
+  lifespan keeps a member of its own, with a warning.
+- A member that is open on the background loop already is replaced, and its data stays. It is kept instead if the program
+  has actors, locks or subscriptions on it, which cannot move. If it lacks a setting of the lifespan, that happens as soon as
+  the lifespan is created, because the master of a preloading server never starts it.
+- Only one lifespan of a group is shared at a time. A test may run several applications in one process.
+"""
+
+import io
+import logging
+import os
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from typing import Any, cast
+
+from clusterkit.core.contexts import asynccontextmanager
+from clusterkit.core.redaction import Hidden
+from clusterkit.errors import ClusterError
+from clusterkit.gossip.detection import STALL_KEY
+from clusterkit.node import Node
+from clusterkit.runtime import uninterrupted
+from clusterkit.settings.node import is_group_name
+from clusterkit.store.ring import RingBackend
+from clusterkit.sync import loop
+from clusterkit.sync.groups import MAX_STALL, Offer, Settings, SharedGroup, groups
+from clusterkit.sync.hosted import Hosted
+
+logger = logging.getLogger("clusterkit.sync")
+
+_EARLY = "early data"  # the key of the setup that restores it
+
+
+class Lifespan:
+    """The arguments of one application's `Node`. From its creation on, they also apply to the other users of its group."""
+
+    def __init__(self, address: str | None, settings: dict[str, Any]) -> None:
+        self._address = address
+        self._settings = Hidden(settings)
+        self._is_private = any(settings[key] is not None for key in settings.keys() - Settings.__annotations__.keys())
+        self._offer: Offer | None = None
+        if address is not None or not os.environ.get("CLUSTERKIT_ADDRESS"):
+            name = address or os.environ.get("CLUSTERKIT_GROUP")
+            offer, group = self._offer_to(name), groups.by_name.get(name or "")
+            if offer is not None and group is not None and group.node.opened is not None and not loop.is_current():
+                loop.run(_reopen(group, offer), may_block_loop=True)
+
+    def _offer_to(self, group: str | None) -> Offer | None:
+        """Offer the settings to a group. A node with an address, or with its own network or variables, is never shared."""
+        if group is None or self._is_private or not is_group_name(group):
+            return None
+        self._offer = groups.offers[group] = self._offer or Offer(self._settings.value)
+        self._offer.renew()
+        return self._offer
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Node]:
+        """Open the node on the running loop, share it, and close it."""
+        name = self._address
+        if name is None and not self._is_private:
+            name = Node(None, **self._settings.value)._settings.address  # noqa: SLF001
+        if name is None or (offer := self._offer_to(name)) is None:
+            async with Node(self._address, **self._settings.value) as node:
+                yield node
+            return
+        try:
+            async with _open_shared(name, offer) as node:
+                yield node
+        finally:
+            if groups.offers.get(name) is offer and not groups.get(name).users:
+                groups.offers.pop(name, None)
+
+
+async def settle(node: Node) -> None:
+    """Wait until the back ends that an application has created while it started can be called from its loop."""
+    if (hosted := groups.host(node._settings.address)) is not None and hosted.node is node:  # noqa: SLF001
+        await hosted.settle()
+
+
+@asynccontextmanager
+async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
+    group = groups.get(name)
+    if (settings := group.settings_with(offer)) is None:
+        async with Node(name, **offer.settings) as node:
+            groups.applications.add(node)
+            yield node
+        return
+
+    async def open_storage_node() -> Node:
+        storage = await Node(name, **settings.value).open()
+        storage.ring.presence.put(STALL_KEY, MAX_STALL)
+        return storage
+
+    node = Node(name, **settings.value)
+    hosted = Hosted(node, open_storage_node)
+    former, is_tied = await loop.arun(group.former_member()) if group.node.is_used else (None, False)
+    if former is not None and not is_tied and group.opened_with.value != settings.value:
+        await loop.arun(_retire(group, former))  # first, because the two might refuse each other
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(uninterrupted(hosted.aclose))
+        stack.callback(groups.withdraw, name, hosted)
+        if group.may_block_loop and _give_up_replicas(node) and not is_tied:
+            await hosted.open_storage_node()
+        groups.applications.add(await stack.enter_async_context(node))
+        if (restore := group.setups.get(_EARLY)) is not None:
+            await restore(node)
+        if is_tied:
+            logger.warning(
+                "this process stays two members of %r, because clusterkit.sync.Node has started actors, or holds a lock or"
+                " a subscription, from before the lifespan. Start them in the lifespan instead",
+                name,
+            )
+        elif groups.host(name) is None:
+            groups.share(name, hosted, settings)
+            if group.node.is_used:
+                await loop.arun(group.retire())
+            await group.set_up(node)
+        await hosted.settle()
+        yield node
+
+
+def _give_up_replicas(node: Node) -> bool:
+    """Let a node that has not opened yet leave its replicas and its directory to others. False if it has a database."""
+    settings = node._settings  # noqa: SLF001 - hidden from programs
+    if settings.database is not None:
+        return False
+    node._settings = replace(settings, state_dir=None, is_spare=True)  # noqa: SLF001
+    node._prepare(is_tagged=False)  # noqa: SLF001
+    return True
+
+
+async def _reopen(group: SharedGroup, offer: Offer) -> None:
+    """Give the member on the background loop the settings of a new lifespan, if it lacks some."""
+    with suppress(ClusterError):  # the start of the lifespan tries again, and raises it
+        settings = None if group.make or groups.host(group.name) else group.settings_with(offer)
+        if settings is not None and settings.value != group.opened_with.value:
+            former, is_tied = await group.former_member()
+            if former is not None and not is_tied:
+                await _retire(group, former)
+                await group.node.get()
+
+
+async def _retire(group: SharedGroup, former: Node) -> None:
+    """Close a member that lacks the lifespan's settings. They may lead to another ring, so the next member gets its data."""
+    if former.database is None and former.store.is_used:
+        await former.store.export(archive := io.BytesIO())
+        cast("RingBackend", former.store.backend).service.is_passed_on = True
+
+        async def restore(node: Node) -> None:
+            report = await node.store.import_(io.BytesIO(archive.getvalue()), keep_existing=True)
+            group.setups.pop(_EARLY, None)
+            if report.kept and (node.database is not None or group.opened_with.value.get("state_dir")):
+                logger.warning(
+                    "the group %r was used before its lifespan gave it a storage, and %d of the keys that were written then"
+                    " keep the value that they have in that storage. Create the lifespan or NodeMiddleware before the first"
+                    " use, or give the setting to the back end too",
+                    group.name,
+                    report.kept,
+                )
+
+        group.setups = {_EARLY: restore, **group.setups}
+    await group.retire()

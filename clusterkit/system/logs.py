@@ -1,0 +1,97 @@
+"""Keeps users' text from forging lines in a log or sending commands to the terminal that shows it.
+
+Keys, names and exception messages reach almost every log call, so the loggers clean each record instead of each call
+cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception also
+becomes one line. To log several lines on purpose, pass ``extra=MULTILINE``; the continuation lines are then indented.
+
+Error trackers group records by ``record.msg``, so it stays constant, and only its arguments are replaced.
+"""
+
+import logging
+import re
+import traceback
+from contextlib import suppress
+
+from clusterkit.core.text import without_controls
+
+LOGGERS = (
+    "",
+    *("actors", "cache", "callbacks", "cli", "client", "contrib", "jobs", "kernel", "locks", "metrics", "node"),
+    *(
+        "portal",
+        "ring",
+        "scheduler",
+        "services",
+        "store",
+        "sync",
+        "telemetry",
+        "topics",
+        "transport",
+        "watchdog",
+        "web",
+    ),
+)
+"""The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
+
+MULTILINE = {"clusterkit_multiline": True}
+_FIELDS = ("job", "job_id", "task", "step", "actor", "alarm", "cache", "key")  # in ``extra``, with users' text
+_CONVERSION = re.compile(r"%[-+#.\d]*([a-zA-Z])")
+
+
+def protect_loggers() -> None:
+    """Install `clean_record` on all clusterkit loggers."""
+    for name in LOGGERS:
+        logging.getLogger(f"clusterkit.{name}".rstrip(".")).addFilter(clean_record)
+
+
+def clean_record(record: logging.LogRecord) -> bool:
+    """Replace the control characters in a log record. Use this as a filter on a logger or a handler."""
+    with suppress(Exception):  # the handler reports a record that cannot be formatted
+        message = record.getMessage()
+        cleaned = _clean_lines(message) if hasattr(record, "clusterkit_multiline") else _clean_line(message)
+        if cleaned != message:
+            _clean_message(record, cleaned)
+        fields = vars(record)
+        fields.update({name: _clean_line(fields[name]) for name in _FIELDS if type(fields.get(name)) is str})
+        if record.exc_info and (error := record.exc_info[1]) is not None and not record.exc_text:
+            parts = [part.removesuffix("\n") for part in traceback.format_exception(error)]
+            if (safe := _clean_traceback(parts)) != parts:
+                record.exc_text = "\n".join(safe)  # formatters use it instead of `exc_info`
+    return True
+
+
+def _clean_message(record: logging.LogRecord, cleaned: str) -> None:
+    """Clean the arguments that are printed with ``%s``. If that is not enough, replace the whole message."""
+    with suppress(Exception):
+        pairs = zip(_CONVERSION.findall(str(record.msg).replace("%%", "")), record.args or (), strict=True)
+        record.args = tuple(_clean_line(str(value)) if conversion == "s" else value for conversion, value in pairs)
+        if record.getMessage() == cleaned:
+            return
+    record.msg, record.args = cleaned, ()
+
+
+def _clean_line(text: str) -> str:
+    return without_controls(text.replace("\n", "\\n"))
+
+
+def _clean_lines(text: str) -> str:
+    first, *rest = map(without_controls, text.split("\n"))
+    return "\n".join([first, *(line if line.startswith(" ") else f"  {line}" for line in rest)])
+
+
+def _clean_traceback(parts: list[str]) -> list[str]:
+    """Clean the parts of a traceback: headings, frames, the text of each exception, and the lines of its notes."""
+    cleaned = []
+    is_note = False
+    for part in parts:
+        if part.startswith("\n"):  # between two exceptions of a chain
+            cleaned.append(part)
+            is_note = False
+        elif is_note:
+            cleaned.append(_clean_lines(part if part.startswith(" ") else f"  {part}"))
+        elif part.startswith(" "):  # a frame, or a part of an exception group
+            cleaned.append(_clean_lines(part))
+        else:
+            cleaned.append(_clean_line(part))
+            is_note = not part.startswith("Traceback (")
+    return cleaned

@@ -1,0 +1,288 @@
+"""``IsolatedJobs(eager=True)``: runs a job before the call that has enqueued it returns.
+
+A call notes which jobs it has written, whether by enqueueing, retrying or sending a value. Then it gives those to real
+attempts, without a dispatcher. So each caller runs only its own jobs, also among threads and inside another job.
+
+Plain functions run in the thread of a blocking caller, and async ones on the event loop of an async caller.
+`clusterkit.testing.eager_django` leads the queries of both to the caller's connection.
+"""
+
+# ruff: noqa: SLF001 - like a mock, it replaces private parts of the library
+
+import asyncio
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, AsyncExitStack
+from contextvars import ContextVar
+from functools import wraps
+from importlib import import_module
+from itertools import count
+from queue import SimpleQueue
+from typing import Any, NamedTuple, TypeVar
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.errors import JobFailed, UsageError
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.jobs.declaring.definition import JobType
+from clusterkit.jobs.model.backlog import Offer
+from clusterkit.jobs.model.records import FAILED, FINAL, WAITING, JobRecord
+from clusterkit.jobs.running import invocation
+from clusterkit.jobs.running.context import CURRENT
+from clusterkit.jobs.running.django import like_a_request
+from clusterkit.jobs.storage.family import Families
+from clusterkit.jobs.storage.table import JobTable, Stored
+from clusterkit.jobs.transactions.sending import Sender
+from clusterkit.jobs.working.attempt import STOPPED, Attempt, JobStats
+from clusterkit.jobs.working.execution import Ending
+from clusterkit.jobs.working.slots import Slots
+from clusterkit.jobs.working.worker import Worker
+from clusterkit.node import Node
+from clusterkit.runtime import Tasks, wall_time
+from clusterkit.sync import loop
+from clusterkit.testing.eager_django import Start, is_from_broken_transaction, orm_thread, with_connections_of
+from clusterkit.testing.job_shortcuts import may_wake, simplified, wake
+from clusterkit.testing.outbox_jobs import drain_in_this_thread
+
+logger = logging.getLogger("clusterkit.jobs")
+
+T = TypeVar("T")
+
+_MAX_RUNS = 1_000  # of one job in one call
+_MAX_REPEATS = 20  # delays that one call skips for jobs which enqueue themselves
+_numbers = count(1)
+
+
+class Mode(NamedTuple):
+    """The options of `clusterkit.testing.IsolatedJobs` for eager jobs."""
+
+    propagates: bool
+    skips_delays: bool
+
+
+class _Written:
+    """The ids of the jobs that one call has written. Tasks that it starts may outlive it, and then keep their own."""
+
+    def __init__(self) -> None:
+        self.ids: dict[str, None] = {}
+        self.is_open = True
+
+
+class _Enclosing(NamedTuple):
+    """The eager jobs inside which some code runs."""
+
+    names: tuple[str, ...]
+    repeats: Iterator[int]
+    """Counts the delays that were skipped for jobs of these names."""
+    start: Start | None
+    """Leads to the thread of their caller."""
+
+
+_WRITTEN: ContextVar[_Written | None] = ContextVar("clusterkit.written", default=None)
+_ENCLOSING: ContextVar[_Enclosing | None] = ContextVar("clusterkit.eager", default=None)
+
+
+def _with_connections() -> AbstractContextManager[None]:
+    return like_a_request() if (enclosing := _ENCLOSING.get()) is None else with_connections_of(enclosing.start)
+
+
+class EagerJobs:
+    """Does nothing while ``mode`` is None. ``node`` runs on the background loop, and ``settings`` open another one."""
+
+    def __init__(
+        self,
+        node: Node,
+        settings: Callable[[], dict[str, Any]],
+        kind_named: Callable[[str], JobType | None],
+        mode: Mode | None,
+    ) -> None:
+        self.mode = mode
+        self._node = node
+        self._settings = settings
+        self._kind_named = kind_named
+
+    def replacements(self) -> list[tuple[object, str, Any]]:
+        """Return the attributes to replace, so that writes are noted and blocking calls run their jobs."""
+        write = JobTable.write
+
+        async def noted_write(table: JobTable, job_id: str, record: JobRecord, version: str, **options: Any) -> str:
+            new_version = await write(table, job_id, record, version, **options)
+            if (written := _WRITTEN.get()) is not None and written.is_open:
+                written.ids[job_id] = None
+            return new_version
+
+        found: list[tuple[object, str, Any]] = [
+            (JobTable, "write", noted_write),
+            (invocation, "like_a_request", _with_connections),
+            (loop, "run", self._blocking(loop.run)),
+            (loop, "run_on", self._blocking(loop.run_on)),
+            (Sender, "block", self._blocking(Sender.block)),
+            (Sender, "committed", self._blocking(drain_in_this_thread)),
+        ]
+        if "django.tasks" in sys.modules:  # so that `task_enqueued` comes first, and the result is up to date
+            backend = import_module("clusterkit.contrib.django.task_backend").TaskBackend
+            found.append((backend, "enqueue", self._blocking(backend.enqueue, lambda result: result.refresh())))
+        return found
+
+    @contextmanager
+    def _noting(self) -> Iterator[dict[str, None]]:
+        """Note the jobs that a call writes, unless it is part of another call that does."""
+        if self.mode is None or ((outer := _WRITTEN.get()) is not None and outer.is_open):
+            yield {}
+            return
+        token = _WRITTEN.set(written := _Written())
+        try:
+            yield written.ids
+        finally:
+            written.is_open = False
+            _WRITTEN.reset(token)
+
+    def _blocking(self, function: Callable[..., T], then: Callable[[T], object] | None = None) -> Callable[..., T]:
+        @wraps(function)
+        def call(*args: Any, **kwargs: Any) -> T:
+            with self._noting() as ids:
+                result = function(*args, **kwargs)
+            if ids:
+                self._run_in_this_thread([*ids])
+                if then is not None:
+                    then(result)
+            return result
+
+        return call
+
+    def _run_in_this_thread(self, ids: list[str]) -> None:
+        calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        start_thread = None if asyncio._get_running_loop() else calls.put  # a plain function must not see a loop
+        done = asyncio.run_coroutine_threadsafe(self._run(self._node, ids, start_thread), self._node.kernel.loop)
+        done.add_done_callback(lambda _: calls.put(None))
+        try:
+            while (call := calls.get()) is not None:
+                call()
+            error = done.result()
+        finally:
+            done.cancel()
+        if error is not None:
+            raise error
+
+    async def after(self, work: Awaitable[T]) -> T:
+        """Await a method of a queue or a handle, and then run the jobs that it has written."""
+        with self._noting() as ids:
+            result = await work
+        if ids:
+            async with AsyncExitStack() as stack:
+                node = self._node_here() or await stack.enter_async_context(Node(**self._settings()))
+                stack.push_async_callback((queries := Tasks("eager")).aclose)
+                error = await self._run(node, [*ids], orm_thread(queries))
+            if error is not None:
+                raise error
+        return result
+
+    def _node_here(self) -> Node | None:
+        """Return a node of the queue that runs on the current event loop."""
+        job = CURRENT.get()
+        nodes = [self._node, *([job._node] if job is not None and _ENCLOSING.get() else [])]
+        return next((node for node in nodes if node.kernel.loop is asyncio.get_running_loop()), None)
+
+    async def _run(self, node: Node, ids: list[str], start_thread: Start | None) -> BaseException | None:
+        """Run some jobs, and return the exception for the caller."""
+        assert self.mode is not None
+        call = _Call(node, self._kind_named, self.mode.skips_delays, start_thread)
+        try:
+            for job_id in ids:
+                await call.finish_family(job_id)
+        finally:
+            await call.worker.aclose()
+        return call.errors[0] if call.errors and self.mode.propagates else None
+
+
+class _Attempt(Attempt):
+    """An attempt that keeps the exception of its function."""
+
+    error: BaseException | None = None
+
+    async def _record_outcome(self, ending: Ending) -> None:
+        self.error = None if self._execution is None else self._execution._error
+        await super()._record_outcome(ending)
+
+
+class _Call:
+    """Runs the jobs of one call. Its worker is never started, so it takes no others."""
+
+    def __init__(
+        self, node: Node, kind_named: Callable[[str], JobType | None], skips_delays: bool, start: Start | None
+    ) -> None:
+        jobs, tasks = LazyJobs.of(node).get(), Tasks("eager")
+        tasks.context = self._context = jobs._tasks.context.copy()
+        worker_id = jobs._liveness.own_id()
+        self.worker = Worker(node, jobs._access, worker_id, jobs._table, jobs._dispatchers, jobs._max_payload, tasks)
+        self.errors: list[BaseException] = []
+        """Of the jobs that have failed permanently. The failure of a child is left to its parent."""
+        self._table = jobs._table
+        self._kind_named = kind_named
+        self._skips_delays = skips_delays
+        self._enclosing = (_ENCLOSING.get() or _Enclosing((), count(), None))._replace(start=start)
+        self._last_errors: dict[str, BaseException | None] = {}
+        if start is not None:
+            vars(self.worker.runner.threads)["start"] = start
+
+    async def finish_family(self, job_id: str) -> None:
+        """Run a job as far as it gets. If it ends, continue with the parent that it may have woken."""
+        while job_id and (record := await self._finish(job_id)) is not None and record.state in FINAL:
+            job_id = record.parent
+
+    async def _finish(self, job_id: str) -> JobRecord | None:
+        """Run a job and its children until it has ended or really has to wait. Return its record."""
+        runs = 0
+        while (stored := await self._table.read(job_id)) is not None:
+            record = stored.record
+            if record.unsettled:
+                await Families(self._table).settle([job_id])
+            elif record.state != WAITING or record.name in await self._table.paused():
+                return record
+            elif record.due > wall_time():
+                if not await self._end_wait(job_id, stored):
+                    return record
+            elif (kind := self._kind_named(record.name)) is None:
+                text = "job %s (%s) was enqueued by name, and waits: pass its function to work() or IsolatedJobs.run()"
+                logger.warning(text, job_id, record.name)
+                return record
+            elif (runs := runs + 1) > _MAX_RUNS:
+                raise UsageError(f"job {job_id!r} ({record.name}) has not ended after {_MAX_RUNS:,} eager runs")
+            else:
+                await self._attempt(kind, Offer(job_id, stored.version, record, is_whole=True))
+        return None
+
+    async def _end_wait(self, job_id: str, stored: Stored) -> bool:
+        """Run the children of a job that is not due, or else skip its wait. Return whether it has changed."""
+        record = stored.record
+        if record.waits_for:
+            for child_id in [child_id async for child_id, _ in Families(self._table).children(record.generation)]:
+                await self._finish(child_id)
+            if await self._table.read(job_id) != stored:
+                return True
+        is_early = self._skips_delays and not record.token
+        if is_early and record.name in self._enclosing.names and next(self._enclosing.repeats) >= _MAX_REPEATS:
+            text = "job %s (%s) waits for its delay: it has enqueued itself %d times, and may never stop"
+            logger.warning(text, job_id, record.name, _MAX_REPEATS)
+            is_early = False
+        if is_woken := may_wake(record, is_early=is_early):
+            await wake(self._table, job_id, record)
+        return is_woken
+
+    async def _attempt(self, kind: JobType, offer: Offer) -> None:
+        self._context.run(_ENCLOSING.set, self._enclosing._replace(names=(*self._enclosing.names, kind.name)))
+        self.worker.stats.setdefault(kind.name, JobStats())
+        token = f"{self.worker.lease.worker}/{next(_numbers)}"
+        attempt = _Attempt(self.worker._place, Slots(1), simplified(kind), offer, token, None)
+        try:
+            await attempt.run(lambda: None)
+        finally:
+            attempt.interrupt(STOPPED)
+            if attempt.steps is not None:
+                attempt.steps.close()
+        if offer.id not in self._last_errors or not is_from_broken_transaction(attempt.error):
+            self._last_errors[offer.id] = attempt.error  # else it only follows from the last one, and only in a test
+        if (record := attempt.record).state == FAILED and not record.parent:
+            text = f"job {offer.id!r} ({record.name}) failed: {record.error}"
+            error = self._last_errors[offer.id]
+            self.errors.append(error or JobFailed(text, error=record.error, traceback=record.traceback))

@@ -1,0 +1,48 @@
+"""Jobs that a fresh interpreter imports."""
+
+import logging
+import os
+import sqlite3
+import subprocess
+import time
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+
+from clusterkit import current_job, job
+
+time.sleep(float(os.environ.get("IMPORT_SECONDS", "0")))
+CHANGED = []
+TENANT = ContextVar("tenant", default="")
+
+
+@contextmanager
+def select_tenant(work):
+    TENANT.set(f"{TENANT.get()}{work.name}")
+    yield
+
+
+@job(process="spawn", retries=0, timeout=2)
+def look() -> tuple[int, list[str], str]:
+    return os.getpid(), CHANGED, TENANT.get()
+
+
+@job(process="spawn", retries=0)
+def save(path: str) -> int:
+    with closing(sqlite3.connect(path, isolation_level=None)) as db:
+        db.execute("INSERT INTO row VALUES ('job')")
+    logging.getLogger("shop").info("saved %s", "a row", extra={"order": 7})
+    logging.getLogger("shop").debug("too fine")
+    return current_job().sync.store("counts").increment("saved")
+
+
+@job(process="spawn", retries=0)
+async def in_steps() -> int:
+    return await current_job().step("pid", os.getpid)
+
+
+@job(process="spawn", retries=0)
+def hang(path: str) -> None:
+    command = subprocess.Popen(["sleep", "300"])
+    Path(path).write_text(f"{os.getpid()} {command.pid}\n")
+    command.wait()

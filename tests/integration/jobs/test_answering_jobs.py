@@ -1,0 +1,106 @@
+"""An operator sees what a job waits for, answers it, and is told what ``retry`` has skipped."""
+
+import asyncio
+import json
+import shlex
+import sys
+from contextlib import suppress
+
+import pytest
+
+from clusterkit import JobFailed, Node, current_job, job
+from clusterkit.cli.ask.failure import ExitCode
+from tests.integration.dashboard.test_dashboard_page import MARKUP, command, go, opened, shows
+from tests.integration.jobs.test_operating import MEMBER, database, run, start  # noqa: F401 - a fixture
+from tests.integration.support.browser import CHROMIUM, chromium
+from tests.integration.support.store_members import unpack_release
+
+# ruff: noqa: F811 - the fixture
+pytestmark = pytest.mark.slow
+ID = "-order 'seven'"
+
+
+@job(retries=0)
+async def ship() -> None:
+    raise ConnectionError("the carrier is down")
+
+
+@job(retries=0)
+async def order() -> list:
+    run = current_job()
+    with suppress(JobFailed):
+        await run.call("ship", ship)
+    return [await run.wait("ping"), await run.wait(MARKUP, int, timeout=3_600)]
+
+
+async def waiting(handle, name):
+    async with asyncio.timeout(60):
+        async for info in handle.watch():
+            if name in info.awaited_values:
+                return
+
+
+async def test_a_job_is_shown_and_answered_from_the_command_line(database):
+    async with Node("shop", database=database) as node:
+        node.jobs.work(order, ship)
+        await waiting(handle := await node.jobs.enqueue(order, id=ID), "ping")
+        assert "skipped 1 job whose failure a parent has handled" in await run("jobs", "retry", "--all")
+        assert "but so far it waits for 'ping'" in await run("jobs", "send", "--", ID, "pong")
+        await run("jobs", "send", "--", ID, "ping")
+        await waiting(handle, MARKUP)
+        shown = await run("jobs", "show", "--", ID)
+        rows = shown[shown.index("STEP") :].splitlines()
+        assert f"a value for {MARKUP!r}" in shown
+        assert ("the carrier is down" in rows[1], rows[-2].endswith("null"), "until" in rows[-1]) == (True, True, True)
+        [advice] = [line for line in shown.splitlines() if line.startswith("answer with")]
+        *words, _ = shlex.split(advice)[5:]
+        await run("jobs", "send", *words, '"five"', code=ExitCode.USAGE)
+        assert (await run("jobs", "send", "--id", "once", *words, "-5")).startswith("sent ")
+        assert await handle.result(60) == [None, -5]
+        assert "nothing to send" in await run("jobs", "send", "--id", "once", *words, "-5")
+        for target, code in ((ID, "conflict"), ("nobody", "not-found")):
+            answer = await run("jobs", "send", "--json", "--", target, "ping", code=ExitCode.REFUSED)
+            assert json.loads(answer)["error"]["code"] == code
+
+
+async def test_a_member_of_this_release_answers_if_there_is_one(database, tmp_path):
+    member = await start(sys.executable, "-c", MEMBER, database, release=unpack_release("a3414d3e", tmp_path / "old"))
+    try:
+        await member.stdout.readline()
+        await run("jobs", "send", "any", "ping", code=ExitCode.WRONG)
+        assert await run("jobs", "retry", "--all") == "retried 0 jobs\n"
+        async with Node("shop", database=database) as node:
+            node.jobs.work(order, ship)
+            await waiting(handle := await node.jobs.enqueue(order, id="seven"), "ping")
+            assert "skipped 1 job" in await run("jobs", "retry", "--all")
+            await run("jobs", "send", "seven", "ping")
+            await waiting(handle, MARKUP)
+    finally:
+        member.kill()
+        await member.communicate()
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium")
+async def test_the_dashboard_says_what_a_job_waits_for_and_names_a_django_task(database, tmp_path):
+    async with (
+        Node("shop", database=database) as node,
+        command("--group", "shop", "--timeout", "60", "dashboard") as (_, url, _),
+        chromium(tmp_path / "browser") as browser,
+    ):
+        node.jobs.work(order, ship)
+        await waiting(handle := await node.jobs.enqueue(order, id=ID), "ping")
+        page = await opened(browser, url)
+        await go(page, "job", id=ID)
+        await shows(page, "Waiting fora value for 'ping'")
+        await shows(page, "No value yet", "[aria-label=Steps]")
+        await shows(page, "the carrier is down", "[aria-label=Steps]")
+        await handle.send("ping", "a reply")
+        await shows(page, "a reply", "[aria-label=Steps]")
+        await go(page, "jobs", state="scheduled")
+        await shows(page, f"Waiting for a value for {MARKUP!r}", "[aria-label=Jobs]")
+        task = await node.jobs.enqueue("django:default:default", MARKUP, "[]", "{}", 0.0)
+        await go(page, "jobs", state="waiting")
+        await shows(page, f"django:default:default{MARKUP}", "[aria-label=Jobs]")
+        await go(page, "job", id=task.id)
+        await shows(page, f"Task{MARKUP}")
+        assert await page.run("errors") == []

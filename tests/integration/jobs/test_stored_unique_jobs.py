@@ -1,0 +1,41 @@
+"""Unique and expiring jobs that were stored in their first format keep their keys and deadlines.
+
+`samples/unique_1.sqlite.gz` was made with the jobs below. The digest of arguments is part of that format.
+"""
+
+import gzip
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+
+from clusterkit import Node, job
+
+SAMPLE = Path(__file__).parent / "samples" / "unique_1.sqlite.gz"
+FIFTY_YEARS = 50 * 365 * 86_400
+FAR = datetime(2100, 1, 1, tzinfo=UTC)
+QUERY = {"b": 1.5, "é": 2}, {8, 0}, date(2026, 1, 7), Decimal("1.50")
+
+
+@job(name="render", unique_key="page", keep_result=FIFTY_YEARS)
+async def render(page: int, text: str = "") -> str:
+    return text
+
+
+@job(name="find", unique=True)
+async def find(weights: dict[str, float], tags: set[int], day: date, price: Decimal) -> None:
+    pass
+
+
+async def test_stored_keys_and_deadlines_still_count(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    (tmp_path / "shop.db").write_bytes(gzip.decompress(SAMPLE.read_bytes()))
+    async with Node("shop", database=f"sqlite:///{tmp_path}/shop.db") as node:
+        jobs = node.jobs
+        counts = {row.name: (row.waiting, row.expired) for row in await jobs.counts()}
+        assert counts == {"find": (1, 0), "render": (2, 2)}
+        assert [info.id async for info in jobs.list(state="expired")] == ["expired", "overdue"]
+        assert (await jobs.handle("in time").info()).expires_at == FAR
+        assert (await jobs.enqueue(find, *QUERY)).id == "by arguments"
+        assert (await jobs.submit(render, [7, "final"], replace=True)).id == "by key"
+        jobs.work(render)
+        assert await jobs.handle("by key").result(60) == "final"

@@ -1,0 +1,278 @@
+"""The project's own tests, which ``manage.py test`` runs."""
+
+# ruff: noqa: PT027 - the project does not use pytest
+
+from contextlib import nullcontext, suppress
+from unittest import skipIf
+
+import django
+from asgiref.sync import async_to_sync
+from django.core.management import call_command
+from django.core.management.base import SystemCheckError
+from django.db import connection, connections, transaction
+from django.db.models.signals import post_delete
+from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
+
+from clusterkit import ConfigError, Node, UsageError, job
+from clusterkit.testing import IsolatedJobs
+from shop import tasks
+from shop.tasks import after, at_once, enqueues_another, inside, inside_other, node, undecided
+
+needs_tasks = skipIf(django.VERSION < (6, 0), "needs Django 6")
+
+
+def roll_back(alias="default"):
+    transaction.set_rollback(True, using=alias)
+
+
+class OnlyDefault:
+    def allow_migrate(self, alias, app_label, **hints):
+        return alias == "default"
+
+
+class WithQueue:
+    databases = frozenset({"default", "other"})
+
+    def setUp(self):
+        self.queue = self.enterContext(IsolatedJobs())
+
+    def values(self):
+        return [info.args[0] for info in self.queue.enqueued()]
+
+    def ran(self):
+        return sorted(info.result for info in self.queue.run())
+
+
+class RealTransactions(WithQueue, TransactionTestCase):
+    def test_only_what_is_committed_runs(self):
+        for function in (after, inside):
+            node.jobs.enqueue(function, "outside")
+            with transaction.atomic():
+                node.jobs.enqueue(function, "rolled back")
+                roll_back()
+            with transaction.atomic():
+                handle = node.jobs.submit(function, ["kept"])
+                with suppress(KeyError), transaction.atomic():
+                    node.jobs.enqueue(function, "savepoint")
+                    raise KeyError
+                node.jobs.enqueue_many(function, [("one",), ("two",)])
+            with transaction.atomic(using="other"):
+                node.jobs.enqueue(function, "other rolled back")
+                roll_back("other")
+            with transaction.atomic(using="other"):
+                node.jobs.enqueue(function, "other")
+            assert self.ran() == ["kept", "one", "other", "outside", "two"]
+            assert handle.result(60) == "kept"
+
+    def test_a_job_is_checked_and_packed_during_the_call_and_stored_after_the_commit(self):
+        with transaction.atomic():
+            node.jobs.enqueue(after, changing := [1])
+            changing.append(2)
+            with self.assertRaises(TypeError):
+                node.jobs.enqueue(after)
+            assert self.values() == []
+        assert self.values() == [[1]]
+
+    def test_on_commit_waits_for_all_open_databases(self):
+        for failing in ("default", "other", None):
+            with transaction.atomic():
+                with transaction.atomic(using="other"):
+                    node.jobs.enqueue(after, failing)
+                    transaction.set_rollback(failing == "other", using="other")
+                assert self.values() == []
+                transaction.set_rollback(failing == "default")
+        assert self.values() == [None]
+
+    def test_an_alias_or_a_connection_selects_the_database(self):
+        with transaction.atomic():
+            with transaction.atomic(using="other"):
+                node.jobs.enqueue(inside, "default is preferred")
+                node.jobs.enqueue(inside_other, "by alias")
+                node.jobs.submit(undecided, ["given"], connection=connections["other"])
+                node.jobs.submit(inside_other, ["overridden"], connection=connection)
+            roll_back()
+        assert self.ran() == ["by alias", "given"]
+
+    def test_manual_transactions(self):
+        transaction.set_autocommit(False)
+        try:
+            for value, end in (("rolled back", transaction.rollback), ("kept", transaction.commit)):
+                node.jobs.enqueue(inside, value)
+                end()
+        finally:
+            transaction.set_autocommit(True)
+        assert self.ran() == ["kept"]
+
+    def test_on_commit_is_refused_where_django_reports_no_commit(self):
+        transaction.set_autocommit(False)
+        try:
+            for block in (nullcontext(), transaction.atomic()):
+                with block, self.assertRaisesRegex(UsageError, "autocommit.*'default'"):
+                    node.jobs.enqueue(after, 1)
+        finally:
+            transaction.rollback()
+            transaction.set_autocommit(True)
+        assert self.values() == []
+
+    def test_savepoints_that_are_made_by_hand(self):
+        for function in (after, inside):
+            with transaction.atomic():
+                node.jobs.enqueue(function, "before")
+                outer = transaction.savepoint()
+                with transaction.atomic():
+                    node.jobs.enqueue(function, "rolled back")
+                transaction.savepoint_rollback(outer)
+                node.jobs.enqueue(function, "rolled back again")
+                transaction.savepoint_rollback(outer)
+                node.jobs.enqueue(function, "kept")
+                transaction.savepoint_rollback(transaction.savepoint())
+                transaction.savepoint_commit(outer)
+            assert self.ran() == ["before", "kept"]
+
+    def test_async_code_inside_a_block(self):
+        async def enqueue(value):
+            async with Node("shop") as member:
+                await member.jobs.enqueue(after, f"after {value}")
+                await member.jobs.enqueue(inside, f"inside {value}")
+                await member.jobs.submit(undecided, [f"given {value}"], connection=connection)
+
+        for value in ("rolled back", "kept"):
+            with transaction.atomic():
+                async_to_sync(enqueue)(value)
+                transaction.set_rollback(value != "kept")
+        assert self.ran() == ["after kept", "given kept", "inside kept"]
+
+    def test_the_warning_comes_once_and_only_without_a_choice(self):
+        with self.assertNoLogs("clusterkit.jobs", "WARNING"):
+            node.jobs.enqueue(undecided, 1)
+            with transaction.atomic():
+                node.jobs.enqueue(at_once, 2)
+                roll_back()
+        with self.assertLogs("clusterkit.jobs", "WARNING") as logs, transaction.atomic():
+            node.jobs.enqueue(undecided, 3)
+            node.jobs.submit(undecided, [4])
+            roll_back()
+        [line] = logs.output
+        assert "'undecided'" in line
+        assert "enqueue_on_commit" in line
+        assert self.values() == [1, 2, 3, 4]
+
+    def test_a_duplicate_is_reported_outside_a_transaction_and_cancelled_after_one(self):
+        for function in (tasks.unique_after, tasks.unique_inside):
+            first, second = node.jobs.enqueue(function, 1), node.jobs.enqueue(function, 1)
+            assert (second.id, second.is_duplicate) == (first.id, True)
+            with transaction.atomic():
+                third = node.jobs.enqueue(function, 1)
+            assert self.ran() == [1]
+            assert (third.info().state, first.id in third.info().error) == ("cancelled", True)
+
+    async def test_async_code_outside_a_transaction_enqueues_as_usual(self):
+        async with Node("shop") as member:
+            for function in (tasks.unique_after, tasks.unique_inside):
+                handles = [await member.jobs.enqueue(function, 1) for _ in range(2)]
+                assert [handle.is_duplicate for handle in handles] == [False, True]
+
+    def test_rows_cause_no_signals(self):
+        post_delete.connect(receive := lambda sender, **_: self.fail(sender))
+        self.addCleanup(post_delete.disconnect, receive)
+        with transaction.atomic():
+            node.jobs.enqueue(inside, 1)
+        assert self.ran() == [1]
+
+    def test_an_eager_job_runs_after_the_commit(self):
+        self.doCleanups()
+        with IsolatedJobs(eager=True):
+            for function in (after, inside):
+                with transaction.atomic():
+                    handle = node.jobs.enqueue(function, 1)
+                assert handle.info().state == "done"
+
+    def test_mistakes_are_named(self):
+        with self.assertRaisesRegex(UsageError, "not in a transaction"):
+            node.jobs.submit(undecided, [1], connection=connection)
+        with self.assertRaisesRegex(ConfigError, "alias of DATABASES"):
+            node.jobs.enqueue(job(name="typo", enqueue_in_transaction="typo")(lambda: None))
+        with transaction.atomic(using="other"):
+            with (
+                override_settings(DATABASE_ROUTERS=[OnlyDefault()]),
+                self.assertRaisesRegex(ConfigError, "allow_migrate"),
+            ):
+                node.jobs.enqueue(inside, 1)
+            without = modify_settings(INSTALLED_APPS={"remove": "clusterkit.contrib.django.outbox"})
+            with without, self.assertRaisesRegex(ConfigError, "INSTALLED_APPS"):
+                node.jobs.enqueue(inside, 1)
+            with self.assertRaisesRegex(UsageError, "copy"):
+                node.jobs.submit(undecided, [1], connection=connections["other"].copy())
+
+    @needs_tasks
+    def test_tasks(self):
+        from django.tasks.signals import task_enqueued  # noqa: PLC0415 - of Django 6
+
+        def receive(task_result, **_):
+            announced.append(task_result.id)
+
+        task_enqueued.connect(receive)
+        for backend in ("after", "inside"):
+            task, announced = tasks.plain_task.using(backend=backend, priority=5), []
+            with transaction.atomic():
+                task.enqueue("rolled back")
+                roll_back()
+            with transaction.atomic():
+                result = async_to_sync(task.aenqueue)("kept")
+                assert announced == []
+            assert announced == [result.id]
+            result.refresh()
+            assert (result.status, result.args, task.get_result(result.id).task.priority) == ("READY", ["kept"], 5)
+            assert self.ran() == ['"kept"']
+            result.refresh()
+            assert result.return_value == "kept"
+
+    @needs_tasks
+    def test_the_system_check_names_the_missing_application(self):
+        call_command("check")
+        without = modify_settings(INSTALLED_APPS={"remove": "clusterkit.contrib.django.outbox"})
+        with without, self.assertRaisesRegex(SystemCheckError, "'inside'.*INSTALLED_APPS"):
+            call_command("check")
+
+    @needs_tasks
+    def test_a_back_end_without_a_choice_warns_once(self):
+        with self.assertLogs("clusterkit.jobs", "WARNING") as logs, transaction.atomic():
+            tasks.plain_task.enqueue(1)
+            tasks.plain_task.enqueue(2)
+        [line] = logs.output
+        assert "TASKS['default']" in line
+        assert len(self.values()) == 2
+
+
+class InsideATestCase(WithQueue, TestCase):
+    def test_the_blocks_of_the_test_are_no_transaction(self):
+        with self.assertNoLogs("clusterkit.jobs", "WARNING"):
+            for function in (after, inside, enqueues_another):
+                node.jobs.enqueue(function, function.__name__)
+        assert self.values() == ["after", "inside", "enqueues_another"]
+        assert len(self.queue.run()) == 4
+
+    def test_the_queue_sees_rows_although_nothing_is_committed(self):
+        for value in ("rolled back", "kept"):
+            with transaction.atomic():
+                node.jobs.enqueue(inside, value)
+                transaction.set_rollback(value != "kept")
+        assert self.values() == ["kept"]
+        assert self.ran() == ["kept"]
+
+    async def test_an_async_test(self):
+        async with Node("shop") as member:
+            await member.jobs.submit(undecided, ["async"], connection=connection)
+        assert [info.result for info in await self.queue.arun()] == ["async"]
+
+    def test_on_commit_needs_the_callbacks(self):
+        with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
+            node.jobs.enqueue(after, 1)
+        assert self.ran() == [1]
+
+
+class WithoutADatabase(SimpleTestCase):
+    def test_the_queue_makes_no_query(self):
+        with IsolatedJobs() as queue:
+            node.jobs.enqueue(inside, 1)
+            assert len(queue.run()) == 1

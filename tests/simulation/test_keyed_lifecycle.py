@@ -1,0 +1,153 @@
+"""Starting, stopping and moving actors by key: time limits, lost timers and retries."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from clusterkit import CallTimeout, ConfigError, DeadLetter, GivenUp, NoQuorum, ServerDown, call
+from clusterkit.runtime import now
+from tests.support.carts import Cart, actor_ring, key_owned_by
+
+pytestmark = pytest.mark.simulation(seed=1)
+
+
+def hanging_class(callback, how, release):
+    runs = []
+
+    async def hang(self, *_):
+        runs.append(self)
+        if len(runs) > 1:
+            return
+        if how == "twice":
+            try:
+                await release.wait()
+            finally:
+                await release.wait()
+        while not release.is_set():
+            with suppress(asyncio.CancelledError if how == "stubborn" else ()):
+                await release.wait()
+        self.items["late"] = 1
+
+    return type("Hanging", (Cart,), {callback: hang})
+
+
+@pytest.mark.parametrize("how", ["once", "twice", "stubborn"])
+async def test_an_init_that_hangs_fails_its_callers_and_the_key_starts_again(how):
+    cls = hanging_class("init", how, release := asyncio.Event())
+    async with actor_ring(cls, "az", init_timeout=10) as sim:
+        cart, began = sim["z"].actors(cls).with_(timeout=60)["ada"], now()
+        with pytest.raises(CallTimeout, match=r"init of Hanging\['ada'\].*init_timeout of 10 s") as caught:
+            await cart.add("pear")
+        assert (caught.value.executed, 10 <= now() - began < 14) == ("no", True)
+        assert await cart.add("pear") == 1
+        release.set()
+        await asyncio.sleep(1)
+        assert await cart.read() == {"pear": 1}
+
+
+@pytest.mark.parametrize("how", ["once", "twice", "stubborn"])
+async def test_a_terminate_that_hangs_is_cancelled(how, caplog):
+    cls = hanging_class("terminate", how, release := asyncio.Event())
+    async with actor_ring(cls, "a", terminate_timeout=10, idle_timeout=1, save="after") as sim:
+        cart = sim["a"].actors(cls)["ada"]
+        await cart.add("pear")
+        await asyncio.sleep(15)
+        assert await cart.add("pear") == 2
+        release.set()
+        await asyncio.sleep(5)
+        assert await cart.read() == {"pear": 2}
+    assert caplog.text.count("terminate_timeout of 10 s") >= 1
+
+
+async def test_a_slow_init_and_terminate_finish_by_default():
+    class Slow(Cart):
+        async def init(self):
+            await asyncio.sleep(100)
+
+        async def terminate(self, reason):
+            await asyncio.sleep(100 * ("stopped" not in self.items))
+            self.items["stopped"] = 1
+
+    async with actor_ring(Slow, "a", idle_timeout=1) as sim:
+        cart = sim["a"].actors(Slow).with_(timeout=300)["ada"]
+        await cart.read()
+        await asyncio.sleep(3)
+        assert await cart.read() == {"stopped": 1}
+
+
+class Lobby(Cart):
+    @call
+    async def open(self, delay: float, then: str = "") -> None:
+        timer = self.send_after(delay, "close")
+        if then == "cancel":
+            timer.cancel()
+        elif then:
+            await self.add_and(then)
+
+    def handle_info(self, info):
+        pass
+
+
+@pytest.mark.parametrize("why", ["idle", "move", "room"])
+async def test_a_lost_timer_is_reported(why, caplog):
+    options = {"idle": {"idle_timeout": 2}, "move": {}, "room": {"max_actors": 1}}[why]
+    async with actor_ring(Lobby, "abz", **options) as sim:
+        lobbies, dead = sim["z"].actors(Lobby), []
+        (node := sim["b"]).on(DeadLetter, dead.append)
+        plans = {"one": (60, ""), "two": (60, ""), "fired": (0, ""), "a": (60, "cancel"), "b": (60, "delete")}
+        for prefix, plan in (plans | {"c": (60, "stop")}).items():
+            with suppress(ServerDown):
+                await lobbies[key_owned_by(lobbies, "b", prefix)].open(*plan)
+            await asyncio.sleep(0.01)
+        await (sim.stop("b") if why == "move" else asyncio.sleep(5))
+        assert sorted(letter.target[:10] for letter in dead) == ["Lobby['one", "Lobby['two"]
+        assert node.kernel.dead_letters["timer_cancelled"] == 2
+    assert caplog.text.count("the timer 'close' was cancelled") == 1
+
+
+@pytest.mark.parametrize("handler", ["add_beside", "add_deferred"])
+@pytest.mark.parametrize(("options", "expected"), [({}, ServerDown), ({"move_timeout": 30}, int)])
+async def test_a_joining_member_waits_for_move_timeout(handler, options, expected):
+    async with actor_ring(Cart, "abcz", **options) as sim:
+        carts = sim["z"].actors(Cart).with_(timeout=60)
+        cart = carts[key_owned_by(carts, "c")]
+        await sim.stop("c")
+        streaming = asyncio.gather(getattr(cart, handler)("pear", 20), return_exceptions=True)
+        await asyncio.sleep(1)
+        await sim.start("c")
+        await asyncio.sleep(1)
+        assert await cart.where() == "c"
+        assert type((await streaming)[0]) is expected
+        assert await cart.read() == ({"pear": 1} if expected is int else {})
+
+
+async def test_retry_outlasts_a_pause_after_crashes_and_options_are_kept():
+    async with actor_ring(Cart, "az") as sim:
+        carts = sim["z"].actors(Cart)
+        for _ in range(3):
+            await carts["ada"].crash()
+        with pytest.raises(GivenUp):
+            await carts.with_(retry=50).with_(retry=0)["ada"].read()
+        assert await carts.with_(retry=50).with_(timeout=30)["ada"].add("pear", 10) == 1
+        with pytest.raises(CallTimeout):
+            await carts.with_(timeout=1).with_(retry=3)["ada"].add("pear", 2)
+        assert await carts["ada"].read() == {"pear": 2}
+        with pytest.raises(ConfigError, match="retry is -1"):
+            carts.with_(retry=-1)
+
+
+@pytest.mark.parametrize("error", [NoQuorum, GivenUp])
+@pytest.mark.parametrize("caller", "az")
+async def test_retry_never_runs_a_handler_twice(error, caller):
+    class Nested(Cart):
+        @call
+        async def pay(self) -> None:
+            await self.add("paid")
+            raise error("from something that the handler has called")
+
+    async with actor_ring(Nested, "az") as sim:
+        cart = sim[caller].actors(Nested).with_(retry=3)["ada"]
+        with pytest.raises(error):
+            await cart.pay()
+        assert await cart.read() == {"paid": 1}

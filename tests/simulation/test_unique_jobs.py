@@ -1,0 +1,258 @@
+"""Unique and debounced jobs, as programs see them. `test_competing_producers.py` adds faults."""
+
+import asyncio
+from dataclasses import dataclass
+from uuid import UUID
+
+import pytest
+
+from clusterkit import ConfigError, Conflict, NoQuorum, current_job, job
+from clusterkit.jobs.model.uniqueness import POINTERS
+from clusterkit.jobs.storage.adding import add_prepared
+from clusterkit.jobs.storage.table import JobTable
+from clusterkit.store.store import Store
+from clusterkit.testing import SimCluster
+
+pytestmark = pytest.mark.simulation
+
+
+@job(unique_key="page")
+async def render(page: int | None, text: str = "") -> str:
+    await asyncio.sleep(1)
+    return text
+
+
+@job
+async def plain(*args: object) -> None:
+    pass
+
+
+async def states(jobs):
+    return sorted([info.state async for info in jobs.list()])
+
+
+async def keys_of(node):
+    return [key async for key, _ in node.store("clusterkit.jobs").items() if not key.startswith("worker/")]
+
+
+async def test_one_job_waits_for_a_key_and_a_running_or_ended_one_blocks_nothing():
+    async with SimCluster(3) as sim:
+        handles = await asyncio.gather(*(sim[name].jobs.enqueue(render, 7, name) for name in "abcabc"))
+        [first] = [handle for handle in handles if not handle.is_duplicate]
+        assert {handle.id for handle in handles} == {first.id}
+        jobs = sim["a"].jobs
+        assert await states(jobs) == ["waiting"]
+        assert (await first.info()).unique_key == "7"
+        jobs.work(render)
+        await asyncio.sleep(0.7)
+        second = await jobs.enqueue(render, 7, delay=5)
+        assert (second.is_duplicate, await states(jobs)) == (False, ["running", "scheduled"])
+        await second.cancel()
+        third = await jobs.enqueue(render, 7, "third")
+        assert await third.result() == "third"
+        assert not (await jobs.enqueue(render, 7)).is_duplicate
+
+
+async def test_none_other_names_and_exempted_jobs_are_no_duplicates():
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        handles = [await jobs.enqueue(render, page) for page in (7, 8, None, None)]
+        handles += [await jobs.submit(render, [7], unique=False), await jobs.submit(plain, unique_key=7)]
+        assert not any(handle.is_duplicate for handle in handles)
+        assert (await jobs.submit("render", [0], unique_key="7")).id == handles[0].id
+
+
+async def test_debouncing_runs_the_last_arguments_once_after_the_last_delay():
+    runs = []
+
+    @job(unique_key=lambda page, _: ("page", page), replace=True)
+    async def save(page: UUID, number: int) -> None:
+        runs.append((number, asyncio.get_running_loop().time()))
+
+    async with SimCluster(2) as sim:
+        sim["b"].jobs.work(save)
+        for number in range(5):
+            last = asyncio.get_running_loop().time()
+            handle = await sim["a"].jobs.enqueue(save, UUID(int=1), number, delay=3)
+            assert handle.is_duplicate == bool(number)
+            await asyncio.sleep(2)
+        await handle.result()
+    assert runs == [(4, pytest.approx(last + 3, abs=0.2))]
+
+
+async def test_of_concurrent_replacements_the_last_wins_with_few_writes(monkeypatch):
+    writes, write = [], JobTable.write
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        first = await jobs.enqueue(render, 7)
+        monkeypatch.setattr(JobTable, "write", lambda *args: writes.append(1) or write(*args))
+        await asyncio.gather(*(jobs.submit(render, [7, str(number)], replace=True) for number in range(100)))
+        assert ((await first.info()).args, len(writes)) == ([7, "99"], 1)
+
+
+@dataclass
+class Query:
+    tags: set[int]
+
+
+async def test_equal_arguments_are_duplicates_however_they_are_written():
+    @job(unique=True)
+    async def find(size: float, options: dict[str, int] | None = None, query: Query | None = None) -> None:
+        pass
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        bare = await jobs.enqueue(find, 1)
+        same = [jobs.enqueue(find, size=1.0), jobs.enqueue(find, 1, None), jobs.submit("find", [1], unique=True)]
+        assert {handle.id for handle in await asyncio.gather(*same)} == {bare.id}
+        full = await jobs.enqueue(find, 1, {"a": 1, "b": 2}, Query({0, 8}))
+        assert (await jobs.enqueue(find, query=Query({8, 0}), options={"b": 2, "a": 1}, size=1)).id == full.id
+        assert not (await jobs.enqueue(find, 1, {"a": 2, "b": 1}, Query({0, 8}))).is_duplicate
+        assert await states(jobs) == ["waiting"] * 3
+
+
+@pytest.mark.parametrize(("replace", "text"), [(False, "a"), (True, "c")])
+async def test_enqueue_many_acts_like_one_call_after_the_other(replace, text):
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await jobs.enqueue(render, 3)
+        handles = await jobs.enqueue_many(render, [(1, "a"), (2, "b"), (1, "c"), (3,), (None,)], replace=replace)
+        assert [handle.is_duplicate for handle in handles] == [False, False, True, True, False]
+        assert (handles[2].id, (await handles[0].info()).args) == (handles[0].id, [1, text])
+
+
+async def test_a_job_that_waits_for_a_retry_holds_its_key_and_one_between_steps_does_not():
+    @job(unique_key="page", backoff=100)
+    async def publish(page: str, fails: bool = False) -> int:
+        if fails:
+            raise OSError
+        await current_job().sleep("pause", 100 if page == "steps" else 0)
+        return current_job().attempt
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(publish)
+        failing, sleeping = await jobs.enqueue(publish, "retry", True), await jobs.enqueue(publish, "steps")
+        await asyncio.sleep(5)
+        assert (await jobs.enqueue(publish, "steps")).id != sleeping.id
+        assert (await jobs.submit(publish, ["retry"], replace=True)).id == failing.id
+        assert await failing.result(timeout=5) == 1
+
+
+async def test_a_replacement_keeps_the_place_in_the_queue_and_the_values():
+    order = []
+
+    @job(unique_key="page", replace=True)
+    async def approve(page: int, text: str = "") -> None:
+        order.append(text + (await current_job().wait("word", str) if text else ""))
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await (await jobs.enqueue(approve, 1)).send("word", " value")
+        await asyncio.sleep(1)
+        other = await jobs.enqueue(approve, 2)
+        await asyncio.sleep(1)
+        await jobs.enqueue(approve, 1, "new")
+        jobs.work(approve, concurrency=1)
+        await other.result()
+    assert order == ["new value", ""]
+
+
+async def test_children_are_never_duplicates(caplog):
+    @job
+    async def parent() -> list[str]:
+        return await current_job().map("pages", render, [7, 7])
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await jobs.enqueue(render, 7, "other", delay=1_000)
+        jobs.work(parent, render)
+        assert await (await jobs.enqueue(parent)).result(timeout=60) == ["", ""]
+    assert "unique key" not in caplog.text
+
+
+async def test_a_worker_warns_once_of_jobs_that_were_enqueued_by_name_without_their_key(caplog):
+    @job(unique=True)
+    async def by_name() -> None:
+        pass
+
+    async with SimCluster(1) as sim:
+        sim["a"].jobs.work(by_name)
+        for _ in range(2):
+            await (await sim["a"].jobs.enqueue("by_name")).result()
+    assert caplog.text.count("without its unique key") == 1
+
+
+@pytest.mark.parametrize("job_id", [None, "mine"])
+@pytest.mark.parametrize("writes", [1, 2, 3])
+async def test_a_call_that_has_failed_after_any_write_can_be_repeated(writes, job_id, monkeypatch):
+    written, left = Store._written, [writes]
+
+    def fail_once(store, key, outcome):
+        left[0] -= 1
+        if not left[0]:
+            raise NoQuorum("the answer was lost")
+        return written(store, key, outcome)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await jobs.enqueue(plain)
+        monkeypatch.setattr(Store, "_written", fail_once)
+        with pytest.raises(NoQuorum):
+            await jobs.enqueue(render, 7, "text", id=job_id)
+        handle = await jobs.enqueue(render, 7, "text", id=job_id)
+        assert (handle.is_duplicate, await states(jobs)) == (writes > 1, ["waiting"] * 2)
+        jobs.work(render, plain)
+        assert await handle.result() == "text"
+        await jobs.purge()
+        await asyncio.sleep(310)
+        assert await keys_of(sim["a"]) == []
+
+
+async def test_an_id_takes_precedence_over_the_key():
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await (await jobs.enqueue(render, 7, id="first")).cancel()
+        waiting = await jobs.enqueue(render, 7, "kept")
+        again = await jobs.submit(render, [7, "lost"], id="first", replace=True)
+        assert (again.id, again.is_duplicate, (await waiting.info()).args) == ("first", True, [7, "kept"])
+        with pytest.raises(Conflict):
+            await jobs.submit(plain, id="first", unique=True)
+        assert await again.retry()
+        await asyncio.sleep(310)
+        assert (await jobs.enqueue(render, 7)).id == waiting.id
+        assert sum(key.startswith(POINTERS) for key in await keys_of(sim["a"])) == 1
+
+
+async def test_a_duplicate_whose_id_was_handed_out_is_stored_as_cancelled():
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        first = await jobs.enqueue(render, 7)
+        record = (await jobs._table.read(first.id)).record
+        await add_prepared(jobs._table, "later", record)
+        await first.cancel()
+        await add_prepared(jobs._table, "later", record)
+        assert await states(jobs) == ["cancelled"] * 2
+        assert first.id in (await jobs.handle("later").info()).error
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"unique": "page"}, {"unique_key": "other"}, {"unique_key": 7}, {"replace": True}, {"unique_key": asyncio.sleep}],
+)
+async def test_invalid_options_of_a_job_are_refused(options):
+    with pytest.raises(ConfigError):
+        job(**options)(lambda page: None)
+
+
+async def test_invalid_options_of_a_call_are_refused():
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        for options in ({"unique": "key"}, {"replace": True}, {"unique": False, "unique_key": 1}):
+            with pytest.raises(ConfigError):
+                await jobs.submit(plain, **options)
+        with pytest.raises(TypeError, match="unique_key"):
+            await jobs.submit(plain, unique_key=object())
+        with pytest.raises(TypeError, match="do not fit"):
+            await jobs.enqueue(plain, unique=True)
+        assert await states(jobs) == []

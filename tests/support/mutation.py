@@ -1,0 +1,154 @@
+"""A pytest plugin that plants one small bug at a time in a module, and lists those that the selected tests do not notice.
+
+    pytest -q -p tests.support.mutation --mutate clusterkit/store/sql/plan.py tests/unit/store/sql
+
+The tests run once to learn which functions each of them calls. Each mutant then gets a fork of this process, in which the
+changed function replaces the original, and the tests that call it run until one fails, the quickest first. A mutant that
+takes much more processor time than the original counts as caught. Code outside of functions is not changed.
+"""
+
+import ast
+import copy
+import gc
+import os
+import pickle
+import resource
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import CodeType, FunctionType
+
+import pytest
+from _pytest.runner import runtestprotocol
+
+SWAPS = {
+    ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt, ast.Eq: ast.NotEq, ast.NotEq: ast.Eq,
+    ast.Add: ast.Sub, ast.Sub: ast.Add,
+}  # fmt: skip
+MEMORY = 4 << 30  # bytes, for a mutant that loops and allocates
+
+
+def pytest_addoption(parser):
+    parser.addoption("--mutate", action="append", default=[], type=Path, help="a module or a folder; may be repeated")
+
+
+def variants(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes that may replace one."""
+    if isinstance(node, ast.Compare):
+        for index, operator in enumerate(node.ops):
+            if type(operator) in SWAPS:
+                operators = [*node.ops[:index], SWAPS[type(operator)](), *node.ops[index + 1 :]]
+                yield ast.Compare(node.left, operators, node.comparators)
+    elif isinstance(node, ast.BoolOp):
+        for index in range(len(node.values)):
+            rest = node.values[:index] + node.values[index + 1 :]
+            yield ast.BoolOp(node.op, rest) if len(rest) > 1 else rest[0]
+    elif isinstance(node, ast.BinOp) and type(node.op) in SWAPS:
+        yield ast.BinOp(node.left, SWAPS[type(node.op)](), node.right)
+    elif isinstance(node, ast.If | ast.IfExp):
+        yield type(node)(ast.Constant(False), node.body, node.orelse)
+    elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in ("min", "max"):
+        yield ast.Call(ast.Name("max" if node.func.id == "min" else "min", ast.Load()), node.args, node.keywords)
+
+
+def functions(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from functions(constant)
+
+
+def place(code: CodeType) -> tuple[str, str, int]:
+    return code.co_filename, code.co_qualname, code.co_firstlineno
+
+
+def mutants(path: Path) -> Iterator[tuple[str, FunctionType, CodeType]]:
+    """Yield a description of each mutant, the function that it changes, and that function's new code."""
+    tree = ast.parse(path.read_text(encoding="utf-8"))
+    gc.unfreeze()  # or the objects that tests/conftest.py has frozen would not be listed
+    loaded = {place(found.__code__): found for found in gc.get_objects() if type(found) is FunctionType}
+    gc.freeze()
+    owners = [tree, *(node for node in tree.body if isinstance(node, ast.ClassDef))]
+    definitions = [(owner, node) for owner in owners for node in owner.body if isinstance(node, ast.FunctionDef)]
+    for owner, definition in definitions:
+        line = min(node.lineno for node in (definition, *definition.decorator_list))
+        alone = copy.copy(owner)  # copying and compiling the whole module would take longer than most tests
+        alone.body = [definition]
+        module = alone if owner is tree else ast.Module([alone], [])
+        for node in [node for statement in definition.body for node in ast.walk(statement)]:
+            for variant in variants(node):
+                replaced = {id(node): ast.copy_location(variant, node)}
+                changed = ast.fix_missing_locations(copy.deepcopy(module, replaced))
+                code = next(
+                    code
+                    for code in functions(compile(changed, str(path), "exec"))
+                    if (code.co_name, code.co_firstlineno) == (definition.name, line)
+                )
+                function = loaded.get(place(code))
+                if function and function.__code__.co_freevars == code.co_freevars:
+                    before, after = (ast.unparse(each).splitlines()[0] for each in (node, variant))
+                    yield f"{os.path.relpath(path)}:{node.lineno}: {before}  ->  {after}", function, code
+
+
+def in_a_fork(function: Callable, *arguments):
+    """Return what the function returns, or None if its process dies."""
+    reading, writing = os.pipe()
+    if not (child := os.fork()):
+        try:
+            with os.fdopen(writing, "wb") as pipe:
+                pickle.dump(function(*arguments), pipe)
+        finally:
+            os._exit(0)
+    os.close(writing)
+    with os.fdopen(reading, "rb") as pipe:
+        data = pipe.read()
+    os.waitpid(child, 0)
+    return pickle.loads(data) if data else None
+
+
+def passes(item: pytest.Item) -> bool:
+    return not any(report.failed for report in runtestprotocol(item, log=False))
+
+
+def survey(items: list[pytest.Item]) -> list[tuple[float, bool, set]]:
+    """Return the processor time of each test, whether it passes, and the functions that it calls."""
+    found = []
+    for item in items:
+        called, began = set(), time.process_time()
+        sys.settrace(lambda frame, _event, _argument, called=called: called.add(frame.f_code))
+        has_passed = passes(item)
+        sys.settrace(None)
+        found.append((time.process_time() - began, has_passed, {place(code) for code in called}))
+    return found
+
+
+def survives(function: FunctionType, code: CodeType, tests: list[tuple[float, pytest.Item]]) -> bool:
+    function.__code__ = code
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    for seconds, item in tests:
+        signal.setitimer(signal.ITIMER_PROF, 1 + 2 * seconds)  # the signal ends the process
+        if not passes(item):
+            return False
+    return True
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop(session: pytest.Session) -> bool:
+    write = session.config.get_terminal_writer().line
+    tests = sorted(zip(in_a_fork(survey, session.items), session.items, strict=True), key=lambda test: test[0][0])
+    if failing := [item.nodeid for (_, has_passed, _), item in tests if not has_passed]:
+        pytest.exit(f"these tests fail without a mutation: {failing}")
+    total = caught = 0
+    for given in session.config.getoption("mutate"):
+        for path in sorted(given.rglob("*.py")) if given.is_dir() else [given]:
+            for text, function, code in mutants(path.resolve()):
+                callers = [(seconds, item) for (seconds, _, called), item in tests if place(code) in called]
+                total += 1
+                if in_a_fork(survives, function, code, callers):
+                    write(f"survived: {text}")
+                else:
+                    caught += 1
+    write(f"{caught} of {total} mutants were caught")
+    return True
