@@ -36,6 +36,7 @@ class Benchmark(NamedTuple):
 
 
 BENCHMARKS = {
+    "whole-site": Benchmark("whole_site", RIVALS, 300),
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "job-processes": Benchmark("job_processes", RIVALS, 125),
@@ -57,9 +58,11 @@ BENCHMARKS = {
     "hash-ring": Benchmark("hash_ring", RIVALS, 20),
     "clocks": Benchmark("vector_clock", RIVALS, 10),
     "membership": Benchmark("membership", OTHERS, 230),
+    "round-trips": Benchmark("store.round_trips", OTHERS, 110),
     "many-keys": Benchmark("store.many_keys", OTHERS, 130),
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
+    "actor-state": Benchmark("actor_state", OTHERS, 20),
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),

@@ -1,7 +1,7 @@
 """What is derived from the tables of the benchmark page: its two charts of ratios, and the README's table.
 
 A headline names an operation but no rival. Of all rivals and configurations that were measured for that operation, the one
-that gives clusterkit the lowest ratio is shown.
+that gives clusterkit the lowest ratio is shown. A row of the README names its rival, and has the figures of both.
 """
 
 import math
@@ -23,7 +23,61 @@ class Headline(NamedTuple):
     operation: str
 
 
+class ReadmeRow(NamedTuple):
+    """A row of the README: its words, the table and the label of its figures, and the rival with its configuration."""
+
+    title: str
+    table: str
+    label: str
+    rival: str
+
+
+README_ROWS = [
+    ReadmeRow(
+        "A Django site with a cache, rate limits and jobs: requests/s",
+        "whole-site",
+        "the usual site, against Redis with Celery",
+        "Redis without a disk; Celery, one prefork child",
+    ),
+    ReadmeRow(
+        "The same site",
+        "whole-site",
+        "the usual site, against Redis with Dramatiq",
+        "Redis without a disk; Dramatiq, one process",
+    ),
+    ReadmeRow(
+        "The same site",
+        "whole-site",
+        "the usual site, against synced Redis with Celery",
+        "Redis with `appendfsync always`; Celery, one prefork child",
+    ),
+    ReadmeRow(
+        "Two workers drain a queue: jobs/s",
+        "job-drain",
+        "SQLite, async, against Celery on Redis",
+        "Redis without a disk; Celery, solo pool, prefetch 64, no results",
+    ),
+    ReadmeRow(
+        "The site under load: time from `enqueue` to start",
+        "whole-site",
+        "time from enqueue to start",
+        "Redis without a disk; Celery, one prefork child",
+    ),
+    ReadmeRow(
+        "Django cache, one caller: gets/s",
+        "back-ends",
+        "Django cache `get`, against django-redis",
+        "Redis on the same machine; django-redis, hiredis",
+    ),
+    ReadmeRow(
+        "One rate limit, four processes: hits/s",
+        "back-ends",
+        "limits `hit`, `fsync=False`: per second",
+        "Redis without a disk; `limits`, hiredis",
+    ),
+]
 CAPABILITIES = {
+    "A whole Django site": [Headline("requests", "whole-site", "the usual site")],
     "Calls": [
         Headline("64 callers", "calls", "calls, 64 callers"),
         Headline("one caller", "calls", "calls, one caller"),
@@ -160,13 +214,17 @@ def results_in(page: str) -> dict[str, list[Bar]]:
     }
 
 
-def readme_with(readme: str, results: Mapping[str, Sequence[Bar]]) -> str:
-    """Return the README with these results as the table of its section "Speed"."""
-    lines = ["| | measured | fastest rival | clusterkit's speed |", "|---|---|---|--:|"]
-    for capability, bars in results.items():
-        labels, rivals, ratios = zip(*bars, strict=True)
-        cells = labels, rivals if len(set(rivals)) > 1 else rivals[:1], map(short, ratios)
-        lines.append(f"| {capability} | {' | '.join(map('; '.join, cells))} |")
+def readme_with(readme: str, page: str) -> str:
+    """Return the README with the page's figures for `README_ROWS` as the table of its section "Speed"."""
+    lines, sections = (
+        ["| | clusterkit | rival | the rival's configuration |", "|---|--:|--:|---|"],
+        dict(SECTION.findall(page)),
+    )
+    for title, table, label, rival in README_ROWS:
+        if figures := re.search(rf"^\| {re.escape(label)} \| (.+? \| .+?) \|", sections[table], re.MULTILINE):
+            lines.append(f"| {title} | {figures[1]} | {rival} |")
+        elif sections[table].strip():
+            raise ValueError(f"{PAGE} has no row for this entry of README_ROWS in benchmarks/headlines.py: {label}")
     updated, found = README_TABLE.subn(lambda old: old[1] + "\n".join(lines) + "\n", readme)
     if not found:
         raise ValueError('the README has no table under the heading "## Speed"')
@@ -188,5 +246,5 @@ def derived_files() -> dict[Path, str]:
     return {
         images / "headline.svg": chart(title, headlines),
         images / "ring-speed.svg": chart("HashRing's speed divided by uhashring's, on a logarithmic scale", ring),
-        readme: readme_with(readme.read_text(encoding="utf-8"), results),
+        readme: readme_with(readme.read_text(encoding="utf-8"), page),
     }

@@ -30,10 +30,11 @@ from msgpack import Packer, unpackb
 
 from benchmarks import report, servers
 from clusterkit import Node, job
-from clusterkit.jobs import transitions
-from clusterkit.jobs.index import PREFIX, _group_of, row_of
-from clusterkit.jobs.info import STATES
-from clusterkit.jobs.records import JobRecord, changed, dump
+from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.index_plan import row_of
+from clusterkit.jobs.model.info import STATES
+from clusterkit.jobs.model.records import JobRecord, changed, dump
+from clusterkit.jobs.storage.index import PREFIX
 
 STORAGES = ("SQLite", "PostgreSQL", "ring")
 RUN = 2_000  # jobs
@@ -86,7 +87,7 @@ async def fill(url: str, jobs: int) -> None:
             version, ttl = writer + number.to_bytes(6), transitions.ttl_of(record)
             entries.append((f"{PREFIX}{job_id}/".encode(), version, ttl and now + ttl, pack(dump(record))))
             rows.append(row_of(f"{job_id}/", version.hex(), record, now))
-        counts.update(_group_of(*row[1:4]) for row in rows)
+        counts.update(row.group for row in rows)
         for table, values in (("clusterkit_entry", entries), ("clusterkit_job", rows)):
             if isinstance(db, sqlite3.Connection):
                 db.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values[0]))})", values)

@@ -72,7 +72,8 @@ async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> Non
         if jobs:
             await node.jobs.enqueue_many(work, [(number,) for number in range(jobs)])
         else:
-            node.jobs.work(work, **({"concurrency": system.slots} if system.slots else {}))
+            options: dict[str, Any] = {"concurrency": system.slots} if system.slots else {}
+            node.jobs.work(work, **options)
             await node.run_until_signal()
 
 

@@ -16,8 +16,9 @@ This is a whole benchmark::
     report.publish("gets", asyncio.run(measure(options.rounds, options.seconds)), options, rivals)
 
 Parsing the options checks that the machine is idle; see `benchmarks.busy`.
-`publish` prints the table under a line that gives the command, the machine and the versions. With ``--write`` it also
-replaces the text between ``<!-- gets -->`` and ``<!-- end -->`` on the page that has them. To add a benchmark:
+`publish` prints the table under a line that gives the command and the versions. With ``--write`` it also replaces the text
+between ``<!-- gets -->`` and ``<!-- end -->`` on the page that has them, and that page's line about the machine. To add a
+benchmark:
 
 - Measure the rival as its maintainers would configure it, and also in its usual configuration if that differs.
 - Add a section with those two markers to a page. Its prose gives the method, reasons and limits, and no measured figure.
@@ -43,9 +44,11 @@ from benchmarks import busy
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/evaluation/benchmarks.md"
 SCALE_PAGE = PAGE.with_name("scale.md")
+METHODS_PAGE = ROOT / "docs/contributing/benchmarks.md"
 TIMES = "\N{MULTIPLICATION SIGN}"
 NOT_MEASURED = "n/a"
 SECTION = re.compile(r"^<!-- (?!end )([\w-]+) -->$(.*?)^<!-- end -->$", re.DOTALL | re.MULTILINE)
+MACHINE = re.compile(r"^Last measured on .*$", re.MULTILINE)
 
 
 class _Parser(argparse.ArgumentParser):
@@ -107,27 +110,29 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def machine() -> str:
-    """Describe the day, the interpreter and the machine."""
+    """Describe the day and the machine."""
     system = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, {busy.describe()}"
-    return f"{time.strftime('%Y-%m-%d')}, Python {platform.python_version()}, {system}"
+    return f"{time.strftime('%Y-%m-%d')}, {system}"
 
 
 def publish(name: str, table: str, options: argparse.Namespace, versions: Sequence[str] = ()) -> None:
     """Print one or more tables under their method line and, with ``--write``, replace the section ``name`` of its page."""
     command = shlex.join(["python", *(word for word in sys.orig_argv[1:] if word != "--write")])
-    method = [f"`{command}`, {machine()}", ", ".join(versions)]
+    method = [f"`{command}`", ", ".join([f"Python {platform.python_version()}", *versions])]
     if getattr(options, "rounds", 1) > 1:
         length = f" of {options.seconds:g} s" if hasattr(options, "seconds") else ""
         method.append(f"medians of {options.rounds} turns{length}")
     section = f"<!-- {name} -->\n\n{'; '.join(filter(None, method))}:\n\n{table}\n\n<!-- end -->"
+    print(f"Measured on {machine()}.", file=sys.stderr)
     print(section, end="\n\n", flush=True)
     if not options.write:
         return
     if f"| {NOT_MEASURED} |" in table:
         sys.exit(f"The table {name!r} was not written, because a rival is missing.")
-    for path in (PAGE, SCALE_PAGE):
+    for path in (PAGE, SCALE_PAGE, METHODS_PAGE):
         page = path.read_text(encoding="utf-8")
         if name in dict(SECTION.findall(page)):
+            page = MACHINE.sub(f"Last measured on {machine()}.", page)
             path.write_text(SECTION.sub(lambda old: section if old[1] == name else old[0], page), encoding="utf-8")
             return
     sys.exit(f"The table {name!r} was not written: add the lines <!-- {name} --> and <!-- end --> to {PAGE}.")

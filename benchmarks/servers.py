@@ -4,13 +4,14 @@ import asyncio
 import importlib
 import importlib.metadata
 import json
+import os
 import re
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -28,6 +29,7 @@ class Program(NamedTuple):
 
 
 PROGRAMS = {
+    "cc": Program("cc", "gcc"),
     "erl": Program(
         "Erlang/OTP", "erlang-base", ("-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt().")
     ),
@@ -143,11 +145,11 @@ class Server(NamedTuple):
 
 
 @asynccontextmanager
-async def _listening(port: int, *command: str) -> AsyncIterator[Server]:
+async def _listening(port: int, *command: str, **options: Any) -> AsyncIterator[Server]:
     """Run a server, and wait until it accepts connections."""
     if not shutil.which(command[0]):
         sys.exit(how_to_install(command[0]))
-    async with process(*command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
+    async with process(*command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options) as running:
         async with asyncio.timeout(START_TIMEOUT):
             while True:
                 if running.returncode is not None:
@@ -160,14 +162,14 @@ async def _listening(port: int, *command: str) -> AsyncIterator[Server]:
 
 
 @asynccontextmanager
-async def redis(*, durable: bool = False) -> AsyncIterator[Server]:
+async def redis(*, durable: bool = False, variables: Mapping[str, str] | None = None) -> AsyncIterator[Server]:
     """Run a Redis server that keeps nothing on disk or, if ``durable``, syncs every write."""
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
         options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", folder, "--save", ""]
         if durable:
             options += ["--appendonly", "yes", "--appendfsync", "always"]
-        async with _listening(port, "redis-server", *options) as server:
+        async with _listening(port, "redis-server", *options, env={**os.environ, **(variables or {})}) as server:
             yield server
 
 

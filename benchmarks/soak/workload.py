@@ -373,8 +373,9 @@ class Workload:
 
     async def run_limited_jobs(self) -> None:
         """Run two jobs with a rate limit and the same new concurrency key. Each returns what the hooks gave it."""
-        for handle in await self.node.jobs.enqueue_many(serve, [(new_name(),)] * 2):
-            expect(await handle.result(), request_id.get())
+        handles = await self.node.jobs.enqueue_many(serve, [(new_name(),)] * 2)
+        # Both at once: if a worker is killed, the first job may end after the result of the second has expired.
+        expect(await asyncio.gather(*(handle.result() for handle in handles)), [request_id.get()] * 2)
 
     async def run_a_job_in_a_process(self) -> None:
         """Wait for a job in a child process, which is replaced after a few jobs."""
