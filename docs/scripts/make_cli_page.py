@@ -1,4 +1,4 @@
-"""Regenerate docs/operations/command-line.md: rerun every command that it shows, and rewrite its table of commands.
+"""Regenerate docs/operations/command-line.md: rerun every command that it shows. Also rewrite docs/reference/commands.md.
 
     python -m docs.scripts.make_cli_page        # on Linux
 
@@ -23,9 +23,10 @@ from clusterkit.cli.table import TABLE, load
 from docs.scripts.cli_transcripts import ROOT, Cluster, Prompt, Same
 
 PAGE = ROOT / "docs/operations/command-line.md"
+COMMANDS = ROOT / "docs/reference/commands.md"
 BLOCK = re.compile(r"(?<=^```console\n)(.*?)(?=^```$)", re.MULTILINE | re.DOTALL)
 PROGRAM = re.compile(r"^```python\n# (\w+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-REFERENCE = re.compile(r"(?<=^<!-- commands -->\n)(.*?)(?=^## )", re.MULTILINE | re.DOTALL)
+REFERENCE = re.compile(r"(?<=^<!-- commands -->\n)(.+)", re.MULTILINE | re.DOTALL)
 AFTER_A_CRASH = "<!-- after a crash -->\n```console\n"
 
 
@@ -51,7 +52,7 @@ def reference() -> str:
         rows += [f"| **{section}** | | |"] if section != under else []
         rows.append(_row(name, command))
         under = section
-    return "\n".join([*rows, "", ""])
+    return "\n".join([*rows, ""])
 
 
 def _row(name: str, command: click.Command) -> str:
@@ -157,11 +158,11 @@ def _prompts(cluster: Cluster, blocks: Sequence[Block]) -> list[tuple[Block, str
 
 
 def made_again(page: str) -> str:
-    """Return the page with up-to-date output and an up-to-date table of commands."""
+    """Return the page with up-to-date output."""
     with tempfile.TemporaryDirectory() as folder:
-        page = refreshed(page, Path(folder))
-    return REFERENCE.sub(lambda _: reference(), page)
+        return refreshed(page, Path(folder))
 
 
 if __name__ == "__main__":
+    COMMANDS.write_text(REFERENCE.sub(lambda _: reference(), COMMANDS.read_text()))
     PAGE.write_text(made_again(PAGE.read_text()))

@@ -1,4 +1,4 @@
-"""Writes the table of docs/operations/configuration.md from the code: arguments, variables, options, defaults.
+"""Writes the table of docs/reference/settings.md from the code: arguments, variables, options, defaults.
 
     python -m docs.scripts.make_configuration_page
 
@@ -21,8 +21,8 @@ from clusterkit.actors.parameters import signature_of
 from clusterkit.cli.main import cli
 from clusterkit.cli.table import load
 
-PAGE = Path(__file__).parents[1] / "operations/configuration.md"
-TABLE = re.compile(r"(?<=^<!-- settings -->\n)(.*?)(?=^## )", re.MULTILINE | re.DOTALL)
+PAGE = Path(__file__).parents[1] / "reference/settings.md"
+TABLE = re.compile(r"(?<=^<!-- settings -->\n)(.+)", re.MULTILINE | re.DOTALL)
 HEAD = "| argument, variable, option | default | what it sets | when to change it |"
 
 
@@ -50,7 +50,7 @@ NODE = (
         "Node(address)",
         ("group",),
         "none",
-        "the name of a [group](deployment.md#which-kind-of-node), whose nodes choose their own names and ports",
+        "the name of a [group](../operations/deployment.md#which-kind-of-node), whose nodes choose their own names and ports",
         "web workers, and other processes that come and go",
     ),
     Setting(
@@ -96,13 +96,13 @@ NODE = (
         ("database",),
         "none",
         "the URL of a SQLite or PostgreSQL database that keeps the stores, actors by key and locks of all members",
-        "data must [survive a restart](storage.md) of all workers",
+        "data must [survive a restart](../operations/storage.md) of all workers",
     ),
     Setting(
         "Node(config=)",
         (),
         "`Config()`",
-        "the settings of `Config`, below. Each has a [variable](#variables-for-config) like these",
+        "the settings of `Config`, below. Each has a [variable](../operations/configuration.md#variables-for-config) like these",
         "see there",
         ("CLUSTERKIT_CALL_TIMEOUT", "CLUSTERKIT_EXPECTED_MACHINES", "CLUSTERKIT_TIMERS_PROBE_INTERVAL"),
     ),
@@ -137,14 +137,14 @@ NODE = (
         "metrics.serve(port=)",
         ("metrics",),
         "none",
-        "where the node serves its [metrics](telemetry.md#metrics)",
+        "where the node serves its [metrics](../operations/telemetry.md#metrics)",
         "Prometheus watches the cluster",
     ),
     Setting(
         "",
         (),
         "`/tmp/clusterkit-UID`",
-        "the folder where the nodes of a [group](deployment.md#which-kind-of-node) on one machine find each other",
+        "the folder where the nodes of a [group](../operations/deployment.md#which-kind-of-node) on one machine find each other",
         "processes that belong together do not share `/tmp`",
         ("CLUSTERKIT_LOCAL_DIR",),
     ),
@@ -193,6 +193,7 @@ WHEN = {
     "timers": "the nodes are in several regions",
     "auto_remove_after": "killed nodes come back under another name, as web workers do; set it on all nodes",
     "expected_machines": "several machines keep their data in state directories; set it on all nodes",
+    "leave_on_close": "machines keep their data in state directories, and [return after they stop](../operations/deployment.md#stop-and-restart)",
     "discovery": "machines share a PostgreSQL database, and have no fixed addresses",
     "lock_lease": "a stopped or cut-off holder should lose its [locks](../guides/locks.md) sooner, or less easily; set it on all nodes",
     "voters": "members on several machines use locks; set it on all nodes",
@@ -321,7 +322,7 @@ def _check(there: Any, described: list[str]) -> None:
 
 def table() -> str:
     """Write the table of all settings."""
-    return "\n".join([*rows(), "", ""])
+    return "\n".join([*rows(), ""])
 
 
 if __name__ == "__main__":

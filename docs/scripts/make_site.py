@@ -63,6 +63,7 @@ show_source = false
 """
 
 EXPORTED = re.compile(r"^ *from (clusterkit[\w.]*) import (\w+) as \2$", re.MULTILINE)
+DEFINED_IN = {"current_job": "clusterkit.jobs.running.context"}  # type checkers get it from another module
 REFERENCE = {
     "node": "Node and the base classes of actors",
     "config": "Settings",
@@ -99,6 +100,7 @@ IN_MODULES = {
     "contrib": [
         ("clusterkit.contrib.channels.layer", "ChannelLayer"),
         ("clusterkit.contrib.django.cache", "Cache"),
+        ("clusterkit.contrib.django.project", "get_node"),
         ("clusterkit.contrib.django.task_backend", "TaskBackend"),
         ("clusterkit.contrib.limits", "Storage"),
         ("clusterkit.contrib.limits", "AsyncStorage"),
@@ -158,7 +160,8 @@ def exported() -> dict[str, list[tuple[str, str]]]:
     names: dict[str, set[tuple[str, str]]] = {folder: set() for folder in REFERENCE}
     for package in {package_of(folder) for folder in REFERENCE.keys() - IN_MODULES.keys()}:
         text = (ROOT / package.replace(".", "/") / "__init__.py").read_text(encoding="utf-8")
-        for module, name in EXPORTED.findall(text):
+        for typed, name in EXPORTED.findall(text):
+            module = DEFINED_IN.get(name, typed)
             if module not in ("clusterkit", *OWN_TOOLS) and package_of(folder := module.split(".")[1]) == package:
                 names[folder].add((module, name))
     return {
