@@ -174,7 +174,7 @@ class Loads:
         self._slow_after = slow_after
         self._free = asyncio.Semaphore(check_count("load_limit", limit))
         self._running: dict[str, Load] = {}
-        self._threads = Threads(limit, f"cache/{group}", idle=_IDLE)
+        self._threads = Threads(limit, f"clusterkit/cache/{group}", idle=_IDLE)
         self._tasks = Tasks(f"cache/{group}")
 
     def wait(self, key: str, *, brief: bool) -> asyncio.Future[Outcome]:

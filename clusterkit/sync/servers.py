@@ -59,14 +59,18 @@ def _uwsgi() -> Any:
 def may_fork_from_c() -> bool:
     """Return whether this is a process of uWSGI that may fork workers without running Python's fork hooks."""
     uwsgi = _uwsgi()
-    return uwsgi is not None and uwsgi.worker_id() == 0 and "py-call-uwsgi-fork-hooks" not in uwsgi.opt
+    if uwsgi is None or "py-call-uwsgi-fork-hooks" in uwsgi.opt:
+        return False
+    # Without a master, the process that has loaded the application becomes worker 1, and only then forks the others.
+    is_first = uwsgi.worker_id() == 1 and not uwsgi.masterpid()
+    return bool(uwsgi.worker_id() == 0 or (is_first and not uwsgi.workers()[-1]["pid"]))
 
 
 def before_forks_from_c(callback: Callable[[], object]) -> None:
     """Call ``callback`` before uWSGI forks. It has no hook for that in Python, so this uses ``pthread_atfork``.
 
-    uWSGI forks without holding the global interpreter lock. If another thread has it at that moment, or has a lock of
-    SQLite, the worker waits for it forever. So ``callback`` must end all threads of the package.
+    uWSGI does not reset the global interpreter lock in a worker. If another thread has it or waits for it at the fork,
+    or has a lock of SQLite, the worker hangs forever. So ``callback`` must end all threads of the package.
     """
 
     def prepare() -> None:

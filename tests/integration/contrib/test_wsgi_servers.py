@@ -52,6 +52,7 @@ def browser_of(server, log):
     [
         pytest.param("gunicorn --preload --timeout=120 --max-requests=3", True, 4, id="gunicorn"),
         pytest.param("uwsgi --master --max-requests=3 --min-worker-lifetime=0", True, 4, id="uWSGI"),
+        pytest.param("uwsgi", True, 2, id="uWSGI without a master"),
         pytest.param("uwsgi", False, 2, id="uWSGI without a master, in memory"),
     ],
 )

@@ -28,7 +28,7 @@ async def busy() -> AsyncIterator[None]:
 
 
 def own_threads() -> set[threading.Thread]:
-    return {thread for thread in threading.enumerate() if thread.name.startswith(("clusterkit/", "cache/"))}
+    return {thread for thread in threading.enumerate() if thread.name.startswith("clusterkit/")}
 
 
 @pytest.mark.usefixtures("busy")

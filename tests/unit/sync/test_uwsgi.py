@@ -13,12 +13,13 @@ from clusterkit.sync.servers import check_threads, may_fork_from_c, runs_web_ser
 
 @pytest.fixture
 def uwsgi(monkeypatch):
-    def imitate(*, has_threads=1, master=1, worker=1, processes=4, options=()):
+    def imitate(*, has_threads=1, master=1, worker=1, processes=4, started=4, options=()):
         module = SimpleNamespace(
             has_threads=has_threads,
             masterpid=lambda: os.getpid() if master == "this process" else master,
             worker_id=lambda: worker,
             numproc=processes,
+            workers=lambda: [{"pid": 100 + index if index < started else 0} for index in range(processes)],
             opt=dict.fromkeys(options, True),
         )
         monkeypatch.setitem(sys.modules, "uwsgi", module)
@@ -55,7 +56,16 @@ def test_processes_whose_threads_keep_running_are_accepted(uwsgi, server):
 
 @pytest.mark.parametrize(
     ("server", "expected"),
-    [({"worker": 0}, True), ({"worker": 1}, False), ({"worker": 0, "options": ["py-call-uwsgi-fork-hooks"]}, False)],
+    [
+        ({"worker": 0}, True),
+        ({"worker": 1, "started": 1}, False),
+        ({"worker": 0, "options": ["py-call-uwsgi-fork-hooks"]}, False),
+        ({"master": 0, "worker": 1, "started": 1}, True),
+        ({"master": 0, "worker": 1, "started": 3}, True),
+        ({"master": 0, "worker": 1, "started": 4}, False),
+        ({"master": 0, "worker": 2, "started": 2}, False),
+        ({"master": 0, "worker": 1, "processes": 1}, False),
+    ],
 )
 def test_only_a_process_that_forks_without_hooks_ends_its_threads_first(uwsgi, server, expected):
     uwsgi(**server)
