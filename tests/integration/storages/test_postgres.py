@@ -210,3 +210,19 @@ async def test_schema_version_1_opens(postgres, make_storage):
     await connection.execute((Path(__file__).parent / "samples" / "database_1.sql").read_text())
     await connection.close()
     await check_sample(*await storage.start())
+
+
+@pytest.mark.parametrize("has_own_schema", [False, True])
+async def test_a_database_of_release_0_4_opens(postgres, make_storage, has_own_schema):
+    """It has both functions, numbers and versions that the server has computed, and the row of the ring that uses it."""
+    storage = make_storage("postgresql")
+    connection = await asyncpg.connect(storage.url)
+    await connection.execute((Path(__file__).parent / "samples" / "database_1_additions.sql").read_text())
+    await connection.close()
+    if has_own_schema:  # only that row leads the ring to tables that are not in the first schema
+        postgres.sql("CREATE SCHEMA app AUTHORIZATION app", database_name(storage.url))
+    [node] = await storage.start()
+    store = node.store("counters")
+    assert [item async for item in store.items()] == [("large", (1 << 63) + 1), ("share", 0.25), ("visits", 300)]
+    await store.put("visits", 400, version="e71d6726d22c3131000000000003d300000000000000c8")
+    assert (await store.increment("visits"), await store.increment("share"), node.database.can_add) == (401, 1.25, True)
