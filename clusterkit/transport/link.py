@@ -467,6 +467,8 @@ class Link:
 
     async def _comes_back(self, deadline: float) -> bool:
         """Wait for a connection to open, or another change. Returns False if none is expected before ``deadline``."""
+        if self.open:  # a message was queued after the last acknowledgement, or the next connection is here already
+            return now() < deadline
         out_of_reach = not self.wanted or (self.down and not self._opening)
         if out_of_reach or now() >= deadline:
             return False

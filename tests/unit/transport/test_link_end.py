@@ -69,6 +69,19 @@ async def test_parting_link_reconnects_to_deliver_the_remaining_messages() -> No
         assert now() < 1
 
 
+async def test_a_reply_that_follows_the_last_acknowledgement_does_not_delay_the_goodbye() -> None:
+    async with Stage() as stage:
+        a, b = await stage.floors("a", "b")
+        link = await a.open_to(b)
+        put(link, "first")
+        parting = asyncio.create_task(link.part(Reason.LEAVE, now() + 60))
+        await asyncio.sleep(0.5 * LATENCY)
+        link.connection._settling.add_done_callback(lambda _: link.send_always(out("reply", Lane.REPLY)))
+        await parting
+        assert (b.got, b.of("parted")) == (["first", "reply"], [("a", Reason.LEAVE)])
+        assert now() < 1
+
+
 async def test_lost_goodbye_is_resent() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
