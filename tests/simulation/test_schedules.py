@@ -1,6 +1,7 @@
 """Intervals, saved schedules and wrong clocks, on simulated clusters."""
 
 import asyncio
+from contextlib import aclosing
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import pairwise
@@ -8,8 +9,9 @@ from random import Random
 
 import pytest
 
-from clusterkit import ConfigError, UnknownSchedule, UsageError, cron, current_job, job
-from clusterkit.jobs.model.records import CRON, SAVED, Declaration, dump
+from clusterkit import ConfigError, UnknownJob, UnknownSchedule, UsageError, cron, current_job, job
+from clusterkit.jobs.model.cron import approval, propose
+from clusterkit.jobs.model.records import CRON, SAVED, Declaration, ScheduleRecord, dump
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -51,6 +53,46 @@ async def test_an_interval_survives_restarts_without_shifting():
             await sim.start(name)
         [info] = await sim["a"].jobs.schedules()
     assert (info.expression, info.saved, gaps()) == ("@every 25s", False, [25, 25])
+
+
+async def proposed(jobs, *, is_decided):
+    """Leave an occurrence as a dispatcher does that stops before its last write, and return its id."""
+    declaration = Declaration("note", "@daily", args=b"\x91\xa1x")
+    proposal = propose("left", declaration, 60.0, "token")
+    record = ScheduleRecord("@daily", "UTC", "note", *((60.0, "left@1", approval(proposal)) if is_decided else (0.0,)))
+    await jobs._table.store.put(CRON + "left", dump(record))
+    await jobs._table.write("left@1", proposal, "")
+    return "left@1"
+
+
+@simulation
+@pytest.mark.parametrize("use", ["info", "watch", "result", "cancel"])
+async def test_the_last_id_of_a_schedule_names_a_job_before_a_dispatcher_has_finished(use):
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        await proposed(jobs, is_decided=True)
+        handle = jobs.handle((await jobs.schedule("left")).last_id)
+        if use == "result":
+            with pytest.raises(TimeoutError):
+                await handle.result(1)
+        elif use == "watch":
+            async with aclosing(handle.watch()) as states:
+                assert (await anext(states)).state == "waiting"
+        elif use == "cancel":
+            assert await handle.cancel()
+        assert (await handle.info()).state == ("cancelled" if use == "cancel" else "waiting")
+        jobs.work(note)
+        await asyncio.sleep(5)
+    assert texts() == ([] if use == "cancel" else ["x"])
+
+
+@simulation
+async def test_an_occurrence_that_its_schedule_has_not_decided_is_no_job():
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        with pytest.raises(UnknownJob):
+            await jobs.handle(await proposed(jobs, is_decided=False)).info()
+        assert (await jobs._table.read("left@1")).record.state == "proposed"
 
 
 @pytest.mark.parametrize(

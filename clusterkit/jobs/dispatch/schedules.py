@@ -22,7 +22,6 @@ from clusterkit.jobs.dispatch.mirror import Mirror
 from clusterkit.jobs.model.cron import (
     Declared,
     approval,
-    approved,
     declared_schedules,
     following,
     is_ahead,
@@ -43,12 +42,11 @@ from clusterkit.jobs.model.records import (
     ScheduleRecord,
     WorkerRecord,
     dump,
-    job_key,
     member_of,
 )
 from clusterkit.jobs.storage.expiry import Expiry
-from clusterkit.jobs.storage.schedule_table import ScheduleTable
-from clusterkit.jobs.storage.table import JobTable, Stored
+from clusterkit.jobs.storage.schedule_table import ScheduleTable, settle_proposal
+from clusterkit.jobs.storage.table import JobTable
 from clusterkit.runtime import entropy, gather_all, in_batches, now, wall_time
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -181,17 +179,5 @@ class Schedules:
 
     async def _settle(self, job_id: str) -> JobRecord | None:
         """Enqueue or delete a proposal if its schedule has decided. Return the job if it is unfinished."""
-        while (stored := await self._table.read(job_id)) is not None and stored.record.state == PROPOSED:
-            with suppress(Conflict):
-                return stored.record if await self._apply_decision(job_id, stored) else None
-        return None if stored is None or stored.record.state in FINAL else stored.record
-
-    async def _apply_decision(self, job_id: str, proposal: Stored) -> bool:
-        record = proposal.record
-        schedule, _ = await self._records.read(record.schedule)
-        if schedule is not None and (schedule.last_id, schedule.last_token) == (job_id, approval(record)):
-            await self._table.write(job_id, approved(record), proposal.version)
-            return True
-        if schedule is None or schedule.cursor >= approved(record).enqueued:
-            await self._table.store.delete(job_key(job_id), version=proposal.version)
-        return False
+        stored = await settle_proposal(self._table, job_id)
+        return None if stored is None or stored.record.state in (*FINAL, PROPOSED) else stored.record

@@ -27,6 +27,7 @@ from clusterkit.jobs.running.steps import MAX_NAME
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.family import Families, StepInfo
 from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.jobs.storage.schedule_table import settle_proposal
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
@@ -150,7 +151,10 @@ class JobHandle(Generic[R_co]):
 
         A running attempt gets `asyncio.CancelledError` a moment later, and can no longer record a result.
         """
-        changed = self._changed(await self._table.change(self.id, lambda job: transitions.cancel(job, wall_time())))
+        seen = await settle_proposal(self._table, self.id)
+        changed = self._changed(
+            await self._table.change(self.id, lambda job: transitions.cancel(job, wall_time()), seen)
+        )
         if changed:
             await Families(self._table).settle([self.id])
         return changed

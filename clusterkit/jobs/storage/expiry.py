@@ -17,6 +17,7 @@ from clusterkit.errors import ClusterError, Conflict, StoreError
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.django_tasks import task_of, title
 from clusterkit.jobs.model.records import PROPOSED, TENTATIVE, WAITING, JobRecord
+from clusterkit.jobs.storage.schedule_table import settle_proposal
 from clusterkit.jobs.storage.table import BATCH, JobTable, Stored
 from clusterkit.runtime import gather_all, now, wait_for_event, wall_time
 
@@ -60,8 +61,8 @@ class Expiry:
         await self._table.store.delete(_notice_of(job_id, record))
 
     async def read(self, job_id: str) -> Stored | None:
-        """Return a job, after dropping it if it is overdue; None if it does not exist."""
-        stored = await self._table.read(job_id)
+        """Return a job, after settling it if it is a proposal or dropping it if it is overdue; None if it does not exist."""
+        stored = await settle_proposal(self._table, job_id)
         if stored is None or not stored.record.expires:
             return stored
         return (await self.current({job_id: stored})).get(job_id)

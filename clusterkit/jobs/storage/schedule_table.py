@@ -8,8 +8,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from clusterkit.errors import Conflict
-from clusterkit.jobs.model.cron import redefine
-from clusterkit.jobs.model.records import CRON, SAVED, Declaration, ScheduleRecord, dump, load
+from clusterkit.jobs.model.cron import approval, approved, redefine
+from clusterkit.jobs.model.records import CRON, PROPOSED, SAVED, Declaration, ScheduleRecord, dump, job_key, load
+from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import wall_time
 from clusterkit.store.store import Store
 
@@ -53,3 +54,21 @@ class ScheduleTable:
                 if (saved := decide(former)) != former:
                     await self._store.put(SAVED + name, dump(saved), version=version)
                 return saved, former is None
+
+
+async def settle_proposal(table: JobTable, job_id: str) -> Stored | None:
+    """Return a job. If it is a proposal and its schedule has decided, enqueue or delete it first.
+
+    Any reader may do that. It must, because the schedule shows the id of an occurrence as soon as it has decided.
+    """
+    while (stored := await table.read(job_id)) is not None and (proposal := stored.record).state == PROPOSED:
+        schedule, _ = await ScheduleTable(table.store).read(proposal.schedule)
+        waiting = approved(proposal)
+        with suppress(Conflict):
+            if schedule is not None and (schedule.last_id, schedule.last_token) == (job_id, approval(proposal)):
+                return Stored(waiting, await table.write(job_id, waiting, stored.version))
+            if schedule is not None and schedule.cursor < waiting.enqueued:  # it has not decided yet
+                break
+            await table.store.delete(job_key(job_id), version=stored.version)
+            return None
+    return stored
