@@ -5,7 +5,7 @@ from dataclasses import make_dataclass
 from decimal import Decimal
 from enum import Enum, IntEnum
 from types import ModuleType
-from typing import Any, NewType, NotRequired, Required, TypedDict
+from typing import Any, Generic, NamedTuple, NewType, NotRequired, Required, TypedDict, TypeVar
 
 import msgpack
 import pytest
@@ -15,7 +15,7 @@ from pydantic import create_model, field_validator
 from clusterkit import message
 from clusterkit.keyed.definitions import required_keys
 from clusterkit.wire import message_types
-from tests.unit.keyed.releases import Release
+from tests.unit.keyed.releases import Release, record
 
 NEVER = {"migrate": lambda *_: 1 / 0}
 
@@ -91,8 +91,14 @@ class Sparse(TypedDict, total=False):
     note: str
 
 
-def test_a_key_is_required_in_a_quoted_annotation_too() -> None:
-    assert required_keys(Sparse) == {"sku"}
+class Dense(TypedDict):
+    sku: str
+    note: "NotRequired[str]"
+
+
+@pytest.mark.parametrize("kind", [Sparse, Dense])
+def test_a_key_is_required_or_optional_in_a_quoted_annotation_too(kind: Any) -> None:
+    assert required_keys(kind) == {"sku"}
 
 
 def test_a_set_and_a_default_of_none_fit_a_changed_typed_dict() -> None:
@@ -109,6 +115,60 @@ def test_a_value_that_migrate_leaves_unfit_is_reported() -> None:
     release = Release(stored, {"migrate": lambda _, old: old}, lines=list[line(price=float, count=int)])
     [warning] = release.schema.take_warnings()
     assert (release.actor.lines, "'count'" in warning) == ([{"price": 2.0}], True)
+
+
+T = TypeVar("T")
+
+
+def generic(kind: Any) -> Any:
+    class Box(TypedDict, Generic[T]):
+        user: kind
+
+    return Box[int]
+
+
+def in_object(holder: Any) -> tuple[Any, Any]:
+    return holder, holder(user="7")
+
+
+PLACES = {
+    "alias": lambda kind: (typing_extensions.TypeAliasType("User", kind), "7"),
+    "generic typed dict": lambda kind: (generic(kind), {"user": "7"}),
+    "model": lambda kind: in_object(record("model", user=(NewType("UserId", kind), ...))),
+    "named tuple": lambda kind: in_object(NamedTuple("Visit", [("user", NewType("UserId", kind))])),
+}
+
+
+@pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
+def test_migrate_runs_for_a_changed_definition_wherever_it_is(place: Any) -> None:
+    (old, value), (new, _) = place(str), place(int)
+    stored = Release(users=list[old]).save(users=[value])
+    assert Release(stored, {"migrate": lambda *_: {"users": []}}, users=list[new]).actor.users == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "value", "words"),
+    [
+        (NotRequired[int], int, {}, ": the saved Line lacks the key 'size'"),
+        (list[int | None], list[int], {"size": [1, None]}, "['size'][1]: "),
+        (set[int], frozenset[int], {"size": {1}}, "['size']: "),
+    ],
+)
+def test_the_warning_names_the_part_that_no_longer_fits(old: Any, new: Any, value: Any, words: str) -> None:
+    def order(size: Any) -> Any:
+        return record("dataclass", "Order", line=(line(size=size) | None, None))
+
+    kind = order(old)
+    [warning] = Release(Release(order=kind).save(order=kind(line=value)), order=order(new)).schema.take_warnings()
+    assert f"Cart.order.line{words}" in warning
+
+
+def test_a_message_in_a_changed_typed_dict_fits_only_its_own_class() -> None:
+    paid, sent = record("message", "Paid"), record("message", "Sent")
+    stored = Release(last=line(event=paid) | None).save(last={"event": paid()})
+    assert Release(stored, NEVER, last=line(event=paid, note=NotRequired[str]) | None).actor.last == {"event": paid()}
+    for other in (sent, int):
+        assert Release(stored, {"migrate": lambda *_: {"last": None}}, last=line(event=other) | None).actor.last is None
 
 
 # -- moves
@@ -190,3 +250,9 @@ def test_migrate_is_offered_a_class_that_has_not_only_moved(monkeypatch: pytest.
     assert Release(stored, upper, line=classes_in("second").Line).actor.line.sku == "FIG"
     with pytest.raises(ValueError, match="migrate"):
         Release(stored, line=wider.Line)
+
+
+def test_migrate_runs_for_a_dataclass_that_has_become_an_enum_in_another_module() -> None:
+    old, new = record("dataclass", "Size", letter=(str, "L")), classes_in("app").Size
+    by_letter = {"migrate": lambda _, old: {"size": new[old["size"]["letter"]]}}
+    assert Release(Release(size=old | None).save(size=old()), by_letter, size=new | None).actor.size is new.L

@@ -2,11 +2,13 @@
 
 from collections import OrderedDict
 from dataclasses import dataclass, make_dataclass
+from io import StringIO
 from typing import Any
 
 import pytest
 from pydantic import BaseModel
 
+from clusterkit import register_type
 from clusterkit.keyed.fingerprints import Fingerprinter
 
 
@@ -44,6 +46,21 @@ class Listed(list[int]):
     size: int = 0
 
 
+@dataclass
+class Extended(Slotted):
+    """It gets an attribute that is not one of its fields."""
+
+
+@dataclass
+class Draft:
+    """Only its registered function can see what it holds."""
+
+    text: StringIO
+
+
+register_type(Draft, pack=lambda draft: draft.text.getvalue(), unpack=lambda text: Draft(StringIO(text)))
+
+
 def grow(value: Any) -> None:
     value.size += 1
 
@@ -53,11 +70,13 @@ CHANGES = {
     "extra": (lambda: Open(more=1), lambda value: setattr(value, "more", 2)),
     "private number": (Private, lambda value: setattr(value, "_size", 1)),
     "private list": (lambda: [model := Private(), setattr(model, "_seen", [])][0], lambda value: value._seen.append(1)),
+    "private object": (Private, lambda value: setattr(value, "_seen", object())),
+    "registered": (lambda: Draft(StringIO()), lambda value: value.text.write("a")),
     "dataclass": (Plain, grow),
     "slots": (Slotted, grow),
     "one slot": (make_dataclass("One", [("size", int, 0)], slots=True), grow),
     "inherited slots": (Derived, grow),
-    "attribute beside slots": (Derived, lambda value: setattr(value, "more", 1)),
+    "attribute beside slots": (Extended, lambda value: setattr(value, "more", 1)),
     "list subclass": (Listed, lambda value: value.append(1)),
     "mapping": (lambda: OrderedDict(a=1), lambda value: value.update(a=2)),
 }
@@ -82,3 +101,10 @@ def test_the_keys_and_the_classes_in_a_long_dict_count() -> None:
     third = take({"things": things})
     things["renamed"].size = 1
     assert len({first[0], second[0], third[0], take({"things": things})[0]}) == 4
+
+
+def test_the_values_of_a_long_dict_with_tuples_as_keys_count() -> None:
+    take, board = Fingerprinter().take, {(row, 0): "empty" for row in range(20)}
+    before = take({"board": board})
+    board[7, 0] = "pawn"
+    assert before[0] != take({"board": board})[0]

@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import InitVar, dataclass
 from datetime import UTC, datetime, time, timedelta, timezone
 from enum import IntEnum
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -160,7 +160,13 @@ def test_a_factory_that_differs_from_the_initial_one_in_its_code_or_its_values_i
     def default(start: int) -> Any:
         return lambda value=start: value
 
-    for initial, other in ((closure(1), closure(2)), (default(1), default(2)), (lambda: 1, lambda: 2)):
+    pairs = [
+        (closure(1), closure(2)),
+        (default(1), default(2)),
+        (lambda: 1, lambda: 2),
+        (partial(int), partial(int, 2)),
+    ]
+    for initial, other in pairs:
         release = Release(None, set_in_init(lambda initial=initial: defaultdict(initial)))
         assert release.schema.take_warnings() == []
         release.save(thing=defaultdict(other))
@@ -174,3 +180,32 @@ def test_a_warning_shows_attributes_and_indexes_but_no_key() -> None:
 
     [warning] = warnings_for(Box([{"secret": type("Text", (str,), {})()}]), Box)
     assert "Cart.thing.inner[0][...] is of type Text" in warning
+
+
+def test_an_attribute_without_equality_is_reported_if_loading_does_not_make_it() -> None:
+    line = Line(1)
+    line.token = object()
+    [warning] = warnings_for(line, Line)
+    assert "Cart.thing has an attribute token that is not saved" in warning
+
+
+def test_a_factory_that_post_init_makes_again_is_not_reported() -> None:
+    @dataclass
+    class Scores:
+        points: dict[str, int]
+
+        def __post_init__(self) -> None:
+            self.points = defaultdict(lambda: 100, self.points)
+
+    assert warnings_for(Scores({"ada": 1}), Scores) == []
+
+
+def test_an_attribute_that_a_registered_class_leaves_out_is_not_reported() -> None:
+    @dataclass
+    class Page:
+        text: str
+
+    register_type(Page, pack=lambda page: page.text, unpack=Page)
+    page = Page("a")
+    page.rendered = "<p>a</p>"
+    assert warnings_for(page, Page) == []

@@ -7,6 +7,7 @@ from enum import Enum
 import pytest
 
 from clusterkit import UnsupportedPayload, register_type
+from clusterkit.keyed.inferred import FieldClasses
 from tests.unit.keyed.releases import Release, set_in_init
 
 NO_ANNOTATION = set_in_init(list)
@@ -34,3 +35,26 @@ def test_a_class_that_is_not_loaded_is_named() -> None:
     weather.__qualname__ = "Renamed"
     with pytest.raises(ValueError, match=r"thing\[0\].*forecasts\.Weather.* is not loaded"):
         Release(stored, NO_ANNOTATION)
+
+
+class Pair(tuple):
+    __slots__ = ()
+
+
+class Form:
+    _fields = ("name",)
+
+
+@pytest.mark.parametrize("kind", [Pair, Form])
+def test_a_stored_name_does_not_select_a_class_that_is_more_than_data(kind: type) -> None:
+    assert FieldClasses(Release, (), lambda _: None).find(f"{__name__}.{kind.__name__}") is None
+
+
+def test_a_class_that_another_function_defines_is_reported() -> None:
+    class Weather(Enum):
+        RAIN = 1
+
+    release = Release(None, NO_ANNOTATION)
+    release.save(thing=[Weather.RAIN])
+    [warning] = release.schema.take_warnings()
+    assert all(words in warning for words in ("Cart.thing", "Weather", "may not be loaded"))

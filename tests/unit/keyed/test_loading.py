@@ -1,6 +1,6 @@
 """Nested dataclasses and models whose classes have changed, and their validators."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from functools import cached_property
 from itertools import count
@@ -152,3 +152,62 @@ def test_a_former_field_does_not_become_an_extra_of_an_open_model() -> None:
     old = Release(Release(line=later | None).save(line=later(day=date(2030, 1, 1))), line=earlier | None)
     assert old.actor.line.model_extra == {}
     assert Release(old.save(), line=later | None).actor.line.day == date(2030, 1, 1)
+
+
+def test_a_message_inside_a_dataclass_is_built() -> None:
+    line = record("message", sku=(str, ""))
+    order = record("dataclass", "Order", line=(line, None))
+    assert Release(Release(order=order).save(order=order(line=line())), order=order).actor.order.line == line()
+
+
+def test_a_new_field_gets_its_default_in_a_state_that_does_not_record_types() -> None:
+    line = record("dataclass", sku=(str, ""), count=(int, 4))
+    assert Release(of_earlier_release(line=Tagged("shop.Line", {"sku": "fig"})), line=line).actor.line == line(
+        sku="fig"
+    )
+
+
+def tidy(**fields: Any) -> Any:
+    """Make a class whose ``__post_init__`` strips its name and sorts its prices."""
+
+    def post_init(self: Any) -> None:
+        self.name, self.prices = self.name.strip(), dict(sorted(self.prices.items()))
+
+    hints = {"name": str, "prices": dict[str, int], **fields}
+    return make_dataclass("Shelf", [(*item, None) for item in hints.items()], namespace={"__post_init__": post_init})
+
+
+@pytest.mark.parametrize(
+    ("fields", "name", "warnings"),
+    [
+        pytest.param({}, " top ", 0, id="a field is removed"),
+        pytest.param({"size": int | None}, "top", 1, id="another field has a new type"),
+        pytest.param({"size": int, "name": str | None}, "top", 0, id="the field itself has a new type"),
+    ],
+)
+def test_a_changed_class_may_change_a_saved_value(fields: dict[str, Any], name: str, warnings: int) -> None:
+    old = tidy(size=int)
+    shelf = old("", {}, 1)
+    shelf.name, shelf.prices = " top ", {"pear": 1, "fig": 1}
+    new = Release(Release(shelf=old | None).save(shelf=shelf), shelf=tidy(**fields) | None)
+    assert new.actor.shelf.name == name
+    assert ["Shelf.name" in text for text in new.schema.take_warnings()] == [True] * warnings
+
+
+def test_a_dict_from_migrate_passes_through_post_init_without_a_warning() -> None:
+    shelf = tidy()
+    stored = Release(former=shelf | None).save(former=shelf("top", {}))
+    renames = {"migrate": lambda _, old: {"shelf": old["former"] | {"name": " low "}}}
+    new = Release(stored, renames, shelf=shelf | None)
+    assert (new.actor.shelf.name, new.schema.take_warnings()) == ("low", [])
+
+
+def test_a_model_that_forbids_extras_may_lose_one_field_and_gain_another() -> None:
+    old, new = (record("model", __config__={"extra": "forbid"}, **{name: (int, 1)}) for name in ("size", "count"))
+    assert Release(Release(line=old).save(), line=new).actor.line == new()
+
+
+def test_migrate_runs_for_a_dataclass_that_has_become_a_model_which_refuses_it() -> None:
+    stored = Release(line=record("dataclass", sku=(str, ""))).save()
+    line = record("model", sku=(str, Field("x", min_length=1)))
+    assert Release(stored, {"migrate": lambda *_: {"line": {"sku": "fig"}}}, line=line).actor.line.sku == "fig"

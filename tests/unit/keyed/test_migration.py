@@ -1,7 +1,7 @@
 """``migrate`` for nested objects."""
 
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from typing import Any, TypedDict
 
@@ -57,6 +57,14 @@ class Branch:
     price: Decimal = Decimal(0)
 
 
+@dataclass
+class Basket:
+    price: Decimal = Decimal(0)
+    count: int = 0
+    seen: set[int] | None = None
+    extra: Any = None
+
+
 def migrated(value: Any, hint: Any) -> Any:
     return Release(Release(former=int).save(), {"migrate": lambda *_: {"new": value}, "new": None}, new=hint).actor.new
 
@@ -70,10 +78,22 @@ def migrated(value: Any, hint: Any) -> Any:
         ({"2030-01-01": 1}, dict[date, int], {date(2030, 1, 1): 1}),
         (None, str, None),
         ({"7": 1}, dict[Decimal, int], {Decimal(7): 1}),
+        ({"7": "2"}, dict[int | str, Decimal], {"7": Decimal(2)}),
+        ({date(2030, 1, 1): "2"}, dict[date, Decimal], {date(2030, 1, 1): Decimal(2)}),
+        (["2"], set[Decimal], {Decimal(2)}),
+        ([{Decimal(1)}, ["2"]], list[set[Decimal]], [{Decimal(1)}, {Decimal(2)}]),
+        ({"price": Decimal(2), "extra": [1]}, Basket, Basket(Decimal(2), extra=[1])),
+        ({"count": None}, Basket, Basket(count=None)),
     ],
 )
 def test_plain_values_get_the_types_of_the_annotation(value: Any, hint: Any, expected: Any) -> None:
     assert migrated(value, hint) == expected
+
+
+@pytest.mark.parametrize(("value", "hint"), [("fig", list[str]), ("fig", set[str]), ({"count": "3"}, Basket)])
+def test_a_plain_value_of_another_type_is_refused(value: Any, hint: Any) -> None:
+    with pytest.raises(ValueError, match="after migrate, new"):
+        migrated(value, hint)
 
 
 def test_a_recursive_type_is_converted_at_each_level() -> None:
@@ -114,3 +134,24 @@ def test_a_typed_dict_that_migrate_leaves_incomplete_is_reported() -> None:
     migration = {"migrate": lambda _, old: {"home": {"town": old["home"]}}}
     [warning] = Release(Release(home=str).save(home="Ulm"), migration, home=Address).schema.take_warnings()
     assert "lacks the key 'street'" in warning
+
+
+def test_migrate_may_return_a_datetime_without_a_zone() -> None:
+    parses = {"migrate": lambda _, old: {"at": datetime.fromisoformat(old["at"])}}
+    assert Release(Release(at=str).save(at="2030-01-02"), parses, at=datetime | None).actor.at.day == 2
+
+
+def test_an_unknown_field_that_migrate_has_made_plain_is_not_loaded_with_the_wrong_type() -> None:
+    later = record("dataclass", sku=(str, ""), rebate=(Decimal, Decimal(1)))
+    edits = {"migrate": lambda _, old: {"line": old["line"] | {"sku": "fig"}}}
+    stored = Release(Release(line=later).save(), edits, line=record("dataclass", sku=(str, ""))).save()
+    with pytest.raises(ValueError, match=r"line\.rebate.*migrate"):
+        Release(stored, line=later)
+
+
+def test_an_object_that_migrate_leaves_alone_is_not_checked_when_newer_code_returns() -> None:
+    later, earlier = record("dataclass", sku=(str, ""), note=(str, None)), record("dataclass", sku=(str, ""))
+    replaces = {"migrate": lambda _, old: old | {"gift": {"sku": "fig"}}}
+    stored = Release(Release(line=later, gift=later).save(), replaces, line=earlier, gift=earlier).save()
+    new = Release(stored, line=later, gift=later).actor
+    assert (new.line, new.gift) == (later(), later(sku="fig"))

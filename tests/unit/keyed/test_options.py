@@ -32,3 +32,7 @@ def test_an_invalid_option_is_named(name: str) -> None:
 
 def test_memory_is_unlimited_by_default():
     assert (ActorOptions().max_memory, ActorOptions(max_memory=1 << 20).max_memory) == (None, 1 << 20)
+
+
+def test_a_function_is_a_valid_factory() -> None:
+    assert ActorOptions(factory=dict).factory is dict

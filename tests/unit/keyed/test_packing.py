@@ -60,3 +60,11 @@ def test_swapping_equal_objects_with_different_unknown_fields_is_a_change() -> N
     last = old.schema.pack(old.actor, old.unknown)
     old.actor.lines.reverse()
     assert old.schema.pack(old.actor, old.unknown, last) != last
+
+
+def test_a_plain_list_that_is_replaced_by_an_equal_one_of_an_own_class_is_reported() -> None:
+    release = Release(None, {"thing": [1]}, thing=list[int])
+    last = release.schema.pack(release.actor, {})
+    release.actor.thing = type("Stack", (list,), {})([1])
+    assert release.schema.pack(release.actor, {}, last) == last
+    assert ["Cart.thing is of type Stack" in text for text in release.schema.take_warnings()] == [True]

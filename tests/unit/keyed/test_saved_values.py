@@ -9,6 +9,7 @@ import pytest
 from pydantic import SecretStr
 
 from clusterkit import UnsupportedPayload
+from clusterkit.clocks import VectorClock
 from clusterkit.keyed.saved_values import is_same
 from clusterkit.keyed.snapshot import unpack_snapshot
 from clusterkit.wire.payload import decode_plain
@@ -80,3 +81,14 @@ def test_migrate_gets_the_value_of_a_secret() -> None:
 def test_a_value_that_msgpack_refuses_is_named(value: Any) -> None:
     with pytest.raises(UnsupportedPayload, match="odd"):
         Release(price=Decimal, odd=Any).save(odd=value)
+
+
+class Chain(NamedTuple):
+    name: str
+    rest: "Chain | None" = None
+
+
+@pytest.mark.parametrize("value", [Chain("a", Chain("b")), VectorClock({"a": 1})], ids=repr)
+def test_a_recursive_named_tuple_and_a_clock_are_restored(value: Any) -> None:
+    hint = type(value) | None
+    assert repr(Release(Release(thing=hint).save(thing=value), thing=hint).actor.thing) == repr(value)

@@ -4,6 +4,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
+from functools import cached_property
 from http import HTTPStatus
 from typing import Any, ClassVar
 
@@ -135,6 +136,16 @@ def test_assigned_value_that_would_lose_its_type_causes_one_warning() -> None:
 def test_field_named_like_a_reserved_method_causes_a_warning() -> None:
     cls = type("Post", (), {"__annotations__": {"link": str}, "link": lambda _: None})
     assert ["Post.link" in warning for warning in Schema(cls, cls, {"link"}).take_warnings()] == [True]
+
+
+def test_an_annotated_key_and_a_field_that_hides_an_own_method_cause_no_warning() -> None:
+    attributes = {"total": lambda _: 0, "__init__": lambda self: setattr(self, "total", 1)}
+    assert schema_of(attributes, key=str).take_warnings() == []
+
+
+def test_a_cached_property_that_init_sets_is_a_field() -> None:
+    schema = schema_of({"total": cached_property(lambda _: 0), "__init__": lambda self: setattr(self, "total", 1)})
+    assert restored(schema, schema, total=2)[0].total == 2
 
 
 def test_an_object_gets_the_defaults_that_it_lacks() -> None:

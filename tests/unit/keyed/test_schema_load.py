@@ -32,3 +32,12 @@ def test_the_default_of_a_new_field_is_written() -> None:
 def test_the_default_of_a_new_field_of_an_object_is_written() -> None:
     later, earlier = record("dataclass", size=(int, 0), note=(str, "")), record("dataclass", size=(int, 0))
     assert not saved_again(Release(line=earlier, count=int).save(), line=later)[0]
+
+
+def test_a_set_that_is_loaded_in_another_order_is_not_written_again() -> None:
+    seats = set(range(100))
+    for seat in seats - {1, 8}:
+        seats.remove(seat)
+    assert list(seats) != list(set(list(seats)))  # noqa: C414 - the order depends on the size that a set has had
+    stored = Release(seats=set[int], count=int).save(seats=seats)
+    assert saved_again(stored, seats=set[int])[0]

@@ -7,7 +7,7 @@ from datetime import date
 from decimal import Decimal
 from enum import Enum, IntEnum
 from threading import Lock
-from types import ModuleType
+from types import MappingProxyType, ModuleType
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
@@ -195,6 +195,10 @@ def test_a_class_of_a_module_that_is_imported_late_is_reported_and_never_importe
 
 
 def test_a_mutable_class_attribute_without_an_annotation_is_reported() -> None:
+    @dataclass(frozen=True)
+    class Price:
+        cents: int = 0
+
     class Base:
         items = []  # noqa: RUF012
         hidden = {}  # noqa: RUF012
@@ -202,20 +206,25 @@ def test_a_mutable_class_attribute_without_an_annotation_is_reported() -> None:
     class Cart(Base):
         recent = deque()  # noqa: RUF012
         line = Line()
+        order = Order()
+        price = Price()
+        rates = MappingProxyType({"fig": 1})
+        reserved = []  # noqa: RUF012
         hidden: dict[str, int]
         PRICES = {"fig": 1}  # noqa: RUF012
         sizes: ClassVar[list[str]] = []
         _cache = {}  # noqa: RUF012
         limit = 3
 
-    schema = Schema(Cart, Cart)
+    schema = Schema(Cart, Cart, {"reserved"})
     schema.pack_defaults()
     assert [text.partition(" is not saved")[0] for text in schema.take_warnings()] == [
         "Cart.items",
         "Cart.recent",
         "Cart.line",
+        "Cart.order",
     ]
-    assert schema.strays == ["items", "recent", "line"]
+    assert schema.strays == ["items", "recent", "line", "order"]
 
 
 def test_a_slot_is_a_field_if_init_sets_it_and_is_reported_otherwise() -> None:
@@ -223,4 +232,4 @@ def test_a_slot_is_a_field_if_init_sets_it_and_is_reported_otherwise() -> None:
     first = Release(None, attributes)
     first.actor.thing.append("pear")
     assert Release(first.save(), attributes).actor.thing == ["pear"]
-    assert ["Cart.later is not saved" in text for text in first.schema.take_warnings()] == [True]
+    assert ["Cart.later is not saved: set it in __init__" in text for text in first.schema.take_warnings()] == [True]

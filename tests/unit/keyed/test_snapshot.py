@@ -166,3 +166,8 @@ def test_only_an_alarm_with_both_the_tag_and_the_time_of_a_job_is_a_job() -> Non
 def test_a_damaged_snapshot_is_not_blamed_on_a_later_release() -> None:
     with pytest.raises(ValueError, match="not the state of an actor"):
         unpack_snapshot(msgpack.packb([1, "damaged"]))
+
+
+def test_an_alarm_that_does_not_repeat_is_never_corrected() -> None:
+    alarm = Alarm(9_005.0).retried(9_005.0, 1.0)
+    assert (alarm.is_too_far(100.0), alarm.corrected(100.0)) == (False, alarm)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from datetime import datetime
 from decimal import Decimal
+from enum import Enum, StrEnum
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -80,8 +81,11 @@ def test_a_value_that_its_own_release_accepted_is_not_checked_after_a_rollback(k
     assert (new.line.note, new.total) == (None, None)
 
 
-def test_sharing_only_common_values_does_not_inherit_unknown_fields() -> None:
-    fields = {"size": (str, "M"), "count": (int, 1), "note": (str | None, None)}
+@pytest.mark.parametrize(
+    "value", ["M", 1, 256, None, True, Enum("Size", ["LARGE"]).LARGE, StrEnum("Fit", ["SLIM"]).SLIM]
+)
+def test_sharing_only_common_values_does_not_inherit_unknown_fields(value: Any) -> None:
+    fields = {"common": (type(value), value)}
     line = record("frozen", rebate=(int, 0), **fields)
     stored = Release(lines=list[line]).save(lines=[line(rebate=5)])
     line = record("frozen", **fields)
@@ -94,3 +98,17 @@ def test_a_field_of_a_class_that_older_code_lacks_is_preserved_whole() -> None:
     stored = Release(stored, at=datetime | None).save(at=NOON.astimezone(ZoneInfo("Asia/Tokyo")))
     new = Release(stored, offers=set[offer], at=datetime | None).actor
     assert ([each.until.tzinfo for each in new.offers], new.at.hour) == ([NOON.tzinfo], 19)
+
+
+def test_an_object_of_another_class_in_the_same_place_does_not_inherit_unknown_fields() -> None:
+    line, gift = record("frozen", rebate=(int, 5)), record("frozen", "Gift")
+    stored = Release(item=line | gift | None).save(item=line())
+    assert b"rebate" not in Release(stored, item=record("frozen") | gift | None).save(item=gift())
+
+
+def test_a_copy_that_takes_the_place_of_another_object_has_the_unknown_fields_of_its_original() -> None:
+    line = newer("frozen")
+    lines = {"first": line(sku="fig", rebate=Decimal(1)), "second": line(sku="pear", rebate=Decimal(2))}
+    old = Release(Release(lines=dict[str, line]).save(lines=lines), lines=dict[str, older("frozen")])
+    stored = old.save(lines={"first": changed(old.actor.lines["second"], count=2)})
+    assert Release(stored, lines=dict[str, line]).actor.lines == {"first": line(sku="pear", count=2, rebate=Decimal(2))}
