@@ -71,7 +71,13 @@ def test_a_value_that_still_fits_or_an_unchanged_definition_needs_no_migration()
     release = Release(sloppy, NEVER, lines=list[line(price=float)])
     assert (release.actor.lines, release.schema.take_warnings()) == ([{"price": "free"}], [])
     release = Release(without_definitions(sloppy), NEVER, lines=list[line(price=float)])
-    assert (release.actor.lines, len(release.schema.take_warnings())) == ([{"price": "free"}], 1)
+    [warning] = release.schema.take_warnings()
+    assert (release.actor.lines, "failed with ZeroDivisionError" in warning) == ([{"price": "free"}], True)
+
+
+def test_a_field_that_is_none_fits_a_changed_typed_dict() -> None:
+    stored = Release(None, {"last": None}, last=line(price=float)).save()
+    assert Release(stored, {"last": None, **NEVER}, last=line(price=Decimal)).actor.last is None
 
 
 def test_without_migrate_there_is_a_warning_and_a_later_migrate_still_runs() -> None:

@@ -155,3 +155,8 @@ def test_an_object_that_migrate_leaves_alone_is_not_checked_when_newer_code_retu
     stored = Release(Release(line=later, gift=later).save(), replaces, line=earlier, gift=earlier).save()
     new = Release(stored, line=later, gift=later).actor
     assert (new.line, new.gift) == (later(), later(sku="fig"))
+
+
+def test_a_field_that_has_not_changed_is_not_checked_after_migrate() -> None:
+    stored = Release(count=int, former=int).save(count="many")
+    assert Release(stored, {"migrate": lambda _, old: {"count": old["count"]}}, count=int).actor.count == "many"

@@ -147,6 +147,16 @@ def test_an_object_in_two_fields_is_reported_with_both_names() -> None:
     assert ("Cart.current" in warning, "Cart.lines" in warning) == (True, True)
 
 
+@pytest.mark.parametrize("kind", [list, dict, set, bytearray])
+def test_an_object_that_gets_into_two_fields_after_the_first_save_is_reported(kind: type) -> None:
+    release = Release(None, {"mine": kind(), "yours": kind()}, mine=kind, yours=kind)
+    release.save()
+    assert release.schema.take_warnings() == []
+    release.save(yours=release.actor.mine)
+    [warning] = release.schema.take_warnings()
+    assert f"Cart.yours holds the same {kind.__name__} as Cart.mine" in warning
+
+
 def test_what_is_rebuilt_or_cannot_change_is_not_reported() -> None:
     @dataclass(frozen=True)
     class Price:
