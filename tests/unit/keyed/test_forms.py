@@ -112,11 +112,9 @@ def test_what_no_form_can_express_is_reported(value: Any, hint: Any, words: str)
     assert (warning.startswith("Cart.thing"), words in warning) == (True, True)
 
 
-def test_tuples_of_an_own_class_are_loaded_as_lists() -> None:
-    assert Release(Release(thing=list).save(thing=[Pair((1, 2)), Pair((3, 4))]), thing=list).actor.thing == [
-        [1, 2],
-        [3, 4],
-    ]
+def test_tuples_of_an_own_class_are_loaded_as_lists_without_a_second_warning() -> None:
+    release = Release(Release(thing=list).save(thing=[Pair((1, 2)), Pair((3, 4))]), thing=list)
+    assert (release.actor.thing, release.schema.take_warnings()) == ([[1, 2], [3, 4]], [])
 
 
 def test_a_nan_is_not_reported_as_another_value() -> None:

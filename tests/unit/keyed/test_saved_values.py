@@ -1,7 +1,9 @@
 """Time zones, and the other details that are saved next to the fields."""
 
+import struct
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
+from io import BytesIO
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -10,7 +12,7 @@ from pydantic import SecretStr
 
 from clusterkit import UnsupportedPayload
 from clusterkit.clocks import VectorClock
-from clusterkit.keyed.saved_values import is_same
+from clusterkit.keyed.saved_values import is_same, text_of_hint
 from clusterkit.keyed.snapshot import unpack_snapshot
 from clusterkit.wire.payload import decode_plain
 from tests.unit.keyed.releases import KINDS, Release, record
@@ -62,6 +64,15 @@ def test_a_zone_without_a_name_keeps_its_offset_and_is_reported_once() -> None:
     assert Release(stored, at=Any).actor.at.isoformat() == "2026-07-02T00:00:00+02:00"
 
 
+def test_a_zone_from_a_file_keeps_its_offset_and_is_reported() -> None:
+    block = struct.pack(">4sc15x6llBB4s", b"TZif", b"2", 0, 0, 0, 0, 1, 4, 3_600, 0, 0, b"CET")  # no transitions
+    zone = ZoneInfo.from_file(BytesIO(block * 2 + b"\nCET-1CEST,M3.5.0,M10.5.0/3\n"))
+    release = Release(at=datetime | None)
+    stored = release.save(at=datetime(2026, 7, 1, tzinfo=zone))
+    assert ["Cart.at" in text for text in release.schema.take_warnings()] == [True]
+    assert Release(stored, at=datetime | None).actor.at.isoformat() == "2026-07-01T00:00:00+02:00"
+
+
 def test_a_named_tuple_with_other_fields_is_not_loaded_as_a_list() -> None:
     flat = NamedTuple("Point", [("x", int), ("y", int)])  # noqa: UP014
     solid = NamedTuple("Point", [("x", int), ("y", int), ("z", int)])  # noqa: UP014
@@ -92,3 +103,8 @@ class Chain(NamedTuple):
 def test_a_recursive_named_tuple_and_a_clock_are_restored(value: Any) -> None:
     hint = type(value) | None
     assert repr(Release(Release(thing=hint).save(thing=value), thing=hint).actor.thing) == repr(value)
+
+
+def test_the_text_behind_a_stored_checksum_has_the_fields_of_a_named_tuple_once() -> None:
+    point = NamedTuple("Point", [("x", int)])  # noqa: UP014
+    assert text_of_hint(tuple[point, point]) == f"tuple[{__name__}.Point, {__name__}.Point]<class 'int'>"

@@ -157,6 +157,17 @@ def test_an_object_that_gets_into_two_fields_after_the_first_save_is_reported(ki
     assert f"Cart.yours holds the same {kind.__name__} as Cart.mine" in warning
 
 
+def test_a_mutable_model_in_two_places_is_reported_even_if_it_has_a_hash() -> None:
+    class User(BaseModel):
+        number: int = 0
+
+        def __hash__(self) -> int:
+            return self.number
+
+    [warning] = warnings_for([User()] * 2, list[User])
+    assert "the same User twice" in warning
+
+
 def test_what_is_rebuilt_or_cannot_change_is_not_reported() -> None:
     @dataclass(frozen=True)
     class Price:

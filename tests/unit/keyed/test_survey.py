@@ -38,10 +38,15 @@ class Money(Decimal):
 
 @dataclass(slots=True)
 class Checked:
-    count: int
+    count: Any
 
     def __post_init__(self) -> None:
         assert self.count
+
+
+@dataclass
+class Derived(Checked):
+    """It has a ``__dict__``, but its field is in a slot."""
 
 
 class Tags(set):
@@ -72,7 +77,6 @@ def survey_of(value: Any, hint: Any) -> Survey:
         (date(2030, 1, 2), Path | date, True),
         ((Level.HIGH, Level.HIGH), tuple[Level], False),
         ((Level.HIGH, Level.HIGH), tuple[Level, int], False),
-        ({StrEnum("Key", ["COUNT"]).COUNT: 1}, Line, False),
         (Checked(1), Checked, False),
         (Point(1), Point, True),
         ((1,), Point, False),
@@ -97,6 +101,7 @@ def test_a_typed_dict_with_another_key_is_irregular() -> None:
 
     assert not survey_of({"ends": (1, 2)}, Pair).irregular
     assert survey_of({"ends": (1, 2), "more": 3}, Pair).irregular == {"thing"}
+    assert survey_of({StrEnum("Key", ["ENDS"]).ENDS: (1, 2)}, Pair).irregular == {"thing"}
 
 
 def test_what_is_too_deep_or_too_wide_is_left_to_the_checks_of_payloads() -> None:
@@ -111,3 +116,8 @@ def test_what_is_too_deep_or_too_wide_is_left_to_the_checks_of_payloads() -> Non
 )
 def test_a_mutable_part_in_two_places_is_found(value: Any, hint: Any) -> None:
     assert list(survey_of(value, hint).shared) == ["thing"]
+
+
+def test_a_mutable_part_in_the_slots_of_two_objects_is_found() -> None:
+    counts = [1]
+    assert list(survey_of([Derived(counts), Derived(counts)], list[Derived]).shared) == ["thing"]

@@ -87,10 +87,12 @@ def test_two_classes_of_one_name_have_their_own_order() -> None:
     assert Release(stored, NONE, thing=tuple[one, new]).actor.thing == ((1, 2), (3, 4))
 
 
-def test_a_union_is_searched_in_the_member_that_holds_the_tuples() -> None:
+@pytest.mark.parametrize("is_first", [False, True])
+def test_a_union_is_searched_in_the_member_that_holds_the_tuples(is_first: bool) -> None:
     old, new = point("x", "y", y=str), point("y", "x", y=str)
     stored = saved([old(1, "a")], list[int] | list[old])
-    assert Release(stored, NONE, thing=list[int] | list[new]).actor.thing == [("a", 1)]
+    hint = list[new] | list[int] if is_first else list[int] | list[new]
+    assert Release(stored, NONE, thing=hint).actor.thing == [("a", 1)]
 
 
 def test_a_part_is_searched_once_for_each_codec() -> None:
