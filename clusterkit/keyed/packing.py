@@ -93,7 +93,7 @@ class StatePacker:
         is_unchanged = fingerprint is not None and known is not None and fingerprint[0] == known[0]
         if is_unchanged and not getattr(unknown, "objects", 0):  # equal objects may have different unknown fields
             return last
-        trusted = last if is_unchanged or is_loaded or fingerprint is None else None
+        trusted = last if is_unchanged or is_loaded else None
         detailed = self._pack_changed(values, unknown, survey, trusted)
         if isinstance(last, DetailedFields) and not is_loaded and is_same(detailed, last):
             detailed = last

@@ -1,5 +1,6 @@
 """Equal values are not written again, even if they are other objects, and the shortcuts miss no change."""
 
+from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from typing import Any, NamedTuple
@@ -52,6 +53,22 @@ def test_a_value_without_a_fingerprint_is_refused_with_its_path() -> None:
     endless.append(endless)
     with pytest.raises(UnsupportedPayload, match="thing"):
         release.schema.pack(release.actor, {}, last)
+
+
+@dataclass
+class Folder:
+    """It refers to itself, so a state that holds one has no fingerprint."""
+
+    def __post_init__(self) -> None:
+        self._root = self
+
+
+def test_a_change_of_only_the_type_is_saved_in_a_state_without_a_fingerprint() -> None:
+    release = Release(None, {"thing": (1, 2)}, thing=Any, folder=Folder)
+    last = release.schema.pack(release.actor, {})
+    assert release.schema.pack(release.actor, {}, last) is last
+    release.actor.thing = [1, 2]
+    assert (forms_of(last), forms_of(release.schema.pack(release.actor, {}, last))) == ({"thing": ["tuple", []]}, {})
 
 
 def test_swapping_equal_objects_with_different_unknown_fields_is_a_change() -> None:
