@@ -28,7 +28,7 @@ class Open(BaseModel):
     model_config = ConfigDict(extra="allow")
 
 
-class Colour(str, Enum):  # noqa: UP042 - unlike that of a `StrEnum`, its text is not its value
+class Colour(str, Enum):  # noqa: UP042 - its text differs from its value
     RED = "red"
 
 
