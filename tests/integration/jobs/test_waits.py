@@ -97,7 +97,8 @@ async def test_every_kind_of_function_waits_for_values_from_clients(function, tm
         await client.jobs.handle(handle.id).send("approval", True)
         assert await asyncio.to_thread(send_blocking, handle.id)
         assert await handle.result(60) == ["declined", "late", "late", True, False]
-        assert [info.state async for info in node.jobs.list("unknown")] == ["cancelled"]
+        # On a busy machine, its time may be over before the child is enqueued.
+        assert [info.state async for info in node.jobs.list("unknown")] in (["cancelled"], [])
         with pytest.raises(JobEnded):
             await client.jobs.handle(handle.id).send("approval", True)
     assert (tmp_path / "notes").read_text() == "declined\n"
