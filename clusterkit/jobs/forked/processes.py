@@ -11,7 +11,7 @@ import pickle
 import signal
 import struct
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context, copy_context
 from typing import Any, NamedTuple
 
@@ -214,9 +214,8 @@ class _Process:
                     await self._listen()
         finally:
             self.is_alive = False
-            with suppress(TimeoutError), self._child.control:
+            with suppress(TimeoutError), self._child.control, closing(self._writer or self._child.channel):
                 self.code = await until(now() + _EXIT_TIMEOUT, self._child.kill())
-            (self._writer or self._child.channel).close()
             if self._attempt is not None and not self._attempt[-1].done():
                 self._attempt[-1].set_result(None)
 

@@ -14,6 +14,7 @@ import pytest
 
 from clusterkit import ConfigError, GenServer, JobFailed, UsageError, call, current_job, hooks, job
 from clusterkit.jobs import FailJob, RetryJob
+from clusterkit.jobs.forked.nursery import Child
 from tests.conftest import eventually
 
 WAIT = 60.0
@@ -360,3 +361,22 @@ async def test_threads_take_shorter_turns_only_while_they_compute(node):
     for handle in await asyncio.gather(*(node.jobs.enqueue(compute) for _ in range(20))):
         await handle.result(2 * WAIT)
     await eventually(lambda: sys.getswitchinterval() == pytest.approx(usual, rel=0.01), WAIT)
+
+
+async def test_a_worker_that_closes_while_a_child_is_ending_closes_its_channel(node, monkeypatch):
+    kill, ending = Child.kill, []
+
+    async def kill_slowly(child):
+        ending.append(child)
+        await kill(child)
+        await asyncio.Event().wait()
+
+    @job(process=True)
+    def nothing() -> None:
+        pass
+
+    monkeypatch.setattr(Child, "kill", kill_slowly)
+    await (await start(node, nothing)).result(WAIT)
+    await node.aclose()
+    await asyncio.sleep(0)
+    assert [child.channel.fileno() for child in ending] == [-1]
