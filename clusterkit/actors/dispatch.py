@@ -76,7 +76,7 @@ class Dispatcher:
     _failure: tuple[BaseException, Context] | None = None  # of the last handler whose exception is for the log
 
     def context_of(self, error: BaseException) -> Context:
-        """Return the context in which to log an exception: that of its handler inside the hooks, if it had its own."""
+        """Return the context in which to log an exception. If its handler had a context inside the hooks, use it."""
         failure = self._failure
         return failure[1].copy() if failure is not None and failure[0] is error else copy_context()
 

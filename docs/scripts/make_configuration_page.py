@@ -89,7 +89,7 @@ NODE = (
         ("state_dir",),
         "none",
         "a directory for what the node keeps between restarts: its ring, its incarnation and its copies of stores",
-        "all nodes may be down at once, and no seed has a fixed address",
+        "all nodes may be down together, and no seed has a fixed address",
     ),
     Setting(
         "Node(database=)",

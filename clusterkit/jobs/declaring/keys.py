@@ -102,7 +102,7 @@ def _is_same(value: Any, default: Any) -> bool:
 
 
 def _canonical(value: Any) -> str:
-    """Return a text that is the same for equal values, given as msgpack unpacks them."""
+    """Turn a value that msgpack has unpacked into a string. Equal values give the same string."""
     if isinstance(value, ExtType):
         tag, content, *_ = unpackb(value.data)
         if tag in ("set", "frozenset"):
