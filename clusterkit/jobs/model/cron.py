@@ -1,7 +1,7 @@
 """The occurrences of a schedule, and which of them it enqueues next. Pure.
 
-An expression whose hour is exactly ``*`` follows elapsed time, and so does an interval. Any other follows the local calendar:
-a time that the clocks skip occurs right after the change, and a time that they repeat occurs once.
+An expression that names all 24 hours follows elapsed time, and so does an interval. Any other follows the local
+calendar: a time that the clocks skip occurs right after the change, and a time that they repeat occurs once.
 
 A cursor in the future means that a clock is or was wrong, and nobody knows which one. If a member with the faster clock still
 advances the schedule, all is well. So a member only notes when it saw that, and takes the cursor back if it has not moved for
@@ -34,6 +34,7 @@ from clusterkit.jobs.model.transitions import expiring
 LATE = 60.0  # seconds after which an occurrence counts as missed for missed="skip", and a cursor as ahead
 _GRACE = 10.0  # seconds for which a member with a faster clock may be late
 _FAR_FUTURE = 2.0**37  # a Unix time that no cursor reaches
+_HOURS = 24
 _ALIASES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -91,7 +92,10 @@ def following(expression: str, timezone: str, after: float) -> float:
         return after + interval
     expression, zone = _ALIASES.get(expression, expression), _zone(timezone)
     start = datetime.fromtimestamp(after, zone)
-    is_fixed = expression.split()[-4:-3] != ["*"]
+    is_fixed = len(_iterate(expression, start).hours) < _HOURS
+    if not is_fixed:  # cronsim has rules of its own for an hour that does not begin with a star
+        fields = expression.split()
+        expression = " ".join([*fields[:-4], "*", *fields[-3:]])
     for found in _iterate(expression, start.replace(tzinfo=None) if is_fixed else start):
         if (time := _local_time(found, zone) if is_fixed else found.timestamp()) > after:
             return float(time)

@@ -1,6 +1,7 @@
 import sys
 from datetime import UTC, date, datetime, timedelta
 from math import inf
+from unittest.mock import MagicMock
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -56,7 +57,7 @@ def test_errors_name_their_cause(monkeypatch):
     for expression, zone, named in (("61 * * * *", "UTC", "61"), ("@daily", "Mars/Base", "Mars")):
         with pytest.raises(ConfigError, match=named):
             cron.following(expression, zone, 0.0)
-    monkeypatch.setattr("cronsim.CronSim", lambda *_: ())
+    monkeypatch.setattr("cronsim.CronSim", lambda *_: MagicMock(hours={1}))
     assert cron.following("1 1 1 1 *", "UTC", 0.0) == inf
     monkeypatch.setitem(sys.modules, "cronsim", None)
     with pytest.raises(ConfigError, match="cronsim"):

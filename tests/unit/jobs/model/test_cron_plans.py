@@ -27,7 +27,7 @@ def follow(stored, declared, start, end):
     [
         ("0 */2 * * *", AUTUMN, "00:00 03:00 05:00"),
         ("*/30 2 * * *", AUTUMN, "00:00 00:30 01:00"),  # the third is a day later
-        ("0 0-23 * * *", AUTUMN, "00:00 02:00 03:00"),
+        ("0 0-22 * * *", AUTUMN, "00:00 02:00 03:00"),
         ("0 * * * *", AUTUMN, "00:00 01:00 02:00"),
         ("@hourly", AUTUMN, "00:00 01:00 02:00"),
         ("0 0 * * * *", AUTUMN, "00:00 01:00 02:00"),
@@ -36,9 +36,17 @@ def follow(stored, declared, start, end):
         ("30 * * * *", SPRING, "00:30 01:30 02:30"),
     ],
 )
-def test_only_an_hour_of_exactly_a_star_follows_elapsed_time(expression, start, times):
+def test_only_an_expression_with_all_hours_follows_elapsed_time(expression, start, times):
     found = [start := cron.following(expression, "Europe/Berlin", start) for _ in range(3)]
     assert " ".join(f"{datetime.fromtimestamp(time, UTC):%H:%M}" for time in found) == times
+
+
+@pytest.mark.parametrize("hour", ["*/1", "0-23", "0/1", "0-11,12-23", "*/2,1-23/2"])
+@pytest.mark.parametrize("minute", ["*/20", "30", "0 30"])
+@pytest.mark.parametrize("start", [SPRING, AUTUMN])
+def test_every_spelling_of_all_hours_keeps_its_pace_when_the_clocks_change(start, minute, hour):
+    found = [start := cron.following(f"{minute} {hour} * * *", "Europe/Berlin", start) for _ in range(12)]
+    assert {found[i + 1] - found[i] for i in range(11)} == {1_200 if minute == "*/20" else 3_600}
 
 
 def test_an_interval_keeps_its_phase_through_downtime():
