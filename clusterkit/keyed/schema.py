@@ -6,10 +6,13 @@ the field. `clusterkit.keyed.packing` saves them, and `clusterkit.keyed.restorin
 """
 
 import sys
-from collections.abc import Callable, Collection, Mapping, MutableMapping, MutableSequence, MutableSet
+from collections.abc import Callable, Collection, Mapping, MutableMapping, MutableSequence, MutableSet, Sized
+from dataclasses import fields as dataclass_fields
 from dataclasses import is_dataclass
+from datetime import timedelta
 from functools import cached_property, partial
 from inspect import getattr_static, isfunction
+from numbers import Number
 from types import MemberDescriptorType
 from typing import Any, NamedTuple
 
@@ -20,6 +23,7 @@ from clusterkit.keyed.inferred import FieldClasses, InferredCodec
 from clusterkit.keyed.overwrites import overwritten
 from clusterkit.keyed.packing import StateField, StatePacker
 from clusterkit.keyed.restoring import StateRestorer, checksums_of
+from clusterkit.keyed.saved_values import is_same
 from clusterkit.keyed.survey import is_mutable
 from clusterkit.keyed.unknown_fields import UnknownFields
 from clusterkit.wire.annotations import codec_of, hints_of, names_in, written_annotations
@@ -87,6 +91,25 @@ class Schema:
             if name in reserved and any(isfunction(vars(base).get(name)) for base in cls.__mro__):
                 self._warn(name, f"{cls.__name__}.{name} is not saved, because actors have a method with this name")
         self._warn_of_aliases(sample)
+        self.chooses_values = any(self._may_be_chosen(name) for name in self._names if name in given)
+        """Whether the next new actor may get other values, so that a key is saved even if no handler changes it.
+
+        Whoever finds that a new actor differs from `pack_defaults` sets this too.
+        """
+
+    def _may_be_chosen(self, name: str) -> bool:
+        """Return whether ``__init__`` has set a field to more than a blank value or the default in the class.
+
+        Nothing tells a constant from a value that depends on chance or on the clock, so both count.
+        """
+        value = getattr(self._sample, name)
+        if _is_blank(value):
+            return False
+        try:
+            default = self._packer.pack_field(name, getattr(self.cls, name, None))
+            return not is_same(self._packer.pack_field(name, value), default)
+        except Exception:  # noqa: BLE001 - the class attribute may be anything, such as a slot
+            return True
 
     def _warn_of_aliases(self, sample: Any) -> None:
         """Warn of ``self._alias = self.items`` in ``__init__``, because loading replaces the field's object."""
@@ -185,6 +208,24 @@ class Schema:
         Raises `ValueError`, or any exception from the actor's ``migrate``.
         """
         return self._restorer.restore(actor, packed, types)
+
+
+def _is_blank(value: Any) -> bool:
+    """Return whether a value is None, zero or empty, or an object whose fields all are.
+
+    >>> [_is_blank(value) for value in (None, False, 0.0, "", {}, [0], "A")]
+    [True, True, True, True, True, False, False]
+    """
+    if is_dataclass(type(value)):
+        return all(_is_blank(getattr(value, field.name, None)) for field in dataclass_fields(value))
+    if is_model(type(value)):
+        return all(_is_blank(part) for _, part in value)
+    if isinstance(value, Number | timedelta):
+        return not value
+    try:
+        return value is None or (isinstance(value, Sized) and len(value) == 0)
+    except TypeError:  # an array without dimensions
+        return False
 
 
 def _looks_like_state(value: Any) -> bool:

@@ -36,7 +36,7 @@ class Persistence(NamedTuple):
 
     schema: Schema
     defaults: bytes
-    """The packed fields of a new actor, which need not be saved."""
+    """The packed fields of one new actor. They need not be saved, unless `Schema.chooses_values`."""
     store: SnapshotStore
     writers: Tasks
 
@@ -68,6 +68,7 @@ class ActorState:
         self._shown = shown
         self._written = written
         self._version = ""
+        self._is_new = False  # whether the store was found to have no snapshot, and none has been submitted since
         self._attributes = 0  # how many attributes the actor had at the last save
         self._unknown: Mapping[str, Any] = {}
         self._types: Mapping[str, int] = persistence.schema.types
@@ -90,7 +91,10 @@ class ActorState:
             snapshot, self._version = await self._persistence.store.read(self._key, confirmation)
         except ValueError as error:
             raise self._unreadable(error) from error
+        if not schema.chooses_values and (initial := self.peek()) is not None:
+            schema.chooses_values = not is_same(initial.fields, self._persistence.defaults)
         if snapshot is None:
+            self._is_new = True
             return
         try:
             fields, self._unknown, self._types = schema.load(self._actor, snapshot.fields, snapshot.types)
@@ -192,12 +196,14 @@ class ActorState:
         if not self._differs(capture):
             return self._writing is None
         self._latest = from_fields(ActorSnapshot, (self._latest.saves + 1, capture.fields, self._types, capture.alarms))
-        self._deletes = capture.is_deleted
+        self._deletes, self._is_new = capture.is_deleted, False
         if self._writing is None:
             self._write()
         return False
 
     def _differs(self, capture: Capture) -> bool:
+        if self._is_new and self._persistence.schema.chooses_values and not capture.is_deleted:
+            return True
         must_delete = capture.is_deleted and not self._deletes and bool(self._version or self._writing is not None)
         return must_delete or not is_same(capture.fields, self._latest.fields) or capture.alarms != self._latest.alarms
 
