@@ -279,7 +279,8 @@ class JoinedRing:
         self._joining += 1
         self._presence.changed(self._kernel.id.name)
         try:
-            yield
+            with self._kernel.inbound.starting.during():
+                yield
         finally:
             self._joining -= 1
             self._presence.changed(self._kernel.id.name)

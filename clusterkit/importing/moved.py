@@ -224,6 +224,7 @@ MOVED = {
     "jobs.worker": "jobs.working.worker",
     "keeper": "system.keeper",
     "kernel.debuggers": "kernel.watchdog",
+    "kernel.early_casts": "kernel.starting",
     "kernel.faults": "kernel.exceptions",
     "kernel.full_outbox": "kernel.pushback",
     "kernel.large_memory": "kernel.large_receiver",

@@ -21,13 +21,13 @@ from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge
 from clusterkit.hooks import header_problem
 from clusterkit.kernel.address import missing
 from clusterkit.kernel.calls import Call
-from clusterkit.kernel.early_casts import RESTARTED, EarlyCasts
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
 from clusterkit.kernel.large_receiver import PIECES, LargeReceiver
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.pushback import ROOM
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
+from clusterkit.kernel.starting import RESTARTED, Starting
 from clusterkit.kernel.telemetry import LINK_DOWN, LINK_UP
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.kernel.untaken import UNTAKEN, Untaken
@@ -84,7 +84,7 @@ class Inbound:
         self.ring: RingObserver | None = None
         self.untaken = Untaken(kernel)
         self.large = LargeReceiver(kernel)
-        self.early = EarlyCasts(kernel, self._put)
+        self.starting = Starting(kernel, self._put_waited)
         self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
         """Functions that handle remote calls to a name that has no actor.
 
@@ -195,7 +195,7 @@ class Inbound:
         inbox = kernel.find(to)
         if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
             if (refusal := self._refusal(link, to, request, inbox)) is not None:
-                kernel.fail(request, *refusal, maybe=False)
+                self._keep_or_fail(link, to, request, *refusal)
                 return
             if inbox is None:
                 args = request.args = bytes(args)  # only actors accept segmented payloads
@@ -209,6 +209,11 @@ class Inbound:
             woken.append(inbox.arrival)
         if not (inbox.put(request) or self._put_over_limit(inbox, request)):
             kernel.fail(request, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
+
+    def _keep_or_fail(self, link: Link, to: str | int, request: Request, code: Code, text: str) -> None:
+        """Refuse a call, unless it may wait for its actor to start."""
+        if not (code is Code.NO_SERVER and self.starting.keep(link, to, request)):
+            self._kernel.fail(request, code, text, maybe=False)
 
     def _asked(self, to: str | int, link: Link, number: int, handler: str, args: bytes) -> None:
         """Answer a request from the peer's kernel."""
@@ -286,7 +291,7 @@ class Inbound:
             case Op.RING if self.ring is not None:
                 self.ring.ring_message(link, fields[0])
             case Op.CANCEL if fields[1] == RESTARTED:
-                self.early.begin(link, fields[0])
+                self.starting.restarted(link, fields[0])
             case Op.CANCEL:
                 self._cancels.setdefault(fields[1], set()).add(fields[0])
             case Op.REFUSED:
@@ -308,6 +313,7 @@ class Inbound:
         cancels, self._cancels = self._cancels, {}
         for to, numbers in cancels.items():
             if (inbox := self._kernel.find(to)) is None:
+                self.starting.cancel(link, to, numbers)
                 continue
             for request in inbox.numbered(link, numbers):
                 if inbox.remove(request):
@@ -339,17 +345,41 @@ class Inbound:
             self._put(link, to, request)
 
     def _put(self, link: Link, to: str | int, request: Request) -> None:
-        kernel = self._kernel
-        inbox = kernel.find(to) if link.role is _NODE else None
+        """Put a cast or an info into its mailbox, keep it, or refuse it."""
+        inbox = self._kernel.find(to) if link.role is _NODE else None
         if inbox is None:
-            if self.early.keep(link, to, request):
-                return
+            is_taken = self.starting.keep(link, to, request)
+        else:
+            is_taken = (
+                inbox.put(request)
+                or (self.starting.use_backlog(link) and inbox.put_anyway(request))
+                or self._put_over_limit(inbox, request)
+            )
+        if not is_taken:
+            self._refuse(link, to, request, inbox)
+
+    def _put_waited(self, link: Link, to: str | int, request: Request) -> None:
+        """Put a message that has waited for its actor into the mailbox, even if that is full, or refuse it."""
+        kernel, inbox = self._kernel, self._kernel.find(to)
+        if request.kind == CALL and (refusal := self._refusal(link, to, request, inbox)) is not None:
+            kernel.fail(request, *refusal, maybe=False)
+        elif inbox is None:
+            self._refuse(link, to, request, None)
+        elif not (inbox.put(request) or inbox.put_anyway(request)):
+            kernel.mailbox_full(inbox, request)
+            if request.kind == CALL:
+                kernel.fail(request, Code.MAILBOX_FULL, inbox.full_text, maybe=False)
+            else:
+                self._refuse(link, to, request, inbox)
+
+    def _refuse(self, link: Link, to: str | int, request: Request, inbox: Inbox | None) -> None:
+        """Refuse a cast or an info."""
+        kernel = self._kernel
+        if inbox is None:
             is_stopping = kernel.links.leaving  # its actors have exited, so this is not the sender's mistake
             what = f"node {kernel.id.name} is stopping" if is_stopping else f"no server {to!r}"
             reason = f"{what}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if is_stopping else Code.NO_SERVER
-        elif inbox.put(request) or self.early.squeeze_in(link, inbox, request) or self._put_over_limit(inbox, request):
-            return
         else:
             reason = f"{inbox.full_text}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL
@@ -375,6 +405,7 @@ class Inbound:
         self._kernel.events.notify(LinkUp(link.peer))
         self._kernel.telemetry.tell(LINK_UP, {}, {"peer": str(link.peer)})
         if self.ring is not None and link.role is _NODE:
+            self.starting.link_opened(link)
             self.ring.link_opened(link)
 
     def closed(self, link: Link, why: str, lost: int) -> None:
@@ -405,7 +436,7 @@ class Inbound:
     def restarted(self, link: Link) -> None:
         """Ask a peer's new incarnation to keep casts until it has started its actors."""
         if link.role is _NODE and self._kernel.links.me.role is _NODE:
-            self.early.announce(link)
+            self.starting.announce_restart(link)
 
     def too_large(self, link: Link, messages: list[Outgoing]) -> None:
         """Fail messages that were queued before the peer announced its limit."""

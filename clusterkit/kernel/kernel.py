@@ -143,8 +143,7 @@ class Kernel:
         self._boxes[inbox.serial] = inbox
         if name is not None:
             self._boxes[name] = inbox
-            if self.inbound.early.peers:
-                self.inbound.early.registered(name)
+            self.inbound.starting.registered(name)
         return inbox
 
     def named(self, prefix: str) -> list[Inbox]:
@@ -156,6 +155,7 @@ class Kernel:
         self._boxes.pop(inbox.serial, None)
         if inbox.name is not None and self._boxes.get(inbox.name) is inbox:
             del self._boxes[inbox.name]
+            self.inbound.starting.unregistered(inbox.name)
         for request in inbox.close():
             text = f"{inbox.shown} stopped before it handled {request.handler!r}"
             self._refuse(inbox, request, Code.SERVER_DOWN, text)
@@ -540,7 +540,7 @@ class Kernel:
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Say goodbye to all peers and fail the pending calls."""
-        self.inbound.early.close()
+        self.inbound.starting.close()
         await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
         self.home.close()

@@ -43,10 +43,14 @@ class LargeReceiver:
         self.discard(link)
         if max(size, sum(sum(segments) for segments in sizes)) > self._kernel.max_message:
             return self._kernel.max_message
-        if to is not None and (inbox := self._kernel.find(to)) is not None and not inbox.has_room_for_large():
+        if to is not None and not self._has_room(link, to):
             return False
         self._assemblies[link] = Assembly(sizes, reserve)
         return True
+
+    def _has_room(self, link: Link, to: str | int) -> bool:
+        inbox = self._kernel.find(to)
+        return not self._kernel.inbound.starting.is_full(link) if inbox is None else inbox.has_room_for_large()
 
     def _add(self, link: Link, piece: bytes) -> bool:
         assembly = self._assemblies.get(link)

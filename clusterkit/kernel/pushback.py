@@ -195,6 +195,12 @@ class Pushback:
             if link.session is session:  # otherwise the sender is no longer waiting
                 link.send_always(Notice(pack_reply(number, _YES if blocks else _NO), _REPLY_LANE))
 
+        def ask_again() -> None:
+            if link.session is session:
+                self.asked(link, number, args)
+
+        if inbox is None and self._kernel.inbound.starting.defer(link, to, ask_again):
+            return
         if inbox is None or inbox.overflow != "block":
             answer(blocks=False)
         elif not waits or inbox.has_room:

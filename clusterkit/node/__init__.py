@@ -109,6 +109,8 @@ class Node:
     - ``network``: a replacement for TCP, for tests. It cannot be combined with ``tls``.
     - ``environ``: the variables to read instead of `os.environ`; ``{}`` for none. Each argument that you omit, and each
       field that ``config`` does not set, comes from its CLUSTERKIT_* variable (docs/operations/configuration.md).
+    - ``ready``: with False, lookups with ``alive=True`` skip this node until the program calls
+      ``node.ring.set_ready(True)``. Use it if starting the actors takes more than a second.
 
     Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
     ring, all within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and
@@ -132,6 +134,7 @@ class Node:
         seeds: Seeds = (),
         database: str | None = None,
         environ: Mapping[str, str] | None = None,
+        ready: bool = True,
     ) -> None:
         self = host_of(self)  # noqa: PLW0642 - an instance of a subclass keeps the library's state in a plain node
         settings = self._settings = resolve_settings(
@@ -146,6 +149,7 @@ class Node:
             seeds=seeds,
             database=database,
             environ=environ,
+            ready=ready,
         )
         self._config, self._network = settings.config, settings.network
         self._keys = prepare_cookies(settings.cookie) if settings.cookie is not None else ()

@@ -154,6 +154,13 @@ class Lifecycle:
         if group is not None:
             self.address = await group.enter(roster)
         kernel, ring = await self._start()
+        with kernel.inbound.starting.during():
+            await self._join(kernel, ring)
+
+    async def _join(self, kernel: Kernel, ring: GossipRing) -> None:
+        """Listen, and join the ring of the group or of the settings."""
+        group = self._plan.group
+        roster = self.database.roster if self.database is not None else None
         if group is not None and self.database is None:
             await group.check_site(self.state_directory)
         await self._listen(kernel)
@@ -210,6 +217,7 @@ class Lifecycle:
             kernel.links.probes = self.database.probes
             self.database.on_identity(partial(_present_database, kernel))
         ring = self.ring = GossipRing(kernel, self.state_directory)
+        ring.presence.ready = self._settings.ready
         if (limit := kernel.config.watchdog) is not None:
             self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
             self.watchdog.start()

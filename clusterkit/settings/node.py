@@ -10,7 +10,7 @@ Rules:
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeAlias
 
@@ -65,6 +65,8 @@ class NodeSettings:
     config: Config
     is_spare: bool = False
     """Whether the node holds no replicas, because its event loop may be blocked by a call that needs them."""
+    ready: bool = True
+    """Whether the node is ready for work when it joins."""
 
 
 def is_group_name(address: object) -> bool:
@@ -86,6 +88,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     seeds: Seeds = (),
     database: str | None = None,
     environ: Mapping[str, str] | None = None,
+    ready: bool = True,
 ) -> NodeSettings:
     """Combine the arguments of `Node` with ``environ`` (default: `os.environ`), and read the files that they name.
 
@@ -95,6 +98,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     check_type("listen", listen, str | None, "a str, such as '0.0.0.0:7000'")
     check_type("state_dir", state_dir, str | os.PathLike | None, "a path")
     check_type("environ", environ, Mapping | None, "a dictionary of variables")
+    check_type("ready", ready, bool, "True or False")
     environ = os.environ if environ is None else environ
     report_unknown(environ)
     variables = Variables(environ)
@@ -125,9 +129,10 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
         variables.reject("ROLE", "it applies to the back ends for other libraries, and a Node is always a member")
     state_dir = variables.get("STATE_DIR") if state_dir is None else state_dir
     network = find_network(network, tls, variables)
-    return NodeSettings(
+    settings = NodeSettings(
         address, is_group, listen, advertise, ring, seeds, state_dir, url, cookies, cookie_files, network, config
     )
+    return replace(settings, ready=ready)
 
 
 def _find_address(address: str | None, variables: Variables) -> str:

@@ -182,6 +182,10 @@ class Node(_Features[node.Node]):
         except ClusterError as error:
             return str(error)
 
+    def set_ready(self, ready: bool) -> None:
+        """Tell the members whether the member in this process is ready for work, as ``node.ring.set_ready`` does."""
+        self._get(lambda member: member.ring.set_ready(ready))
+
     def members(self) -> list[NodeId]:
         """Return the members that are alive, as this one sees them."""
         return self._get(lambda member: list(member.ring.alive))

@@ -114,6 +114,13 @@ NODE = (
         "the variables that the node reads",
         "`{}` keeps a node of a test away from your real cluster",
     ),
+    Setting(
+        "Node(ready=)",
+        (),
+        "`True`",
+        "whether lookups with `alive=True` may choose the node before it calls `ring.set_ready(True)`",
+        "`False` if starting its actors takes more than a second",
+    ),
     Setting("ring.join(ring_id)", ("ring",), "none", "the name of the ring", "required, except for a group"),
     Setting(
         "ring.join(seeds=), Node(seeds=)",

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, DeadLetter, GenServer, LinkFull, Node, NoSuchServer, call, cast
-from clusterkit.kernel.early_casts import GRACE
+from clusterkit.kernel.starting import GRACE
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -54,7 +54,7 @@ async def test_a_backlog_larger_than_the_mailbox_arrives_before_later_messages(h
         b = await sim.start("b")
         await log.cast(Log.write, 3_000)
         with pytest.raises(NoSuchServer):
-            await log.call(Log.count)
+            await log.with_(timeout=0.2).call(Log.count)
         await asyncio.sleep(delay)
         await sim.run("b", b.start(Log(lines), name="log"))
         await asyncio.sleep(0.1)

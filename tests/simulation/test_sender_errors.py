@@ -233,6 +233,7 @@ async def _(scene: Scene) -> None:
 
 @of_a_cast("no actor of the other node has that name", None, "Refused here", "dead letter here", "dead letter there")
 async def _(scene: Scene) -> None:
+    await asyncio.sleep(2)  # until the node is no longer starting
     await scene.ref(name="nobody").cast(Server.note)
 
 

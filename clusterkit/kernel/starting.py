@@ -1,0 +1,231 @@
+"""Keeps messages that reach a node before its program has started the actors that they are for.
+
+Other members choose a node as soon as it has joined, while its program is still setting up. So a node is *starting*
+while it opens or joins, and for `SET_UP` seconds after that or after it has met its first peer. During that time,
+messages from other nodes to an unknown name wait here instead of being refused.
+
+After a restart, casts and infos wait longer. A peer first sends the notice `RESTARTED`, because the new process cannot
+know that it had a predecessor, and then the casts that it queued meanwhile. These wait for `GRACE` seconds.
+
+Rules:
+
+- Waiting messages enter the mailbox when their name is registered, so no later message can overtake them.
+- They may exceed the limit of a mailbox that would reject them, because they arrive faster than they were sent.
+- A call waits for at most half of its timeout, so that its caller learns that no handler has run.
+- Nothing waits for an actor that has stopped meanwhile, or for one of the library's own.
+- When the time is up or the node closes, the remaining messages are refused as they would have been on arrival.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.kernel.request import CALL, Request
+from clusterkit.transport.link import Link
+from clusterkit.wire.messages import pack_cancel
+from clusterkit.wire.proof import Role
+from clusterkit.wire.session import Lane, Notice, outlives_restart
+
+if TYPE_CHECKING:
+    from clusterkit.kernel.kernel import Kernel
+
+RESTARTED = "clusterkit.restarted"
+"""The target of a CANCEL that serves as the notice, with the number of queued messages as its id.
+
+Earlier releases ignore it, because no actor has this name.
+"""
+SET_UP = 1.5  # seconds: one for the program, and a margin for a busy machine
+GRACE = 5.0  # seconds
+_MAX_SIZE = Mailbox().bytes  # for each peer, unless an outbox holds more
+
+
+@dataclass(slots=True)
+class _Waiting:
+    """The messages from one peer."""
+
+    by_name: dict[str | int, dict[Request, asyncio.TimerHandle | None]] = field(default_factory=dict)
+    """In order of arrival. Each call has a timer."""
+    count: int = 0
+    size: int = 0
+    grace: asyncio.TimerHandle | None = None  # runs for `GRACE` seconds after the peer's notice
+    backlog: int = 0  # how many more of the messages that the notice announced may enter a full mailbox
+
+
+class Starting:
+    """The waiting messages of one node. ``deliver`` puts such a message into its mailbox, or refuses it."""
+
+    def __init__(self, kernel: "Kernel", deliver: Callable[[Link, str | int, Request], None]) -> None:
+        self._kernel = kernel
+        self._deliver = deliver
+        self._peers: dict[Link, _Waiting] = {}
+        self._steps = 0  # how many of `Node.open` and `GossipRing.join` are running
+        self._timer: asyncio.TimerHandle | None = None
+        self._stopped: set[str] = set()
+        self._deferred: list[tuple[str | int, Callable[[], None]]] = []
+        self._is_closed = False
+
+    # -- for how long
+
+    @property
+    def _is_starting(self) -> bool:
+        return bool(self._steps) or self._timer is not None
+
+    @contextmanager
+    def during(self) -> Iterator[None]:
+        """Count the node as starting during a block, and for `SET_UP` seconds after it."""
+        self._steps += 1
+        try:
+            yield
+        finally:
+            self._steps -= 1
+            self._extend()
+
+    def link_opened(self, link: Link) -> None:
+        """Start again at the first contact with a peer if there is no other, as after `GossipRing.insert`."""
+        others = (other for other in self._kernel.links if other is not link and other.role is Role.NODE)
+        if not link.session.received and not any(other.open for other in others):
+            self._extend()
+
+    def _extend(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self._is_closed:
+            self._timer = self._kernel.loop.call_later(SET_UP, self._end_set_up)
+
+    def _end_set_up(self) -> None:
+        self._timer = None
+        self._refuse_overdue()
+
+    @staticmethod
+    def announce_restart(link: Link) -> None:
+        """Tell a peer that it has restarted. The notice is sent ahead of all queued requests."""
+        link.send_always(Notice(pack_cancel(len(link.session), RESTARTED), Lane.REPLY))
+
+    def restarted(self, link: Link, backlog: int) -> None:
+        """Handle the notice `RESTARTED`."""
+        waiting = self._peers.setdefault(link, _Waiting())
+        if waiting.grace is None and not self._is_closed:
+            waiting.grace, waiting.backlog = self._kernel.loop.call_later(GRACE, self._end_grace, waiting), backlog
+
+    def _end_grace(self, waiting: _Waiting) -> None:
+        waiting.grace, waiting.backlog = None, 0
+        self._refuse_overdue()
+
+    def _expects(self, to: str | int) -> bool:
+        return self._is_starting and to not in self._stopped
+
+    def _may_wait(self, link: Link, to: str | int, request: Request) -> bool:
+        if self._is_closed or self._kernel.links.leaving or link.role is not Role.NODE or not outlives_restart(to):
+            return False
+        has_grace = link in self._peers and self._peers[link].grace is not None
+        return self._expects(to) or (has_grace and request.kind != CALL)
+
+    # -- in
+
+    def keep(self, link: Link, to: str | int, request: Request) -> bool:
+        """Keep a message for a name that is not registered. Return False if it must be refused."""
+        if not self._may_wait(link, to, request) or self.is_full(link):
+            return False
+        timer = None
+        if request.deadline is not None:
+            delay = (request.deadline - self._kernel.now()) / 2
+            timer = self._kernel.loop.call_later(delay, self._release, link, to, request)
+        waiting = self._peers.setdefault(link, _Waiting())
+        waiting.by_name.setdefault(to, {})[request] = timer
+        waiting.count += 1
+        waiting.size += request.packed_size
+        return True
+
+    def is_full(self, link: Link) -> bool:
+        """Return whether no more messages from a peer can wait."""
+        waiting, config = self._peers.get(link), self._kernel.config
+        if waiting is None:
+            return False
+        return waiting.count >= config.outbox_messages or waiting.size >= max(config.outbox_size, _MAX_SIZE)
+
+    def defer(self, link: Link, to: str | int, answer: Callable[[], None]) -> bool:
+        """Postpone the answer about a mailbox for which the peer's messages wait, so that a flood stays at the peer.
+
+        Returns False, and will not call ``answer``, if the peer must be answered now.
+        """
+        if not (self._expects(to) and link in self._peers and to in self._peers[link].by_name):
+            return False
+        self._deferred.append((to, answer))
+        return True
+
+    def use_backlog(self, link: Link) -> bool:
+        """Return whether a message may enter a full mailbox because it was queued during a restart, and count it."""
+        waiting = self._peers.get(link)
+        if waiting is None or waiting.backlog <= 0:
+            return False
+        waiting.backlog -= 1
+        return True
+
+    # -- out
+
+    def registered(self, name: str) -> None:
+        """Deliver the messages that wait for a name."""
+        if not self._peers:
+            return
+        for link, waiting in list(self._peers.items()):
+            for request in list(waiting.by_name.get(name, ())):
+                waiting.backlog -= 1
+                self._release(link, name, request)
+        self._answer(lambda to: to == name)
+
+    def unregistered(self, name: str) -> None:
+        """Record that the actor with a name has stopped."""
+        if self._is_starting:
+            self._stopped.add(name)
+
+    def cancel(self, link: Link, to: str | int, numbers: set[int]) -> None:
+        """Remove the calls with these numbers, because their callers gave up."""
+        if link in self._peers:
+            for request in list(self._peers[link].by_name.get(to, ())):
+                if request.kind == CALL and request.number in numbers:
+                    self._remove(link, to, request)
+                    self._kernel.counters["cancelled"] += 1
+
+    def close(self) -> None:
+        """Refuse all waiting messages."""
+        self._is_closed = True
+        for timer in (self._timer, *(waiting.grace for waiting in self._peers.values())):
+            if timer is not None:
+                timer.cancel()
+        self._timer = None
+        self._refuse_overdue()
+
+    def _refuse_overdue(self) -> None:
+        for link, waiting in list(self._peers.items()):
+            for to, requests in list(waiting.by_name.items()):
+                for request in list(requests):
+                    if not self._may_wait(link, to, request):
+                        self._release(link, to, request)
+            if waiting.grace is None and not waiting.count:
+                del self._peers[link]
+        if not self._is_starting:
+            self._stopped.clear()
+            self._answer(lambda _: True)
+
+    def _release(self, link: Link, to: str | int, request: Request) -> None:
+        self._remove(link, to, request)
+        self._deliver(link, to, request)
+
+    def _remove(self, link: Link, to: str | int, request: Request) -> None:
+        waiting = self._peers[link]
+        timer = waiting.by_name[to].pop(request)
+        if timer is not None:
+            timer.cancel()
+        if not waiting.by_name[to]:
+            del waiting.by_name[to]
+        waiting.count -= 1
+        waiting.size -= request.packed_size
+
+    def _answer(self, is_due: Callable[[str | int], bool]) -> None:
+        due = [answer for to, answer in self._deferred if is_due(to)]
+        self._deferred = [(to, answer) for to, answer in self._deferred if not is_due(to)]
+        for answer in due:
+            answer()
