@@ -2,6 +2,7 @@
 
 from typing import TypeVar, get_origin
 
+import clusterkit.actors.sent_refs  # noqa: F401 - lets references be sent
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref
 from clusterkit.core.identity import NodeId, check_name

@@ -150,8 +150,8 @@ class Dispatcher:
             method = bind(self._actor)
             if request.packed:
                 request.result = signature.result
-                args = decode(args, "args", signature.arguments)
-                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named)
+                args = decode(args, "args", signature.arguments, self._kernel)
+                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named, self._kernel)
                 if type(args) is not list or type(kwargs) is not dict:
                     raise _BadArguments(_NO_ARGUMENTS)
             if handler is None or handler.kind == "cast":
@@ -322,13 +322,13 @@ class Dispatcher:
         try:
             if request.kind >= INFO:
                 if request.kind == INFO or request.is_wanted is None or request.is_wanted():
-                    await self._info(request, decode(args, "info") if request.packed else args[0])
+                    await self._info(request, decode(args, "info", None, self._kernel) if request.packed else args[0])
                 return
             handler, bind, signature = self._table.get(name) or _NOBODY
             method = bind(self._actor)
             if request.packed:
-                args = decode(args, "args", signature.arguments)
-                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named)
+                args = decode(args, "args", signature.arguments, self._kernel)
+                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named, self._kernel)
                 if type(args) is not list or type(kwargs) is not dict:
                     raise _BadArguments(_NO_ARGUMENTS)
             if handler is None or handler.kind == "call":

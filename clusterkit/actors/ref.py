@@ -40,6 +40,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import now, rng
 from clusterkit.wire.payload import decode, encode
+from clusterkit.wire.references import Reference
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 if TYPE_CHECKING:
@@ -59,12 +60,14 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Ref(Generic[A_co]):
+class Ref(Reference, Generic[A_co]):
     """A reference to an actor of class ``A``: `call` it, `cast` to it, or use its `proxy`.
 
     `Node.ref` returns a reference by name: each message goes to whichever actor has that name on that node at the
     time. `Node.start` returns a reference to one run of an actor: calls raise `NoSuchServer` once that run has
     stopped, and `NodeDown` once its node has restarted.
+
+    A reference can be sent to other nodes, where it equals the original. Only a reference by name can be stored.
     """
 
     __slots__ = ("_address", "_all", "_cls", "_kernel", "_retry", "_timeout")
@@ -103,12 +106,19 @@ class Ref(Generic[A_co]):
         return isinstance(other, Ref) and self._key == other._key
 
     def __hash__(self) -> int:
-        return hash(self._key)
+        return hash((self.node.name, self._address.to))  # a running node may get a new incarnation
 
     @property
     def _key(self) -> tuple[str, int, str | int]:
-        name, incarnation, to = self._address.key
-        return name or self._kernel.id.name, incarnation, to
+        address, node = self._address, self.node
+        return node.name, node.incarnation if address.pinned or isinstance(address.to, int) else 0, address.to
+
+    def _as_class(self, cls: type) -> Ref[Any]:
+        is_actor = hasattr(cls, "__handlers__")  # otherwise it is a protocol, for example
+        return Ref(self._kernel, cls, self._address) if is_actor and cls not in self._cls.__mro__ else self
+
+    def _may_be(self, cls: type) -> bool:
+        return cls in self._cls.__mro__ or self._cls.__handlers__ is UNKNOWN
 
     def __copy__(self) -> Self:
         """Return the same reference, because it is immutable."""
@@ -121,7 +131,7 @@ class Ref(Generic[A_co]):
     def __reduce__(self) -> NoReturn:
         """Refuse to be pickled, because a reference is tied to a node of this process."""
         raise TypeError(
-            f"{self!r} cannot be pickled: it belongs to a node of this process. Send the actor's name and"
+            f"{self!r} cannot be pickled: it belongs to a node of this process. Send it in a message, or"
             " create a reference in the other process with node.ref(Class, name, on=node)"
         )
 
@@ -137,7 +147,8 @@ class Ref(Generic[A_co]):
         """Return the actor's address as seen from ``kernel``, which may belong to another node in this process."""
         if kernel is self._kernel:
             return self._address
-        return Address(self.node, self._address.to, pinned=self._address.pinned or isinstance(self._address.to, int))
+        to = self._address.to
+        return seen_from(kernel, Address(self.node, to, pinned=self._address.pinned or isinstance(to, int)))
 
     def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> Ref[A_co]:
         """Return a reference to the same actor with a different timeout (in seconds) or number of retries.
@@ -265,6 +276,15 @@ async def send_with_retries(  # noqa: PLR0913, PLR0917 - the arguments of `Kerne
                 raise
             retries -= 1
         await asyncio.sleep(delay)
+
+
+def seen_from(kernel: Kernel, address: Address) -> Address:
+    """Return an address that names its node as ``kernel`` uses it: a local one, if the actor is its own."""
+    node = address.node
+    assert node is not None
+    if node.name == kernel.id.name and (not address.pinned or node.incarnation in kernel.incarnations):
+        return Address(None, address.to)
+    return address
 
 
 def check_ref(ref: Any) -> Ref[Any]:

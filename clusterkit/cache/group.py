@@ -37,7 +37,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.exceptions import unpack_exception
 from clusterkit.kernel.turns import AMBIENT, inherited
 from clusterkit.runtime import now, until, wait_for_event
-from clusterkit.wire.payload import PayloadError
+from clusterkit.wire.payload import PayloadError, decode
 
 _MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
 _MARGIN = 1_024  # bytes of a message in addition to the value
@@ -206,7 +206,7 @@ class CacheGroup:
                 cause = unpack_exception(entry.body)
             raise UnknownKey(f"the source of cache {self.name!r} has no key {key!r}") from cause
         try:
-            return entry.value
+            return entry.body if entry.is_bytes else decode(entry.body, "args", None, self._kernel)
         except PayloadError as error:
             raise LoadFailed(f"this node cannot read the value of {key!r} of cache {self.name!r}: {error}") from error
 

@@ -26,7 +26,7 @@ from clusterkit.core.checks import (
     optional_seconds,
 )
 from clusterkit.errors import ConfigError
-from clusterkit.wire.payload import decode, encode
+from clusterkit.wire.payload import decode, encode_stored
 
 MAX_KEY = 1_024
 """Maximum bytes of a key."""
@@ -125,7 +125,7 @@ def entry_of(value: Any) -> CacheEntry:
     >>> entry_of(b"x").value, entry_of({"a": [1, "b"]}).value
     (b'x', {'a': [1, 'b']})
     """
-    return CacheEntry(_BYTES, value) if type(value) is bytes else CacheEntry(_PACKED, encode(value, "value"))
+    return CacheEntry(_BYTES, value) if type(value) is bytes else CacheEntry(_PACKED, encode_stored(value, "value"))
 
 
 def missing(cause: bytes = b"") -> CacheEntry:

@@ -26,27 +26,29 @@ A = TypeVar("A", bound=GenServer)
 class RelayKernel(Kernel):
     """The kernel of a client. It has no links of its own, and sends each message through the `connector`."""
 
+    is_relay = True
+
     def __init__(self, target: Target, network: Network, config: Config) -> None:
         super().__init__(*new_identity(), (), network, config)
         self.connector = Connector(target, self, network)
 
     async def call(self, address: Address, *message: Any, **options: Any) -> Any:
-        """Call an actor by its name."""
-        return await self.relay("call", *_place(address), *message, **options)
+        """Call an actor."""
+        return await self.relay(*_route("call", address), *message, **options)
 
     async def cast(self, address: Address, *message: Any, **options: Any) -> None:
-        """Cast to an actor by its name, and return when the member has taken the message."""
-        await self.relay("cast", *_place(address), *message, **options)
+        """Cast to an actor, and return when the member has taken the message."""
+        await self.relay(*_route("cast", address), *message, **options)
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
         """Send a value to ``handle_info``, and return when the member has taken it."""
-        await self.connector.request("info", *_place(address), encode(value, "info"), timeout=timeout)
+        await self.connector.request(*_route("info", address), encode(value, "info"), timeout=timeout)
 
     async def relay(  # noqa: PLR0913, PLR0917 - the arguments of `call`, and the operation
         self,
         operation: str,
         where: str | None,
-        to: str,
+        to: str | int,
         handler: str,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
@@ -58,13 +60,17 @@ class RelayKernel(Kernel):
         packed = encode(args, "args", signature.arguments), encode(kwargs, "kwargs", signature.named)
         reply = await self.connector.request(operation, where, to, handler, *packed, timeout=timeout, headers=headers)
         try:
-            return None if reply is None else decode(reply, "reply", signature.result)
+            return None if reply is None else decode(reply, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {to!r} to {handler!r} cannot be read: {error}") from error
 
 
-def _place(address: Address) -> tuple[str | None, str]:
-    return None if address.node is None else address.node.name, str(address.to)
+def _route(operation: str, address: Address) -> tuple[str, str | None, str | int]:
+    """Return the gateway's operation for a message to an address, and the node and actor as it takes them."""
+    node = address.node
+    if node is not None and address.pinned:
+        return f"run.{operation}", f"{node.name}#{node.incarnation}", address.to
+    return operation, None if node is None else node.name, address.to
 
 
 class ClientActors:

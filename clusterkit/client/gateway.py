@@ -20,9 +20,11 @@ from typing import Any, Protocol, TypeVar, cast, get_origin, get_type_hints
 
 from clusterkit.actors.addressing import peer_id
 from clusterkit.actors.host import Host
+from clusterkit.actors.ref import seen_from
 from clusterkit.admin.backups import BackupCommands
 from clusterkit.client.protocol import STATUS, Hello
 from clusterkit.client.streams import BudgetedQueue, Streams, messages_of, updates_of
+from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, LinkFull, MessageTooLarge, ProtocolError
 from clusterkit.hooks import Headers
 from clusterkit.jobs.capability import LazyJobs
@@ -153,23 +155,34 @@ class Operations:
 
     # -- actors
 
-    def _address(self, node: str | None, to: str) -> Address:
+    def _address(self, node: str | None, to: str | int) -> Address:
+        """Return the address of an actor. For one run, ``node`` is a name and an incarnation, as in "a#7"."""
+        if node is not None and "#" in node:
+            name, _, incarnation = node.partition("#")
+            return seen_from(self._node.kernel, Address(NodeId(name, "?", 0, int(incarnation)), to, pinned=True))
         return Address(None if node is None else peer_id(self._node.kernel, node), to)
 
     @_operation("call")
-    async def _call(self, timeout: float, node: str | None, to: str, handler: str, args: bytes, kwargs: bytes) -> Any:
+    @_operation("run.call")
+    async def _call(
+        self, timeout: float, node: str | None, to: str | int, handler: str, args: bytes, kwargs: bytes
+    ) -> Any:
         packed: Any = Packed(args), Packed(kwargs)
         address, kernel = self._address(node, to), self._node.kernel
         return bytes(await kernel.call(address, handler, packed[0], packed[1], timeout, UNTYPED, HEADERS.get()))
 
     @_operation("cast")
-    async def _cast(self, timeout: float, node: str | None, to: str, handler: str, args: bytes, kwargs: bytes) -> None:
+    @_operation("run.cast")
+    async def _cast(
+        self, timeout: float, node: str | None, to: str | int, handler: str, args: bytes, kwargs: bytes
+    ) -> None:
         packed: Any = Packed(args), Packed(kwargs)
         address, kernel = self._address(node, to), self._node.kernel
         await kernel.cast(address, handler, packed[0], packed[1], timeout, UNTYPED, HEADERS.get())
 
     @_operation("info")
-    async def _info(self, timeout: float, node: str | None, to: str, value: bytes) -> None:
+    @_operation("run.info")
+    async def _info(self, timeout: float, node: str | None, to: str | int, value: bytes) -> None:
         await self._node.kernel.info(self._address(node, to), Packed(value), timeout)
 
     @_operation("key.call")

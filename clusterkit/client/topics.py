@@ -14,6 +14,7 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.text import one_line
 from clusterkit.errors import ArgumentError, ClusterError, LinkFull, MessageTooLarge, UsageError
+from clusterkit.kernel.kernel import Kernel
 from clusterkit.topics.batch import HEAD
 from clusterkit.topics.delivery import Sent
 from clusterkit.topics.queue import MessageQueue
@@ -160,7 +161,7 @@ class ClientTopics:
     async def _begin(self, queue: MessageQueue[TopicMessage], history: int, subscription: Subscription) -> None:
         self._kernel.home.check()
         await self.flush()
-        reader = _Subscriber(subscription, queue, self._kept.get(subscription.topic, 0), history)
+        reader = _Subscriber(self._kernel, subscription, queue, self._kept.get(subscription.topic, 0), history)
         feed = StreamPoller(self._connector, "topic.subscribe", reader)
         await feed.open()
         reader.history = 0  # after a fail-over it would repeat messages
@@ -174,7 +175,10 @@ class ClientTopics:
 class _Subscriber:
     """Puts what a feed delivers into a subscription."""
 
-    def __init__(self, subscription: Subscription, queue: MessageQueue[TopicMessage], keep: int, history: int) -> None:
+    def __init__(
+        self, kernel: Kernel, subscription: Subscription, queue: MessageQueue[TopicMessage], keep: int, history: int
+    ) -> None:
+        self._kernel = kernel
         self.history = history
         self._subscription = subscription
         self._queue = queue
@@ -189,7 +193,7 @@ class _Subscriber:
             if fields is None:
                 self._end_history()
                 continue
-            item = Lagged(fields) if isinstance(fields, int) else _unpack(*fields)
+            item = Lagged(fields) if isinstance(fields, int) else _unpack(self._kernel, *fields)
             if self._earlier is not None:
                 self._earlier.append(item)
                 continue
@@ -218,9 +222,11 @@ class _Subscriber:
         self._subscription.close()
 
 
-def _unpack(topic: str, packed: bytes, sender: str, stamp: int, incarnation: int) -> TopicMessage | Lagged:
+def _unpack(
+    kernel: Kernel, topic: str, packed: bytes, sender: str, stamp: int, incarnation: int
+) -> TopicMessage | Lagged:
     try:
-        return TopicMessage(topic, decode(packed, "value", UNTYPED.result), sender, stamp, incarnation)
+        return TopicMessage(topic, decode(packed, "value", UNTYPED.result, kernel), sender, stamp, incarnation)
     except PayloadError as error:
         logger.warning("a message of the topic %r cannot be read here: %s", topic, one_line(str(error)))
         return Lagged(1)

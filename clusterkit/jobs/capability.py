@@ -8,6 +8,7 @@ from clusterkit.errors import UsageError
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.runtime import Tasks
 from clusterkit.store.sql.database import Database, database_of, key_range
+from clusterkit.wire.references import RECEIVER
 
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs
@@ -25,6 +26,7 @@ class LazyJobs:
         self._access = access
         self._node = node
         self._tasks = Tasks(f"jobs/{node.kernel.id.name}")  # for the context of the node, instead of the first user's
+        self._tasks.context.run(RECEIVER.set, node.kernel)  # for the references that jobs are given
         self._is_closing = False
         self._index: DatabaseIndex | None = None
         if (database := database_of(node)) is not None:

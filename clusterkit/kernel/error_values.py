@@ -17,6 +17,7 @@ from clusterkit.core.module_names import shared_name
 from clusterkit.errors import RemoteError
 from clusterkit.kernel.error_classes import find_class, make
 from clusterkit.wire.message_types import type_of
+from clusterkit.wire.references import Reference
 
 _MAX_DEPTH = 16
 _LONGEST = 4_096  # characters of the text that replaces a value that cannot be sent
@@ -81,7 +82,12 @@ def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
         return deeper > 0 and all(type(key) is str and is_payload(item, deeper - 1) for key, item in value.items())
     if isinstance(value, list | tuple):
         return deeper > 0 and all(is_payload(item, deeper - 1) for item in value)
-    return isinstance(value, (*_SCALARS, bytearray, datetime)) or type_of(value) is not None
+    return isinstance(value, (*_SCALARS, bytearray, datetime)) or _is_message(value)
+
+
+def _is_message(value: Any) -> bool:
+    """A reference does not count: an exception may be stored, and a node of 0.4.0 could not rebuild it."""
+    return type_of(value) is not None and not isinstance(value, Reference)
 
 
 def is_exact(value: Any) -> bool:
@@ -91,7 +97,7 @@ def is_exact(value: Any) -> bool:
         return all(map(is_exact, value))
     if kind is dict:
         return all(map(is_exact, value.values()))
-    return kind in _SCALARS or type_of(value) is not None
+    return kind in _SCALARS or _is_message(value)
 
 
 def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True) -> Any:
@@ -107,7 +113,7 @@ def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True) -> Any
     if kind in _WRITERS:
         tag, write = _WRITERS[kind]
         return [tag, write(value)]
-    if isinstance(value, _SCALARS) or type_of(value) is not None:  # including enum members
+    if isinstance(value, _SCALARS) or _is_message(value):  # including enum members
         return value
     return _tag_parts(value, deeper, whole=whole)
 

@@ -102,6 +102,8 @@ class Kernel:
 
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
         self.id = me
+        self.incarnations = {me.incarnation}
+        """All that this node has had. Its actors keep running when it gets a new one."""
         self.config = config
         self.max_message = config.large_limit or config.message_limit - OVERHEAD
         """The bytes of the largest message that this node sends or accepts, in pieces or whole."""
@@ -234,7 +236,7 @@ class Kernel:
             del call.request  # break the reference cycle, so that the result is not kept until the next collection
             return value
         try:
-            return value if type(args) is _PACKED else decode(value, "reply", signature.result)
+            return value if type(args) is _PACKED else decode(value, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from error
 
@@ -361,7 +363,7 @@ class Kernel:
         target = f"{address.to}.{handler}"
         if link is not None and link.parting:
             raise NodeDown(f"the link to {node.name} is being closed", node=node, target=target, reason="leaving")
-        if link is not None:
+        if link is not None or (address.pinned and node.name == self.id.name):
             text = f"{address} belongs to an earlier incarnation of {node.name}"
             raise NodeDown(text, node=node, target=target, reason="restarted")
         known = ", ".join(sorted(other.peer.name for other in self.links if other.role is Role.NODE)) or "none"
@@ -537,6 +539,7 @@ class Kernel:
         """Switch to a new incarnation. All links and sessions end first, but actors keep running."""
         await self.links.renew(incarnation, self.loop.time() + _RENEW_TIMEOUT)
         self.id = self.id.with_incarnation(incarnation)
+        self.incarnations.add(incarnation)
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Say goodbye to all peers and fail the pending calls."""

@@ -48,6 +48,7 @@ from clusterkit.keyed.snapshot import JOB_TAG, Alarm
 from clusterkit.keyed.state import ActorState, Persistence
 from clusterkit.keyed.time_limit import finishes_within
 from clusterkit.runtime import now, until, wall_time
+from clusterkit.wire.references import RECEIVER
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -99,6 +100,7 @@ class Activation(SavingProcess):
     # -- starting and stopping
 
     async def _init(self) -> None:
+        RECEIVER.set(self.kernel)  # for the references in its state
         try:
             await self._load()
         except ClusterError as error:

@@ -2,21 +2,23 @@
 
 from typing import Any
 
+from clusterkit.kernel.kernel import Kernel
 from clusterkit.wire.codec import SCALARS
 from clusterkit.wire.payload import Packed, decode, encode
 from clusterkit.wire.signatures import LazyCodec, Signature
 
 
-def as_received(value: Any, root: str, codec: LazyCodec) -> Any:
+def as_received(value: Any, root: str, codec: LazyCodec, kernel: Kernel) -> Any:
     """Return a value as another node would receive it. Raises `UnsupportedPayload`."""
-    return value if type(value) in SCALARS else decode(encode(value, root, codec), root, codec)
+    return value if type(value) in SCALARS else decode(encode(value, root, codec), root, codec, kernel)
 
 
-def copied(args: Any, kwargs: dict[str, Any], signature: Signature) -> tuple[Any, dict[str, Any]]:
+def copied(args: Any, kwargs: dict[str, Any], signature: Signature, kernel: Kernel) -> tuple[Any, dict[str, Any]]:
     """Return arguments as another node would receive them. Raises `UnsupportedPayload`."""
     if type(args) is Packed:
         return args, kwargs
-    return as_received(args, "args", signature.arguments), kwargs and as_received(kwargs, "kwargs", signature.named)
+    args = as_received(args, "args", signature.arguments, kernel)
+    return args, kwargs and as_received(kwargs, "kwargs", signature.named, kernel)
 
 
 def size_of(args: Any, kwargs: dict[str, Any], signature: Signature) -> int:

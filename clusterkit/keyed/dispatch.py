@@ -44,7 +44,7 @@ class ReplyGate:
             barrier = None if process.commit() else process.state.when_saved
         if type(value) not in SCALARS and (request.link is None or barrier):  # it may change with the state
             handler = type(process.actor).__handlers__.get(request.handler)
-            value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result)
+            value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result, process.kernel)
         if barrier is None:
             process.kernel.reply(request, value)
         elif request.expects_reply:

@@ -27,7 +27,7 @@ from clusterkit.wire.codec import SCALARS, Codec
 from clusterkit.wire.codec_containers import TypedDictCodec
 from clusterkit.wire.codec_objects import registered_codec
 from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.payload import convert, encode
+from clusterkit.wire.payload import convert, encode_stored
 from clusterkit.wire.payload_checks import is_plain, misfit
 from clusterkit.wire.signatures import LazyCodec
 
@@ -150,7 +150,7 @@ class StatePacker:
         try:
             return packer.pack({**converted, **unknown})
         except _REFUSED:
-            encode(values, "state", self._codec)  # raises the error with its path
+            encode_stored(values, "state", self._codec)  # raises the error with its path
             raise  # pragma: no cover
 
     def _forms(self, values: Mapping[str, Any], packed: bytes, names: Collection[str]) -> Mapping[str, Any]:

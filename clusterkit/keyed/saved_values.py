@@ -23,6 +23,7 @@ from clusterkit.wire.annotations import hints_of, names_in
 from clusterkit.wire.codec import SECRET, Tagged
 from clusterkit.wire.message_types import type_of, type_of_class
 from clusterkit.wire.payload import MESSAGE_EXT, TYPED_EXT
+from clusterkit.wire.references import REF_NAME
 from clusterkit.wire.stored import SavedMessage, parse_tree
 
 Shapes = Mapping[str, Mapping[str, int]]
@@ -146,6 +147,8 @@ class FieldPacker:
             return self._timestamp(value)
         if (node := value if type(value) is Tagged else as_node(value)) is None:
             raise TypeError(f"{type(value).__name__} cannot be saved")
+        if node.tag == REF_NAME and type(node.value["to"]) is int:
+            raise TypeError("a reference to one run of an actor cannot be saved")
         content = [node.tag, self._fields(node) if type(node.value) is dict else node.value]
         if node.unset is not None:
             content.append(node.unset)

@@ -146,7 +146,7 @@ class KeySender:
                 route.in_flight += 1
                 try:
                     if address.node is None:  # the actor may keep the arguments in its state
-                        args, kwargs = copied(args, kwargs, signature)
+                        args, kwargs = copied(args, kwargs, signature, self._kernel)
                     return await self._kernel.call(address, handler, args, kwargs, left, signature, headers)
                 except _GONE as error:
                     if error.executed != "no":
@@ -305,7 +305,7 @@ class CastOutbox:
     ) -> None:
         """Queue a cast. Raises `MailboxFull` if there is no room for ``timeout`` seconds."""
         sender, target = self._sender, f"{shown_key(self._sender.name, key)}.{handler}"
-        args, kwargs = copied(args, kwargs, signature)
+        args, kwargs = copied(args, kwargs, signature, self._kernel)
         deadline = inherited(now() + timeout)[0]
         await sender.owner(key, deadline)
         while self._open[key] >= _MAX_PER_KEY or len(self._tasks) >= _MAX_CASTS:

@@ -25,7 +25,7 @@ from clusterkit.core.event_queue import Lagged
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.gossip.members import Member
-from clusterkit.wire.message_types import type_of
+from clusterkit.wire.message_types import sent_type_of
 from clusterkit.wire.payload import decode, encode
 
 META_KEY = "clusterkit.services"
@@ -152,7 +152,7 @@ def _has_message(value: Any) -> bool:
         return any(map(_has_message, value.values()))
     if isinstance(value, list | tuple):
         return any(map(_has_message, value))
-    return type_of(value) is not None
+    return sent_type_of(value) is not None
 
 
 def _is_text(text: str) -> bool:

@@ -5,7 +5,7 @@ from typing import Any
 
 from clusterkit.core.checks import Duration, check_seconds
 from clusterkit.errors import ConfigError, MessageTooLarge, ValueUnreadable
-from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.payload import PayloadError, decode, encode_stored
 from clusterkit.wire.signatures import UNTYPED
 
 MAX_KEY = 1_024  # bytes
@@ -81,16 +81,16 @@ def pack(value: Any, maximum: int = MAX_VALUE) -> bytes:
     >>> unpack(pack({"pears": 2}))
     {'pears': 2}
     """
-    packed = encode(value, "value", UNTYPED.result)
+    packed = encode_stored(value, "value", UNTYPED.result)
     if len(packed) > maximum:
         raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {maximum:,}")
     return packed
 
 
-def unpack(packed: bytes, key: str = "") -> Any:
+def unpack(packed: bytes, key: str = "", receiver: Any = None) -> Any:
     """Unpack a value into a new object. Raises `ValueUnreadable` if its classes are unknown or have changed."""
     try:
-        return decode(packed, "value", UNTYPED.result)
+        return decode(packed, "value", UNTYPED.result, receiver)
     except PayloadError as error:
         text = f"this program cannot read the stored value of {key!r:.200}: {error}; import its classes first"
         raise ValueUnreadable(text, key=key) from error

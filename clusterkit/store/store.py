@@ -67,7 +67,7 @@ class Store:
     single merged value instead. ``merge`` is "set", "counter", "map", or a function of the earlier and the later value.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword options
         self,
         backend: Backend,
         name: str,
@@ -76,8 +76,9 @@ class Store:
         *,
         updates: Updates,
         check: CopiesCheck,
-        unpack: Callable[[bytes, str], Any] = unpack,
+        unpack: Callable[[bytes, str, Any], Any] = unpack,
         timeout: float | None = None,
+        receiver: Any = None,
     ) -> None:
         self.name = name
         self._backend = self._plain_backend = backend
@@ -89,6 +90,7 @@ class Store:
         self._merge = merge
         self._prefix = f"{name}\0"
         self._unpack = unpack
+        self._receiver = receiver  # the kernel through which stored references are used
         self._timeout = timeout  # for a majority to answer; None for `Config.call_timeout`
 
     def __repr__(self) -> str:
@@ -131,7 +133,7 @@ class Store:
                 await self._check.confirm(None, self._timeout)
             entries = self._backend.own_entries(part)
             if entries is not None and (entry := entries.get(whole)) is not None and not entry.siblings:
-                return self._unpack(entry.packed, key)
+                return self._unpack(entry.packed, key, self._receiver)
             return self._value(key, await self._backend.stale(part, whole), default)
         operation = from_fields(KeyOperation, ("get", part, whole, None, None, None, b"", None))
         timeout = self._timeout if self._check.has_passed else await self._confirm(key)
@@ -169,7 +171,7 @@ class Store:
     def _value(self, key: str, outcome: Outcome, default: Any) -> Any:
         if outcome.packed is None:
             return default
-        return self._item(key, outcome).value if outcome.siblings else self._unpack(outcome.packed, key)
+        return self._item(key, outcome).value if outcome.siblings else self._unpack(outcome.packed, key, self._receiver)
 
     async def item(self, key: str) -> Item:
         """Return the value of a key with its version, ttl and siblings. For a missing key ``exists`` is False."""
@@ -185,7 +187,7 @@ class Store:
         return await retried(self._retries, lambda _: self._check.confirm(probe, self._timeout))
 
     def _item(self, key: str, outcome: Outcome) -> Item:
-        return item_of(outcome, lambda packed: self._unpack(packed, key), self._merge)
+        return item_of(outcome, lambda packed: self._unpack(packed, key, self._receiver), self._merge)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over the keys that begin with ``prefix`` and their values, sorted by key.
@@ -231,11 +233,11 @@ class Store:
 
     def _event_of(self, update: KeyUpdate) -> StoreEvent:
         if type(update) is SharedUpdate and self._unpack is unpack:
-            return update.event()
+            return update.event(self._receiver)
         key = update.key[len(self._prefix) :]
         if update.packed is None:
             return KeyDeleted(key, update.expired)
-        value = self._item_of(update).value if update.siblings else self._unpack(update.packed, key)
+        value = self._item_of(update).value if update.siblings else self._unpack(update.packed, key, self._receiver)
         return KeyPut(key, value, update.version)
 
     async def status(self) -> StoreStatus:

@@ -61,7 +61,8 @@ class StoreFactory(ABC):
             self._merges[name] = merge
         if copies != self._copies.get(name, USUAL_COPIES):
             self._copies[name] = copies
-        return Store(self.backend, name, copies, merge, updates=self._updates, check=self._check_of(name, copies))
+        check = self._check_of(name, copies)
+        return Store(self.backend, name, copies, merge, updates=self._updates, check=check, receiver=self._kernel)
 
     def find(self, name: str, copies: int | None, timeout: float) -> Store:
         """Return a store for an external caller, which reads values of unknown classes as plain data.
@@ -79,7 +80,7 @@ class StoreFactory(ABC):
             copies,
             updates=self._updates,
             check=check,
-            unpack=lambda packed, _: decode_plain(packed),
+            unpack=lambda packed, *_: decode_plain(packed),
             timeout=timeout,
         )
 

@@ -53,6 +53,8 @@ def check_class(cls: type[A]) -> type[A]:
 class Ref(Wrapper[ref.Ref[A]]):
     """A `clusterkit.Ref` with blocking methods."""
 
+    _clusterkit_unsendable = "send ref.unwrap()"
+
     def __init__(self, source: Source, make: Callable[[Cluster], ref.Ref[A]], cls: type[A]) -> None:
         super().__init__(source, make)
         self._cls = cls
@@ -63,6 +65,10 @@ class Ref(Wrapper[ref.Ref[A]]):
     def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Ref[A]":
         """Return a reference to the same actor with another timeout or with retries, as `clusterkit.Ref.with_` does."""
         return Ref(self._source, lambda cluster: self._make(cluster).with_(timeout=timeout, retry=retry), self._cls)
+
+    def unwrap(self) -> ref.Ref[A]:
+        """Return the `clusterkit.Ref` that this stands for, to send it to an actor or to compare it."""
+        return self._get(lambda target: target)
 
     @property
     def proxy(self) -> Proxy:

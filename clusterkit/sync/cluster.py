@@ -7,6 +7,8 @@ from typing import Any, Self, TypedDict, TypeVar, Unpack, cast, get_origin
 
 from clusterkit import node
 from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.ref import Ref as AsyncRef
+from clusterkit.actors.ref import check_ref
 from clusterkit.client import client
 from clusterkit.client.target import Cookie
 from clusterkit.config import Config
@@ -108,6 +110,10 @@ class _Features(Wrapper[C]):
         """Refer to an actor by its class and name, ``on`` a member; by default this node, or the client's member."""
         kind: type[A] = check_class(get_origin(cls) or cls)
         return Ref(self._source, lambda cluster: cluster.ref(kind, name, on=on), kind)
+
+    def wrap(self, received: AsyncRef[A]) -> Ref[A]:
+        """Return a reference with blocking methods for one that came in a reply, a message or a stored value."""
+        return Ref(self._source, lambda _: received, check_ref(received)._cls)  # noqa: SLF001
 
     def lock(self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
         """Hold a lock while a block runs: ``with node.lock("invoice:7", wait=10) as lock``. See `Lock`.

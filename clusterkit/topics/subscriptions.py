@@ -113,7 +113,8 @@ class Subscriptions:
     def unpack(self, topic: str, publisher: NodeRun, stamp: int, value: bytes) -> TopicMessage | None:
         """Decode a message for subscribers. If its value cannot be read, report a dead letter and return None."""
         try:
-            return TopicMessage(topic, decode(value, "value", UNTYPED.result), publisher[0], stamp, publisher[1])
+            decoded = decode(value, "value", UNTYPED.result, self._kernel)
+            return TopicMessage(topic, decoded, publisher[0], stamp, publisher[1])
         except PayloadError as error:
             reason = f"it cannot be read here: {error}"
             self._kernel.events.notify(DeadLetter(self._kernel.id, f"topic {topic}", reason, "no"))

@@ -46,6 +46,7 @@ from clusterkit.wire.codec_containers import (
 from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, is_model, registered_codec
 from clusterkit.wire.codec_values import PlainCodec, value_codec
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, is_buildable
+from clusterkit.wire.references import Reference, ReferenceCodec
 
 Variables = Mapping[Any, Codec]
 CodecOf = Callable[[Any], Codec]
@@ -228,6 +229,8 @@ class _Compiler:
         return DictCodec(_DICTS[kind], part(0), part(1)) if kind in _DICTS else None
 
     def _object(self, kind: Any, args: tuple[Any, ...]) -> Codec:
+        if issubclass(kind, Reference):
+            return ReferenceCodec((get_origin(args[0]) or args[0]) if args else None)
         if MESSAGE_MARK in vars(kind):
             return PlainCodec(kind)
         if is_typed_dict(kind):

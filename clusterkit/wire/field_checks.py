@@ -108,7 +108,9 @@ def _wrapped(annotation: Any) -> Any:
     """Unwrap Annotated, Final or a NewType. Any other annotation is returned unchanged."""
     if get_origin(annotation) in {Annotated, Final}:
         return get_args(annotation)[0]
-    if get_origin(annotation) is DottedVersionVectorSet:  # its values are not checked
+    if isinstance(origin := get_origin(annotation), type) and getattr(origin, "_clusterkit_unchecked", False):
+        return origin  # the class of a reference's actor is not checked
+    if origin is DottedVersionVectorSet:  # its values are not checked
         return DottedVersionVectorSet
     if isinstance(annotation, NewType):
         return annotation.__supertype__

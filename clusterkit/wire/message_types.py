@@ -27,12 +27,14 @@ from typing import Any, TypeVar, get_type_hints, overload
 from clusterkit.clocks.dotted import DottedVersionVectorSet
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
+from clusterkit.core.identity import NodeId
 from clusterkit.core.module_names import shared_name
 from clusterkit.errors import ConfigError
 from clusterkit.wire.annotations import codec_of
 from clusterkit.wire.codec import Codec, all_parts
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, Fields, is_init_var, summary
 from clusterkit.wire.field_checks import Check, Mismatch, compile_check, shown
+from clusterkit.wire.references import NODE_ID_NAME, STORING, ReferenceCodec
 
 T = TypeVar("T")
 
@@ -95,6 +97,14 @@ def type_of(value: object) -> "MessageType | None":
     return type_of_class(type(value))
 
 
+def sent_type_of(value: object) -> "MessageType | None":
+    """Like `type_of`, but also for a `NodeId` that no annotation has converted, unless it is to be stored.
+
+    That class is not marked, because with an annotation it travels as a dataclass, which every release reads.
+    """
+    return _NODE_ID if type(value) is NodeId and not STORING.get() else type_of_class(type(value))
+
+
 def type_of_class(cls: type) -> "MessageType | None":
     """Return the message type of a class, or None."""
     kind = vars(cls).get(MESSAGE_MARK)
@@ -115,6 +125,12 @@ class MessageType:
         self._fields = Fields(cls, self.home)
         self._checks: dict[str, Check] | None = None
         self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
+
+    def stand_for(self, cls: type[Any]) -> None:
+        """Mark one of the library's classes, whose objects a subclass converts to and from this type's fields."""
+        self.cls, self.home = cls, self.name
+        setattr(cls, MESSAGE_MARK, self)
+        _types[self.name] = self
 
     def check_annotations(self) -> None:
         """Raise `TypeError` if an annotation cannot be checked. Names that are not defined yet are left for later."""
@@ -144,7 +160,7 @@ class MessageType:
         except TypeError as error:
             raise TypeError(f"{self.home}.{name}: {error}") from error
         codec = codec_of(annotation)
-        if typed or any(part.packs for part in all_parts(codec)):
+        if typed or any(part.packs or type(part) is ReferenceCodec for part in all_parts(codec)):
             self.typed[name] = codec
         return check
 
@@ -218,10 +234,8 @@ class _ClockType(MessageType):
 
     def __init__(self, cls: type[Any], *fields: str, inside: bool = False) -> None:
         super().__init__(make_dataclass(cls.__name__, [(name, Any) for name in fields]), f"clusterkit.{cls.__name__}")
-        self.cls, self.home = cls, self.name
         self._inside = fields[0] if inside else None
-        setattr(cls, MESSAGE_MARK, self)
-        _types[self.name] = self
+        self.stand_for(cls)
 
     def read(self, value: Any) -> dict[str, Any]:
         """Return the fields of a clock."""
@@ -264,6 +278,7 @@ def _hints(cls: type) -> dict[str, Any]:
         return get_type_hints(cls, localns={cls.__name__: cls})
 
 
+_NODE_ID = _types[NODE_ID_NAME] = MessageType(NodeId, NODE_ID_NAME)
 _ClockType(VectorClock, "entries", inside=True)
 _ClockType(DottedVersionVectorSet, "entries", "pending")
 _ClockType(HybridClock, "last", "max_skew")

@@ -25,7 +25,7 @@ import msgpack
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.codec import Tagged
 from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.message_types import find_type, type_of
+from clusterkit.wire.message_types import find_type, sent_type_of
 from clusterkit.wire.payload_checks import (
     MAX_DEPTH,
     MAX_WIDTH,
@@ -39,6 +39,7 @@ from clusterkit.wire.payload_checks import (
     unsupported,
 )
 from clusterkit.wire.pieces import Detached
+from clusterkit.wire.references import STORING, received_by
 from clusterkit.wire.segments import TYPED_EXT, Segments, holds_long, segments_of
 from clusterkit.wire.signatures import LazyCodec
 
@@ -54,6 +55,7 @@ __all__ = [
     "decode_plain",
     "decode_without_messages",
     "encode",
+    "encode_stored",
 ]
 
 MESSAGE_EXT = 1
@@ -66,7 +68,7 @@ def _pack_object(value: Any) -> msgpack.ExtType | msgpack.Timestamp:
     if type(value) is Tagged:
         content = [value.tag, value.value] if value.unset is None else [value.tag, value.value, value.unset]
         return msgpack.ExtType(TYPED_EXT, _pack(content))
-    kind = type_of(value)
+    kind = sent_type_of(value)
     if kind is None:
         if type(value).__name__ == "FakeDatetime" and value.tzinfo:  # every datetime, while freezegun freezes the time
             return msgpack.Timestamp.from_datetime(value)
@@ -150,6 +152,17 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, limit
     if size > _KEPT:
         _pack_flat = _flat_packer()
     return packed if size <= limit else Detached.of([packed])
+
+
+def encode_stored(value: Any, root: str, codec: LazyCodec | None = None) -> bytes:
+    """Like `encode`, for a value that may outlive the actors: it may contain no reference to one run of an actor."""
+    if type(value) in SCALARS:
+        return encode(value, root, codec)
+    token = STORING.set(True)
+    try:
+        return encode(value, root, codec)
+    finally:
+        STORING.reset(token)
 
 
 def _encode_any(value: Any, root: str, codec: LazyCodec | None, limit: int) -> bytes:
@@ -260,11 +273,12 @@ def _plain(tagged: Tagged) -> Any:
     return tagged.plain
 
 
-def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None = None) -> Any:
+def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None = None, receiver: Any = None) -> Any:
     """Unpack a payload; raises `PayloadError` for invalid bytes and beyond the limits of `encode`.
 
     Objects of classes marked with `message` are checked and built. With the ``codec`` of a handler, values arrive as
-    its annotations say. Paths in errors begin with ``root``.
+    its annotations say. Paths in errors begin with ``root``. References belong to the kernel ``receiver``, by default
+    to that of the context.
     """
     try:  # an array has at most as many elements as bytes, so short payloads need no limit
         if type(data) is bytes and len(data) <= MAX_WIDTH:
@@ -276,20 +290,20 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
     if type(value) is list:
         for item in value:
             if type(item) not in SCALARS:
-                return _converted(value, root, codec, is_flat=False)
+                return _converted(value, root, codec, receiver, is_flat=False)
     elif type(value) not in SCALARS:
-        return _converted(value, root, codec, is_flat=False)
+        return _converted(value, root, codec, receiver, is_flat=False)
     if codec is None or codec.is_plain:  # nearly all arguments and results
         return value
-    return _converted(value, root, codec, is_flat=True)
+    return _converted(value, root, codec, None, is_flat=True)
 
 
-def _converted(value: Any, root: str, codec: LazyCodec | None, *, is_flat: bool) -> Any:
+def _converted(value: Any, root: str, codec: LazyCodec | None, receiver: Any, *, is_flat: bool) -> Any:
     opener = None
     if not is_flat:
         opener = None if codec is None or codec.is_untyped else _Keeper(is_argument=not codec.is_result)
         try:
-            value = _open(value, MAX_DEPTH, opener or (_refuse if codec is None else _plain))
+            value = _open(value, MAX_DEPTH, opener or (_refuse if codec is None else _plain), receiver)
         except PayloadError as error:
             error.put_under(root)
             raise
@@ -329,19 +343,21 @@ def _plain_ext(code: int, data: bytes) -> Any:
     return content[0] if code == MESSAGE_EXT else Tagged(tag, *content).plain
 
 
-def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
+def _open(value: Any, depth_left: int, open_tagged: Open, receiver: Any = None) -> Any:
     """Build the messages in a value; refuse keys that are not str, and nesting beyond ``depth_left`` levels."""
     kind = type(value)
     if not depth_left and kind in _NESTED:
         raise PayloadError(f"nested deeper than {MAX_DEPTH}")
     if kind is list:
         if not SCALARS.issuperset(map(type, value)):
-            _open_parts(value, enumerate(value), depth_left - 1, open_tagged)
+            _open_parts(value, enumerate(value), depth_left - 1, open_tagged, receiver)
     elif kind is dict:
         if not STR_ONLY.issuperset(map(type, value)):
             raise PayloadError("a map key is not a str")
         if not SCALARS.issuperset(map(type, value.values())):
-            _open_parts(value, value.items(), depth_left - 1, open_tagged)
+            _open_parts(value, value.items(), depth_left - 1, open_tagged, receiver)
+    elif receiver is not None and kind in _NESTED:  # only now, so that plain values do not pay for it
+        return received_by(receiver, _open, value, depth_left, open_tagged)
     elif kind is _Packed:
         if value.code == MESSAGE_EXT:
             return _build(value, depth_left - 1, open_tagged)
@@ -351,12 +367,14 @@ def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
     return value
 
 
-def _open_parts(value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, open_tagged: Open) -> None:
+def _open_parts(
+    value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, open_tagged: Open, receiver: Any
+) -> None:
     step: Any = 0
     try:
         for step, item in items:
             if type(item) in _NESTED:
-                value[step] = _open(item, depth_left, open_tagged)
+                value[step] = _open(item, depth_left, open_tagged, receiver)
     except PayloadError as error:
         error.put_under(f"[{shown(step) if type(step) is str else step}]")
         raise

@@ -10,7 +10,7 @@ from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.codec import Tagged
 from clusterkit.wire.dataclass_fields import is_init_var
 from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.message_types import MessageType, type_of
+from clusterkit.wire.message_types import MessageType, sent_type_of
 from clusterkit.wire.segments import NARROW
 from clusterkit.wire.signatures import LazyCodec
 
@@ -76,7 +76,7 @@ def _check_value(value: Any, path: str, depth: int) -> None:
         _check_datetime(value, path)
     elif type(value) is Tagged:
         _check_tagged(value, path, depth)
-    elif (kind := type_of(value)) is not None:
+    elif (kind := sent_type_of(value)) is not None:
         _check_message(value, kind, path, depth)
     else:
         _check_leaf(value, path)
@@ -148,6 +148,8 @@ def _check_leaf(value: Any, path: str) -> None:
         name = f"{type(value).__module__}.{type(value).__qualname__}"
         if isinstance(value, Awaitable):
             raise unsupported(f"{path}: {name} cannot be sent: is an `await` missing?", path)
+        if advice := getattr(type(value), "_clusterkit_unsendable", ""):
+            raise unsupported(f"{path}: {name} cannot be sent: {advice}", path)
         for field in filter(is_init_var, getattr(type(value), "__dataclass_fields__", {}).values()):
             problem = f"{name} cannot be sent, because its objects do not keep the InitVar {field.name}"
             remedy = "make that an ordinary field, or add the class with register_type, and name it in the annotation"
@@ -187,7 +189,7 @@ def blame(value: Any, path: str) -> None:
             blame(item, f"{path}[{index}]")
     elif type(value) is Tagged:
         blame(value.value, path)
-    elif (kind := type_of(value)) is not None:
+    elif (kind := sent_type_of(value)) is not None:
         for name, item in _read(value, kind, path)[0].items():
             blame(item, f"{path}.{name}")
     else:

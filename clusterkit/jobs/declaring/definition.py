@@ -20,7 +20,7 @@ from clusterkit.jobs.model.transitions import Policy
 from clusterkit.wire.annotations import hints_of
 from clusterkit.wire.field_checks import Check, Mismatch, compile_check
 from clusterkit.wire.loaded_classes import defined_as
-from clusterkit.wire.payload import encode
+from clusterkit.wire.payload import encode_stored
 from clusterkit.wire.signatures import UNTYPED, function_signature
 from clusterkit.wire.stored import decode_stored
 
@@ -450,8 +450,8 @@ class JobType:
     def pack_arguments(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
         """Check and pack arguments. Raises `TypeError`, of which `UnsupportedPayload` is a subclass."""
         self.check(args, kwargs)
-        named = encode(kwargs, "kwargs", self._codecs.named) if kwargs else b""
-        return encode(args, "args", self._codecs.arguments), named
+        named = encode_stored(kwargs, "kwargs", self._codecs.named) if kwargs else b""
+        return encode_stored(args, "args", self._codecs.arguments), named
 
     def unpack_arguments(self, args: bytes, kwargs: bytes) -> tuple[Any, dict[str, Any]]:
         """Unpack and check arguments. Raises `TypeError` and `PayloadError`."""
@@ -462,7 +462,7 @@ class JobType:
 
     def pack_result(self, result: Any) -> bytes:
         """Pack a result. Raises `UnsupportedPayload`."""
-        return encode(result, "result", self._codecs.result)
+        return encode_stored(result, "result", self._codecs.result)
 
     def unpack_result(self, packed: bytes) -> Any:
         """Unpack a result. Raises `PayloadError`."""

@@ -33,6 +33,7 @@ from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
 from clusterkit.runtime import wall_time
 from clusterkit.wire.payload import PayloadError
+from clusterkit.wire.references import received_by
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -88,7 +89,8 @@ class JobHandle(Generic[R_co]):
             text = f"job {self.id!r} ({title_of(record)}) failed in attempt {record.attempts}: {record.error}"
             raise JobFailed(text, error=record.error, traceback=record.traceback)
         try:
-            result: R_co = (self._kinds.get(record.name) or job_type(record.name)).unpack_result(record.result)
+            unpack = (self._kinds.get(record.name) or job_type(record.name)).unpack_result
+            result: R_co = received_by(self._table.store._receiver, unpack, record.result)  # noqa: SLF001
         except PayloadError as error:
             text = f"this program cannot read the result of job {self.id!r}: {error.path}: {error.reason}"
             raise ValueUnreadable(text, key=job_key(self.id)) from error

@@ -18,7 +18,7 @@ from clusterkit.wire.annotations import codec_of, hints_of, without_modules
 from clusterkit.wire.codec import PLAIN
 from clusterkit.wire.field_checks import Check, Mismatch, compile_check
 from clusterkit.wire.loaded_classes import defined_as, find_class, is_unimported
-from clusterkit.wire.payload import PayloadError, decode_plain, encode
+from clusterkit.wire.payload import PayloadError, decode_plain, encode_stored
 from clusterkit.wire.signatures import UNTYPED, LazyCodec, function_signature
 from clusterkit.wire.stored import decode_stored, field_names
 
@@ -48,7 +48,7 @@ class Results:
             if len(sys.modules) > self._modules and type(result).__module__ in [*sys.modules][self._modules :]:
                 _warn_of_late_import(type(result), step.name)
         else:
-            annotation, packed = self.annotation, encode(result, "result", self._codec)
+            annotation, packed = self.annotation, encode_stored(result, "result", self._codec)
         step = step._replace(annotation=annotation, result=packed)
         if type(result) is defaultdict:
             _warn_of_lost_factory(result, self.unpack(packed, step), step.name)
@@ -69,7 +69,7 @@ class Results:
 def pack_by_class(value: Any) -> tuple[str, bytes]:
     """Pack a value without an annotation. Return the name of its class for `unpack_by_class`, and the bytes."""
     annotation = f"={type(value).__module__}:{type(value).__qualname__}"
-    return annotation, encode(value, "result", _codec_of_class(_named_class(annotation)))
+    return annotation, encode_stored(value, "result", _codec_of_class(_named_class(annotation)))
 
 
 def unpack_by_class(annotation: str, packed: bytes) -> Any:
@@ -199,8 +199,8 @@ class Expected:
 def pack_value(value: Any) -> bytes:
     """Pack a value as if it had the annotation that describes it. Raises `UnsupportedPayload`."""
     with suppress(UnsupportedPayload):
-        return encode(value, "value")
-    return encode(value, "value", LazyCodec(lambda: codec_of(_hint_of([value], _MAX_DEPTH))))
+        return encode_stored(value, "value")
+    return encode_stored(value, "value", LazyCodec(lambda: codec_of(_hint_of([value], _MAX_DEPTH))))
 
 
 def _hint_of(values: list[Any], deeper: int) -> Any:

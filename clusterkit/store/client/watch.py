@@ -88,13 +88,13 @@ class SharedUpdate(KeyUpdate):
     _event: KeyPut | None = None
     _copy = b""  # a list or dict in the form that is fastest to copy
 
-    def event(self) -> KeyPut:
+    def event(self, receiver: object = None) -> KeyPut:
         """Return the event for one watcher. Raises `ValueUnreadable`."""
         if self._event is not None:
             return KeyPut(self._event.key, marshal.loads(self._copy), self.version) if self._copy else self._event  # noqa: S302 - our own bytes
         assert self.packed is not None
         key = self.key.partition("\0")[2]
-        event = KeyPut(key, unpack(self.packed, key), self.version)
+        event = KeyPut(key, unpack(self.packed, key, receiver), self.version)
         if type(event.value) in SCALARS:
             self._event = event
         elif is_plain(event.value, MAX_VALUE):
