@@ -19,6 +19,7 @@ command        options                                     answer
 
 With ``after`` (at first ""), a change of many jobs handles only one batch, and ``next`` is the ``after`` of the next one, or
 None at the end. ``skipped`` counts the children that were not retried, because a parent has handled their failure.
+``retry`` also takes ``forget_failures``, as `JobHandle.retry` does. Members before 0.5.0 refuse that option.
 
 An outbox has a ``name``, ``has_worker``, the number of rows as ``waiting`` (None if that is unknown), ``oldest_id``,
 ``oldest_age``, and the ``error`` that reading it or its oldest row has met.
@@ -64,7 +65,7 @@ _EMPTY: dict[str, JobsReply] = {
     "outboxes": {"outboxes": []},
 }
 _COMMANDS = (*_EMPTY, "pause", "resume", "schedule", "unschedule")
-_OPTIONS = ("id", "name", "state", "after", "limit", "value", "value_id", "prefix", "changes")
+_OPTIONS = ("id", "name", "state", "after", "limit", "value", "value_id", "prefix", "changes", "forget_failures")
 _BATCH_TIME = 0.3  # seconds after which a request changes no more jobs
 _MAX_STEPS, _MAX_CHILDREN = 100, 10  # that are shown of one job, and of one step
 _LARGE = ("args", "kwargs", "result", "traceback")
@@ -111,9 +112,9 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
         return await _send(jobs, checked_text(name, "name"), options)
     if "id" in options:
         handle = jobs.handle(options["id"])
-        return {
-            "changed": int(await {"retry": handle.retry, "cancel": handle.cancel, "purge": handle.purge}[command]())
-        }
+        if command == "retry":
+            return {"changed": int(await handle.retry(forget_failures=options.get("forget_failures", False)))}
+        return {"changed": int(await {"cancel": handle.cancel, "purge": handle.purge}[command]())}
     return await _change_many(jobs, command, name, state, options)
 
 
@@ -127,10 +128,13 @@ async def _send(jobs: "Jobs", name: str, options: dict[str, Any]) -> JobsReply:
 async def _change_many(jobs: "Jobs", command: Any, name: Any, state: Any, options: dict[str, Any]) -> JobsReply:
     if command == "retry" and state not in (None, "failed"):
         raise ConfigError(f"state is {show(state)}: only failed jobs are retried together; give an id for others")
+    forgets = options.get("forget_failures", False)
+    if type(forgets) is not bool or (forgets and command != "retry"):
+        raise ConfigError(f"forget_failures is {show(forgets)}: only retry has it, and names of steps need an id")
     changed, skipped, until = 0, 0, now() + _BATCH_TIME if "after" in options else inf
     after: str | None = checked_text(options.get("after") or "", "after")
     while after is not None and now() < until:
-        batch = await jobs._change_batch(command, name, state, after)  # noqa: SLF001 - hidden from programs
+        batch = await jobs._change_batch(command, name, state, after, forgets=forgets)  # noqa: SLF001 - private
         changed, skipped, after = changed + batch.changed, skipped + batch.skipped, batch.after
     reply: JobsReply = {"changed": changed, "next": after} if "after" in options else {"changed": changed}
     if skipped:

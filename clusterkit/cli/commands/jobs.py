@@ -21,7 +21,7 @@ from clusterkit.cli.commands.job_schedules import show_schedules as show_schedul
 from clusterkit.cli.commands.start import LAST_OPTIONS, NODE_OPTIONS, RING_OR_GROUP_OPTIONS, plan_of, with_options
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
-from clusterkit.errors import JobEnded, RemoteError, UnknownJob
+from clusterkit.errors import ConfigError, JobEnded, RemoteError, UnknownJob
 from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str
             with suppress(Failure):
                 return dict(await session.call_newer(request, command, given))
         return dict(await session.call_newer(last, command, given))
-    except (UnknownJob, JobEnded, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
+    except (ConfigError, UnknownJob, JobEnded, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
         kind, text = (
             (error.type_name, error.text) if isinstance(error, RemoteError) else (type(error).__name__, str(error))
         )
@@ -67,6 +67,9 @@ async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str
             raise usage(
                 text, "give a JSON value of that type; a program can send other types with handle.send"
             ) from error
+        if kind == "ConfigError" and "forget_failures" in given and text.startswith("options is"):
+            text, hint = "the member is too old to forget failures", "name a member of 0.5.0 or later with -d"
+            raise Failure(ExitCode.WRONG, "wrong-protocol", text, hint) from error
         if kind not in _REFUSALS:
             raise
         code, hint = _REFUSALS[kind]
@@ -195,7 +198,7 @@ def send(settings: Settings, job_id: str, name: str, value: str | None, value_id
         raise
 
 
-def _changing(command: str, done: str, needs: str, text: str) -> None:
+def _changing(command: str, done: str, needs: str, text: str, *more_options: Any) -> None:
     """Add a subcommand that changes one job, or all that match its options."""
 
     @jobs.command(command, help=text)
@@ -203,13 +206,19 @@ def _changing(command: str, done: str, needs: str, text: str) -> None:
     @_name
     @_state
     @_all
+    @with_options(*more_options)
     @click.pass_obj
-    def change(settings: Settings, job_id: str | None, name: str | None, state: str | None, everything: bool) -> None:
+    def change(
+        settings: Settings, /, job_id: str | None, name: str | None, state: str | None, everything: bool, **more: Any
+    ) -> None:
         if (job_id is not None) == (name is not None or state is not None or everything):
             raise click.UsageError("give the ID of one job, or select jobs with --name, --state or --all")
+        if more.get("forget") and (job_id is None or more["forget_failures"]):
+            raise click.UsageError("--forget needs the ID of one job, and cannot be combined with --forget-failures")
+        forgotten = [*more.get("forget", ())] or more.get("forget_failures") or None
 
         async def request(session: "NodeSession") -> dict[str, Any]:
-            found = await _ask(session, command, id=job_id)
+            found = await _ask(session, command, id=job_id, forget_failures=forgotten)
             if not found["changed"]:
                 now = (await _ask(session, "show", id=job_id))["job"]["state"]
                 raise Failure(ExitCode.REFUSED, "conflict", f"job {job_id!r} is {now}", f"only {needs} can be {done}")
@@ -227,10 +236,13 @@ def _changing(command: str, done: str, needs: str, text: str) -> None:
             answer(settings, request, shown)
         else:
             settings.speaks_json = wants_json(settings.output)
-            print_answer(_change_all(settings, command, done, name, state), shown, settings.output)
+            found = _change_all(settings, command, done, name, state, forget_failures=forgotten)
+            print_answer(found, shown, settings.output)
 
 
-def _change_all(settings: Settings, command: str, done: str, name: str | None, state: str | None) -> dict[str, Any]:
+def _change_all(
+    settings: Settings, command: str, done: str, name: str | None, state: str | None, **more: Any
+) -> dict[str, Any]:
     """Change jobs in batches. ``--timeout`` applies to each request, and each one finds a node again."""
     from clusterkit.cli.ask.request import ask
 
@@ -243,7 +255,7 @@ def _change_all(settings: Settings, command: str, done: str, name: str | None, s
         total = sum(row.get(kind, 0) for row in rows for kind in _CHANGES[command] if state in (None, kind))
         while found.get("next") is not None:
             try:
-                found = request(command, name=name, state=state, after=found["next"])
+                found = request(command, name=name, state=state, after=found["next"], **more)
             except Failure as failure:
                 failures += 1
                 if changed and failures <= _RETRIES and failure.is_transient:
@@ -262,6 +274,12 @@ _changing(
     "retried",
     "failed, cancelled and expired jobs",
     "Enqueue a failed, cancelled or expired job again, or all failed jobs.\n\nAmong many, it skips a child whose failure its parent has handled.",
+    click.option(
+        "--forget-failures",
+        is_flag=True,
+        help="Also try the failed steps again that the job has gone past, unless it has repeated the same call.",
+    ),
+    click.option("--forget", metavar="STEP", multiple=True, help="Also try this failed step again, such as 'send#2'."),
 )
 _changing("cancel", "cancelled", "jobs that have not ended", "Cancel jobs that have not ended.")
 _changing("purge", "purged", "jobs that have ended", "Delete jobs that are done, failed, cancelled or expired.")

@@ -49,6 +49,8 @@ class Step(NamedTuple):
     position: float = 0.0
     pause: float = 0.0
     """With ``position``, where it has ended among those branches: see `clusterkit.jobs.model.step_order`."""
+    is_repeated: bool = False
+    """Whether the function has made the same call again after this failure, under the same name."""
 
     @property
     def is_wait(self) -> bool:
@@ -78,8 +80,8 @@ class Step(NamedTuple):
     def without_failure(self) -> "Step | None":
         """Return what is left when its failure is forgotten: a wait that has not ended, a result, or nothing."""
         if self.is_wait:
-            return self._replace(ended=0.0, error="", exception=b"", position=0.0, pause=0.0)
-        return self._replace(cancelled_after=0.0) if self.result else None
+            return self._replace(ended=0.0, error="", exception=b"", position=0.0, pause=0.0, is_repeated=False)
+        return self._replace(cancelled_after=0.0, is_repeated=False) if self.result else None
 
     def dump(self) -> list[Any]:
         """Return the stored value."""
@@ -111,30 +113,63 @@ def step_key(name: str, number: int) -> str:
     return f"{number}/{name}"
 
 
-def to_forget(steps: Mapping[str, Step], chained: Collection[str]) -> list[str]:
+def split_key(key: str) -> tuple[str, int]:
+    """Reverse `step_key`."""
+    number, _, name = key.partition("/")
+    return name, int(number)
+
+
+class Blame(NamedTuple):
+    """How the exception of an attempt relates to its steps. `clusterkit.jobs.running.blame` explains it."""
+
+    chained: Collection[str] = ()
+    """The keys of the failures to which it leads through causes, contexts and groups."""
+    separate: Collection[str] = ()
+    """The keys of the failures for which the run's later calls of their name count as other work."""
+    calls: Mapping[str, int] = {}
+    """For those names, how many calls the run has made."""
+
+
+def to_forget(steps: Mapping[str, Step], blame: Blame) -> list[str]:
     """Return the keys of the failures that a failed attempt forgets, so that the next one tries those steps again.
 
-    These are the failures since the job's last wait, and the ``chained`` ones, to which the attempt's exception leads,
-    unless a later step of the same name has succeeded. It is decided from all stored steps, because the attempt may
-    have failed before it came as far as an earlier one.
+    These are the failures since the job's last wait, and the chained ones, unless a later step of the same name has
+    succeeded and may have been another try. It is decided from all stored steps, because the attempt may have failed
+    before it came as far as an earlier one.
 
     A failed wait is passed only by beginning another one. So it does not matter which of several children ends last.
     """
     waits = [step for step in steps.values() if step.is_wait]
     begun = max((step.at for step in waits), default=0.0)
     waited = max((max(step.at, step.ended) for step in waits), default=0.0)
-    outer = tuple(f"{steps[key].name}/" for key in chained if key in steps)  # a replayed step raises no inner failures
-    succeeded: dict[str, int] = {}
-    failed = []
+    outer = tuple(f"{steps[key].name}/" for key in blame.chained if key in steps)  # a replay raises no inner failures
+    unseen: dict[str, float] = {}  # the time of each name's last success that this run has not come to
     for key, step in steps.items():
-        number, _, name = key.partition("/")
-        if step.has_succeeded:
-            succeeded[name] = max(int(number), succeeded.get(name, 0))
-        elif step.has_failed:
-            is_recent = step.ended > begun if step.is_wait else step.at > waited
-            if is_recent or key in chained or name.startswith(outer):
-                failed.append((name, int(number)))
-    return [step_key(name, number) for name, number in failed if number > succeeded.get(name, 0)]
+        name, number = split_key(key)
+        if step.has_succeeded and number > blame.calls.get(name, 0):
+            unseen[name] = max(step.at, unseen.get(name, 0.0))
+    followed, keys = _followed_by_success(steps), []
+    for key, step in steps.items():
+        name = split_key(key)[0]
+        is_recent = step.ended > begun if step.is_wait else step.at > waited
+        is_separate = key in blame.separate and not step.is_repeated and step.at > unseen.get(name, 0.0)
+        is_due = step.has_failed and (is_recent or key in blame.chained or name.startswith(outer))
+        if is_due and (is_separate or key not in followed):
+            keys.append(key)
+    return keys
+
+
+def to_forget_on_request(steps: Mapping[str, Step]) -> list[str]:
+    """Return the keys of all failures, except those whose call was made again and may have succeeded then."""
+    followed = _followed_by_success(steps)
+    return [key for key, step in steps.items() if step.has_failed and not (step.is_repeated and key in followed)]
+
+
+def _followed_by_success(steps: Mapping[str, Step]) -> set[str]:
+    """Return the keys of the steps after which one of the same name has succeeded."""
+    numbered = {key: split_key(key) for key in steps}
+    last = dict(sorted(numbered[key] for key, step in steps.items() if step.has_succeeded))
+    return {key for key, (name, number) in numbered.items() if number < last.get(name, 0)}
 
 
 class Overview(NamedTuple):

@@ -1,13 +1,14 @@
 """`JobHandle`: a reference to one job by its id."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from clusterkit.core.checks import Duration
 from clusterkit.errors import (
+    ConfigError,
     JobCancelled,
     JobEnded,
     JobExpired,
@@ -161,8 +162,20 @@ class JobHandle(Generic[R_co]):
             await Families(self._table).settle([self.id])
         return changed
 
-    async def retry(self) -> bool:
-        """Enqueue a failed, cancelled or expired job again with all its retries; else return False. Raises `NoQuorum`."""
+    async def retry(self, *, forget_failures: bool | Collection[str] = False) -> bool:
+        """Enqueue a failed, cancelled or expired job again with all its retries; else return False.
+
+        With ``forget_failures=True`` it also runs the failed steps again that it has gone past, except those whose call
+        it has repeated itself. A list of names from `steps` forgets the failures of just those, without exception.
+
+        Raises `NoQuorum`, and `ConfigError` for a name that has no stored failure.
+        """
+        is_list = isinstance(forget_failures, Collection) and not isinstance(forget_failures, str)
+        if not (isinstance(forget_failures, bool) or (is_list and all(type(name) is str for name in forget_failures))):
+            raise ConfigError(f"forget_failures is {forget_failures!r:.80}: it must be a bool or a list of step names")
+        if forget_failures:
+            names = None if forget_failures is True else forget_failures
+            await Families(self._table).forget_failures(self.id, names)
         return self._changed(await self._table.change(self.id, lambda record: transitions.retry(record, wall_time())))
 
     async def purge(self) -> bool:

@@ -10,6 +10,7 @@ from itertools import compress, islice, starmap
 from typing import Any, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, Unpack, overload
 
 from clusterkit import hooks
+from clusterkit.core.checks import check_type
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.foreign_errors import add_note
 from clusterkit.errors import CallError, ClusterError, ConfigError, Conflict, OperationError, StoreError, UsageError
@@ -386,13 +387,14 @@ class JobQueue(ScheduleMethods):
             for job_id, stored in jobs.items():
                 yield describe_job(job_id, stored.record, wall_time())
 
-    async def retry_all(self, job: JobName | None = None) -> int:
+    async def retry_all(self, job: JobName | None = None, *, forget_failures: bool = False) -> int:
         """Enqueue the failed jobs of one name, or all failed jobs, again. Return their number.
 
         A child whose failure its parent has handled is skipped, and a warning says how many were. `JobHandle.retry` still
-        retries such a child.
+        retries such a child, and explains ``forget_failures``.
         """
-        return await self._change_all("retry", job, None)
+        check_type("forget_failures", forget_failures, bool, "True or False; only handle.retry takes names of steps")
+        return await self._change_all("retry", job, None, forgets=forget_failures)
 
     async def cancel_all(self, job: JobName | None = None, *, state: str | None = None) -> int:
         """Cancel the unfinished jobs of one name or all, in one state or all. Return their number."""
@@ -402,10 +404,10 @@ class JobQueue(ScheduleMethods):
         """Delete the jobs that have ended, of one name or all, in one state or all. Return their number."""
         return await self._change_all("purge", job, state)
 
-    async def _change_all(self, verb: Verb, job: JobName | None, state: str | None) -> int:
-        changed, skipped, after = await self._change_batch(verb, job, state, "")
+    async def _change_all(self, verb: Verb, job: JobName | None, state: str | None, *, forgets: bool = False) -> int:
+        changed, skipped, after = await self._change_batch(verb, job, state, "", forgets=forgets)
         while after is not None:
-            batch = await self._change_batch(verb, job, state, after)
+            batch = await self._change_batch(verb, job, state, after, forgets=forgets)
             changed, skipped, after = changed + batch.changed, skipped + batch.skipped, batch.after
         _warn_of_skipped(skipped)
         return changed
@@ -421,7 +423,9 @@ class JobQueue(ScheduleMethods):
         _warn_of_skipped(batch.skipped)
         return batch.changed, batch.after
 
-    async def _change_batch(self, verb: Verb, job: JobName | None, state: str | None, after: str) -> Batch:
+    async def _change_batch(
+        self, verb: Verb, job: JobName | None, state: str | None, after: str, *, forgets: bool = False
+    ) -> Batch:
         if verb not in _CHANGED_STATES:
             raise ConfigError(f"verb is {verb!r:.80}: it must be one of {', '.join(_CHANGED_STATES)}")
         if verb == "purge" and state in STATES and state not in _CHANGED_STATES["purge"]:
@@ -447,6 +451,8 @@ class JobQueue(ScheduleMethods):
         handled = await gather_all(families.has_handled(child, jobs[child].record) for child in children)
         for child in compress(children, handled):
             del jobs[child]
+        if forgets:
+            await gather_all(families.forget_failures(job_id, None) for job_id in jobs)
         return Batch(sum(map(bool, await gather_all(starmap(change, jobs.items())))), sum(handled), last)
 
     # -- reports

@@ -131,6 +131,7 @@ class Invocation(NamedTuple):
         if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # not without its limit
             refusal = partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=self.record.error)
             return Outcome(refusal, ClusterError(self.record.error))
+        self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
         return partial(self.kind.function, *args, **kwargs)
 
     def _call_plain(self, call: Callable[[], Any]) -> Any:

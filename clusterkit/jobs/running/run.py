@@ -28,8 +28,9 @@ from clusterkit.core.foreign_errors import name_of
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
 from clusterkit.jobs.model.history import End, Overview, Step
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
+from clusterkit.jobs.running.blame import Failures, Work
 from clusterkit.jobs.running.branches import Branches
-from clusterkit.jobs.running.step_failures import Packer, chain_of, summary_of, unpack_failure
+from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_failure
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
 from clusterkit.runtime import Tasks, wall_time
@@ -78,6 +79,7 @@ class Call:
     is_nested: bool
     takes_turns: bool
     pause: float
+    work: Work
 
 
 class Run:
@@ -85,6 +87,8 @@ class Run:
 
     def __init__(self, owner: Owner, link: Link, began: float) -> None:
         self.is_suspended = False
+        self.warnings: set[str] = set()
+        """For the worker to log when the function has ended."""
         self._owner, self._link = owner, link
         self._began = self._returned_at = began
         self._branches = Branches(self._suspend)
@@ -92,7 +96,7 @@ class Run:
         self._opening: asyncio.Event | None = None  # while a call that takes turns reads the overview
         self._unsaved: dict[str, Step] = {}
         self._unordered: dict[str, Step] = {}  # unfinished waits that were stored before the function had branches
-        self._failures: dict[str, BaseException] = {}  # what the function has got from its calls
+        self._failures = Failures()
         self._incomplete: set[tuple[str, str]] = set()  # the classes of stored exceptions, and what they have lost
         self._suspended_at: list[Step] = []
         self._cancelled_task: asyncio.Task[Any] | None = None
@@ -120,10 +124,11 @@ class Run:
 
     # -- all calls
 
-    def begin(self, key: str, step: Step, *, is_nested: bool) -> Call:
+    def begin(self, key: str, step: Step, work: Work, *, is_nested: bool) -> Call:
         """Note a call when it is made, since the task that awaits it may start later."""
         pause = 0.0 if self._is_reacting else wall_time() - self._began
-        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause)
+        self._failures.begin(key, work)
+        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work)
 
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
         """Perform a call."""
@@ -202,6 +207,9 @@ class Run:
             for key, step in steps.items():
                 if self._unsaved.get(key) is step:
                     self._unsaved.pop(key, None)
+        if repeated := [*self._failures.repeated]:
+            await self.ask("note_repeated", repeated)
+            self._failures.repeated.difference_update(repeated)
 
     def _with_failure(self, step: Step, error: BaseException) -> Step:
         assert self._overview is not None
@@ -212,7 +220,7 @@ class Run:
         return step
 
     def _failure(self, call: Call, error: Exception) -> Exception:
-        self._failures[call.key] = error
+        self._failures.add(call.key, call.work, error)
         return error
 
     # -- steps
@@ -235,7 +243,7 @@ class Run:
             await self._turn(call)
         except asyncio.CancelledError as error:
             if task is not None and task.cancelling() > earlier and not self._is_over:
-                self._failures[call.key] = error
+                self._failures.add(call.key, call.work, error)
                 if is_new:
                     self._note_cancellation(call)
             raise
@@ -384,6 +392,8 @@ class Run:
         try:
             if self._owner.is_cancelled or not (self.is_suspended or isinstance(error, Exception | None)):
                 return
+            for text in sorted(self.warnings):
+                await self.ask("warn", text)
             if (self.is_suspended or error is not None) and _running_loop():
                 await self._let_steps_finish()
             if self.is_suspended or error is not None or any(s.slot or s.has_failed for s in self._unsaved.values()):
@@ -392,14 +402,24 @@ class Run:
             for task in list(self._tasks):
                 with suppress(RuntimeError):  # its loop is closed
                     task.get_loop().call_soon_threadsafe(task.cancel)
+        if error is not None and self._failures and not self.is_suspended:
+            await self._blame(error)
         if self.is_suspended:
             await self.ask("suspend", self._suspended_at, self._branches.is_leaving)
             for kind, lost in self._incomplete:
                 _warn_of_incomplete(self._owner.name, kind, lost)
             raise Suspended from None
-        if error is not None and self._failures:
-            chain = {id(part) for part in chain_of(error)}
-            await self.ask("blame", [key for key, failure in self._failures.items() if id(failure) in chain])
+
+    async def _blame(self, error: BaseException) -> None:
+        """Tell the worker which failures to forget.
+
+        If the function has only missed a part of a stored exception, which a straight run would have had, it gets the
+        real one in another run. That uses no attempt.
+        """
+        await self.ask("blame", self._failures.blame(error))
+        incomplete = self._failures.incomplete(error)
+        if incomplete and await self.ask("forget_incomplete", incomplete):
+            self.is_suspended = self._branches.is_leaving = True
 
     async def _let_steps_finish(self) -> None:
         """Wait for the steps of other branches, which ``gather`` leaves running. The next run would repeat them."""

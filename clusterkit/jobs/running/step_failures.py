@@ -4,7 +4,7 @@ Nothing is pickled or imported, and no ``__init__`` runs. The class is looked up
 that have moved or that a function defines. If it is not loaded, no clause can name it, and a class of its name with its loaded bases stands in.
 
 Arguments and attributes are kept if they are plain values, or of a class that a step could return. Of any other object,
-such as an HTTP response, only the public numbers and flags are kept: its strings may hold secrets.
+such as an HTTP response, only a part is kept: see `clusterkit.jobs.running.step_remains`.
 """
 
 from collections.abc import Iterator
@@ -12,8 +12,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from clusterkit.core.foreign_errors import add_note, name_of, notes_of, set_cause, state_of, text_of
+from clusterkit.core.foreign_errors import add_note, args_of, name_of, notes_of, set_cause, state_of, text_of
 from clusterkit.core.module_names import shared_name
+from clusterkit.jobs.running.step_remains import Remains, pack_remains, unpack_remains
 from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
 from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
 from clusterkit.kernel.error_values import add_tags, remove_tags
@@ -29,23 +30,6 @@ _CONTEXT = vars(BaseException)["__context__"]
 _GROUP = vars(BaseExceptionGroup)
 
 
-class Remains:
-    """What is left of an object that was an argument or attribute of a stored exception."""
-
-    def __init__(self, kind: str, numbers: dict[str, Any]) -> None:
-        vars(self).update(numbers)
-        self._kind = kind
-
-    def __repr__(self) -> str:
-        return f"<{self._kind}>"
-
-    def __getattr__(self, name: str) -> Any:
-        raise AttributeError(
-            f"the exception of a step was stored without {name!r} of its {vars(self).get('_kind')} object: catch it"
-            " inside the step, and return or raise what the job needs"
-        )
-
-
 def chain_of(error: BaseException) -> Iterator[BaseException]:
     """Yield an exception, and all that it leads to through causes, contexts and groups."""
     seen, pending = set[int](), [error]
@@ -55,6 +39,25 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
             yield error
             pending += (other for other in (_CAUSE.__get__(error), _CONTEXT.__get__(error)) if other is not None)
             pending += _parts_of(error)
+
+
+def leaves_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception, or for a group all those in it that are no groups."""
+    pending = [error]
+    while pending:
+        error = pending.pop()
+        pending += _parts_of(error)
+        if not _parts_of(error):
+            yield error
+
+
+def was_lost_from(rebuilt: BaseException, missing: AttributeError) -> bool:
+    """Return whether an `AttributeError` is about something that an exception was stored without."""
+    if not isinstance(missing.obj, Remains):
+        return False
+    values = [value for error in chain_of(rebuilt) for value in (*args_of(error), *state_of(error).values())]
+    values += [part for value in values if isinstance(value, Remains) for part in vars(value).values()]
+    return any(value is missing.obj for value in values)
 
 
 def _parts_of(error: BaseException) -> tuple[BaseException, ...]:
@@ -100,8 +103,8 @@ class Packer:
             parts = _parts_of(error)
             args = (_GROUP["message"].__get__(error),) if parts else constructor_args(error)
             state = {name: value for name, value in state_of(error).items() if not (parts and name in _GROUP)}
-            fields["attributes"] = {name: self._value(value, name, lost) for name, value in state.items()}
-            fields["args"] = [self._value(value, f"args[{index}]", lost) for index, value in enumerate(args)]
+            fields["attributes"] = {name: self._value(error, value, name, lost) for name, value in state.items()}
+            fields["args"] = [self._value(error, value, f"args[{at}]", lost) for at, value in enumerate(args)]
             if depth < _MAX_DEPTH:
                 first = {type(part): part for part in reversed(parts)}  # each class counts for `except*`
                 kept = (p for p in parts if first[type(p)] is p or (self._parts > 0 and self._room > 0))
@@ -110,7 +113,7 @@ class Packer:
                     fields["cause"] = self._fields(cause, depth + 1, [])
         return fields
 
-    def _value(self, value: Any, name: str, lost: list[str]) -> list[Any]:
+    def _value(self, error: BaseException, value: Any, name: str, lost: list[str]) -> list[Any]:
         is_special = isinstance(value, Enum) or (isinstance(value, tuple) and type(value) is not tuple)
         for pack in (_typed, _tagged) if is_special else (_tagged, _typed):
             with suppress(Exception):
@@ -121,11 +124,11 @@ class Packer:
             lost.append(name)
         if isinstance(value, str | bytes):
             return _tagged(value[: _MAX_TEXT if self._room > 0 else 80])
-        numbers = {}
-        with suppress(Exception):
-            public = ((key, part) for key, part in vars(value).items() if key.isidentifier() and key[0] != "_")
-            numbers = {key: add_tags(part) for key, part in public if part is None or isinstance(part, int | float)}
-        return ["remains", type(value).__qualname__, numbers]
+        packed = pack_remains(value, error)
+        if (size := len(encode(packed))) > self._room:
+            return packed[:3]  # without headers
+        self._room -= size
+        return packed
 
 
 def _tagged(value: Any) -> list[Any]:
@@ -171,7 +174,7 @@ def _unpack_value(packed: list[Any]) -> Any:
             return remove_tags(packed[1])
         if packed[0] == "typed":
             return unpack_by_class(packed[1], packed[2])
-        return Remains(packed[1], {name: remove_tags(number) for name, number in packed[2].items()})
+        return unpack_remains(packed)
     return Remains(packed[-1] if packed[0] == "typed" else "stored", {})
 
 

@@ -24,9 +24,11 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import JobFailed, UsageError
 from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
 from clusterkit.jobs.model.history import Step, step_key
+from clusterkit.jobs.running.blame import Work
 from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.run import Call, Link, Run, Suspended
 from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_once
+from clusterkit.jobs.running.step_sets import has_set, set_warning
 from clusterkit.jobs.running.waits import Children, Sleep, Value
 from clusterkit.runtime import in_thread, wall_time
 
@@ -98,8 +100,9 @@ class Waits:
     ) -> Coroutine[Any, Any, R]: ...
     def call(self, name: str, job: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a job as a child, and return its result. Raises `JobFailed` and `JobCancelled`."""
-        steps = self._steps
-        return steps._begin(name, "call", partial(steps._children, self._timeout, job_type(job), [args], kwargs))
+        steps, kind = self._steps, job_type(job)
+        perform = partial(steps._children, self._timeout, kind, [args], kwargs)
+        return steps._begin(name, "call", perform, Work(kind.name, args, kwargs))
 
     @overload
     def map(
@@ -109,8 +112,9 @@ class Waits:
     def map(self, name: str, job: Callable[[T], R] | str, items: Iterable[T], /) -> Coroutine[Any, Any, list[R]]: ...
     def map(self, name: str, job: Any, items: Iterable[Any], /) -> Any:
         """Run a child for each item. When all have ended, return their results in order, or raise as `call` does."""
-        steps, inputs = self._steps, ((item,) for item in items)
-        return steps._begin(name, "map", partial(steps._children, self._timeout, job_type(job), inputs, {}))
+        steps, kind, inputs = self._steps, job_type(job), ((item,) for item in items)
+        perform = partial(steps._children, self._timeout, kind, inputs, {})
+        return steps._begin(name, "map", perform, Work(kind.name, (items,)))
 
     @overload
     def wait(self, name: str, kind: type[R], /, *, timeout: Duration | None = None) -> Coroutine[Any, Any, R]: ...
@@ -122,7 +126,7 @@ class Waits:
         Raises `TimeoutError` if none was sent within ``timeout``, counted from the first time that the job got here.
         """
         seconds = self._timeout if timeout is None else _seconds(timeout, "timeout")
-        return self._steps._begin(name, "wait", partial(self._steps._value, seconds, Expected(kind)))
+        return self._steps._begin(name, "wait", partial(self._steps._value, seconds, Expected(kind)), Work())
 
 
 def _seconds(duration: Duration, what: str) -> float:
@@ -144,6 +148,7 @@ class Steps(Waits):
     _task: asyncio.Task[Any] | None = None
     _has_ended = False
     _is_late = False  # whether its soft time limit has interrupted the function
+    _arguments: object = ()  # of the function
     _last_results: tuple[object, Any] = None, None
 
     def __init__(self, link: Link | None) -> None:
@@ -180,14 +185,15 @@ class Steps(Waits):
             if inspect.iscoroutine(function):
                 function.close()
             raise UsageError(f"step {name!r:.80} needs a function, with its arguments after it, not {function!r:.80}")
-        return self._begin(name, "step", partial(self._step, partial(function, *args, **kwargs)))
+        bound = partial(function, *args, **kwargs)
+        return self._begin(name, "step", partial(self._step, bound), Work(bound.func, bound.args, bound.keywords))
 
     def sleep(self, name: str, duration: float | timedelta, /) -> Coroutine[Any, Any, None]:
         """Wait for some seconds or a `timedelta`, counted from the first time that the job got here."""
         seconds = _seconds(duration, "the duration of a sleep")
-        return cast("Coroutine[Any, Any, None]", self._begin(name, "sleep", partial(self._sleep, seconds)))
+        return cast("Coroutine[Any, Any, None]", self._begin(name, "sleep", partial(self._sleep, seconds), Work()))
 
-    def _begin(self, name: str, kind: str, perform: Callable[[Call], Coroutine[Any, Any, R]]) -> Any:
+    def _begin(self, name: str, kind: str, perform: Callable[[Call], Coroutine[Any, Any, R]], work: Work) -> Any:
         """Number a step when it is called, since the tasks that await it may start in another order."""
         owner, outer = _INSIDE.get()
         if owner is self and kind != "step":
@@ -198,11 +204,24 @@ class Steps(Waits):
             self._note_branch(name)
         step = Step(name if number == 1 else f"{name}#{number}", kind, 0.0, channel=name if kind == "wait" else "")
         if self._link is None:
-            work = perform(Call(step_key(name, number), step, is_nested=False, takes_turns=False, pause=0.0))
+            call = Call(step_key(name, number), step, is_nested=False, takes_turns=False, pause=0.0, work=work)
+            coroutine = perform(call)
         else:
-            run = self._run or vars(self).setdefault("_run", Run(self, self._link, self._began))  # threads may race
-            work = run.take(run.begin(step_key(name, number), step, is_nested=owner is self), perform)
-        return work if _running_loop() else _blocking(work)
+            run = self._run or self._begin_run(self._link)
+            coroutine = run.take(run.begin(step_key(name, number), step, work, is_nested=owner is self), perform)
+        return coroutine if _running_loop() else _blocking(coroutine)
+
+    def _begin_run(self, link: Link) -> Run:
+        run: Run = vars(self).setdefault("_run", Run(self, link, self._began))  # threads may race
+        if has_set(self._arguments):
+            run.warnings.add(set_warning(self.name, "as an argument", "pass"))
+        return run
+
+    def _checked(self, result: R, source: str, verb: str = "return") -> R:
+        """Warn if what the function gets from a call contains a set."""
+        if self._run is not None and has_set(result):
+            self._run.warnings.add(set_warning(self.name, source, verb))
+        return result
 
     def _note_branch(self, name: str) -> None:
         """Warn if concurrent branches share a name, since their order decides which stored result each of them gets."""
@@ -257,7 +276,8 @@ class Steps(Waits):
             self._last_results = _, results = function.func, Results(function.func)
         invoke = partial(self._invoke, function, call.step)
         if self._run is not None:
-            return await self._run.step(call, results, invoke)
+            source = f"from the step function {getattr(function.func, '__name__', type(function.func).__name__)}"
+            return self._checked(await self._run.step(call, results, invoke), source)
         result = await invoke()
         with failing_job(f"the result of step {call.step.name!r} cannot be stored"):
             stored = results.pack(result, call.step)
@@ -269,7 +289,8 @@ class Steps(Waits):
 
     async def _value(self, timeout: float | None, expected: Expected, call: Call) -> Any:
         if (run := self._run) is not None:
-            return await run.wait(call, Value(run.ask, timeout, expected, self.id, run.lock_for(call)))
+            value = await run.wait(call, Value(run.ask, timeout, expected, self.id, run.lock_for(call)))
+            return self._checked(value, "from run.wait", "send")
         text = f"nothing can be sent for {call.step.channel!r} to a function that was called directly"
         raise UsageError(f"{text}: run the job with clusterkit.testing") if timeout is None else TimeoutError(text)
 
@@ -277,7 +298,8 @@ class Steps(Waits):
         self, timeout: float | None, kind: JobType, inputs: Iterable[Any], kwargs: Mapping[str, Any], call: Call
     ) -> Any:
         if self._run is not None:
-            return await self._run.wait(call, Children(self._run.ask, timeout, kind, inputs, kwargs))
+            result = await self._run.wait(call, Children(self._run.ask, timeout, kind, inputs, kwargs))
+            return self._checked(result, f"from the child job {kind.name}")
         results = Results(kind.function)
         step = call.step._replace(annotation=results.annotation)
         packed = [await self._run_here(kind, kind.pack_arguments(args, kwargs), step) for args in inputs]

@@ -14,22 +14,24 @@ and stays so until `Families.settle` has done what follows from that. Everything
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import ceil
 from typing import Any, TypeVar
 
-from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
+from clusterkit.errors import ClusterError, ConfigError, Conflict, ValueUnreadable
 from clusterkit.jobs.model import transitions
-from clusterkit.jobs.model.history import NEVER, Step  # noqa: F401 - earlier releases have it here
+from clusterkit.jobs.model.history import NEVER, Step, to_forget_on_request  # noqa: F401 - NEVER was here before
 from clusterkit.jobs.model.info import state_of
 from clusterkit.jobs.model.records import CANCELLED, DONE, FAILED, FINAL, HISTORY, JobRecord
 from clusterkit.jobs.storage.inbox import STEP
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.jobs.storage.waking import Waking, children_of, group_of
 from clusterkit.runtime import in_batches, wait_for_event, wall_time
+from clusterkit.store.store import Store
+from clusterkit.store.table import Item
 from clusterkit.wire.payload import decode_plain
 
 T = TypeVar("T")
@@ -119,6 +121,30 @@ class Families:
         else:  # earlier releases store no failures
             is_past = record.state != FAILED and any(step.at > child.finished for step in steps)
         return is_past or (record.state in FINAL and await self.has_handled(child.parent, record))
+
+    async def forget_failures(self, job_id: str, names: Collection[str] | None) -> None:
+        """Forget the failures of some steps of a job that can be retried, or with None all that are safe to forget.
+
+        Raises `ConfigError` for a name that has no stored failure.
+        """
+        stored = await self._table.read(job_id)
+        if stored is None or stored.record.state not in (FAILED, CANCELLED) or not (names or stored.record.generation):
+            return
+        prefix = named_prefix(stored.record.generation)
+        steps = {key[len(prefix) :]: step for key, step in (await self.stored_steps(stored.record.generation)).items()}
+        failed = {key: step.name for key, step in steps.items() if step.has_failed}
+        if unknown := sorted({*(names or ())} - {*failed.values()}):
+            known = ", ".join(map(repr, failed.values())) or "none"
+            raise ConfigError(f"job {job_id!r} has no failed step {unknown[0]!r:.220}; it has {known:.1000}")
+
+        async def forget(key: str) -> None:
+            item = await self._store.item(prefix + key)
+            now = await self._table.read(job_id)
+            if now is not None and now.record.enqueued == stored.record.enqueued:  # nobody else has retried it
+                with suppress(Conflict):
+                    await forget_failure(self._store, prefix + key, item)
+
+        await each(forget, to_forget_on_request(steps) if names is None else [k for k in failed if failed[k] in names])
 
     # -- after a change of a job
 
@@ -221,6 +247,18 @@ class Families:
 def named_prefix(generation: str) -> str:
     """Return what the keys of the steps of a job begin with."""
     return f"{STEP}{generation}/named/"
+
+
+async def forget_failure(store: Store, key: str, item: Item) -> Step | None:
+    """Remove the failure from a step that was read, and return what is left of it. Raises `Conflict`."""
+    step = Step.load(key, item.value) if item.exists else None
+    if step is None or not step.has_failed:
+        return step
+    if (left := step.without_failure()) is None:
+        await store.delete(key, version=item.version)
+    else:
+        await store.put(key, left.dump(), version=item.version)
+    return left
 
 
 async def each(action: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:

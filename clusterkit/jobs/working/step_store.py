@@ -19,9 +19,10 @@ from typing import Any, Protocol
 
 from clusterkit.errors import Conflict
 from clusterkit.jobs.model import transitions
-from clusterkit.jobs.model.history import NEVER, End, Overview, Step, overview_of, to_forget
+from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.records import HISTORY, JobRecord
-from clusterkit.jobs.storage.family import Families, each, named_prefix
+from clusterkit.jobs.running.step_results import warn_once
+from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
 from clusterkit.jobs.storage.inbox import Inbox, Sent, address_of
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import Waking
@@ -65,7 +66,7 @@ class StepStore:
         self._steps: dict[str, Step] = {}  # all steps, with only the first byte of a large result
         self._children: dict[str, Children] = {}
         self._saved: set[tuple[str, float, float]] = set()
-        self._chained: list[str] = []
+        self._blame = Blame()
         self._latest = 0.0
         self._needs_history = HISTORY in holder.record.needs.split()
         self._lock = asyncio.Lock()  # for opening and saving
@@ -225,6 +226,20 @@ class StepStore:
                 self._saved.add((key, step.ended, step.cancelled_after))
                 return
 
+    async def note_repeated(self, keys: list[str]) -> None:
+        """Add to stored failures that the function has made their calls again."""
+        async with self._lock:
+            await each(self._note_repeated, [key for key in keys if key in self._steps])
+
+    async def _note_repeated(self, key: str) -> None:
+        while not self._steps[key].is_repeated:
+            item = await self._store.item(self._key(key))
+            if not (item.exists and (stored := Step.load(key, item.value)).has_failed):
+                return
+            with suppress(Conflict):
+                await self._store.put(self._key(key), stored._replace(is_repeated=True).dump(), version=item.version)
+                self._remember(key, stored._replace(is_repeated=True))
+
     # -- the end of the attempt
 
     def close(self) -> None:
@@ -246,13 +261,26 @@ class StepStore:
             ending = partial(transitions.suspend, due=due, waits_for=words, waits_at=_described(waits))
         self.ending = self.ending or ending
 
-    async def blame(self, keys: list[str]) -> None:
-        """Note the steps to whose failures the exception of the function is chained."""
-        self._chained = keys
+    async def warn(self, text: str) -> None:
+        """Log a warning once in the worker, however many processes run its jobs."""
+        warn_once(text)
+
+    async def blame(self, blame: Blame) -> None:
+        """Note how the exception of the function relates to the failures of its steps."""
+        self._blame = blame
+
+    async def forget_incomplete(self, keys: set[str]) -> bool:
+        """Do what `forget` does, if that may include some failures that were stored incompletely. Say if it may."""
+        blame = self._blame._replace(chained={*self._blame.chained, *keys})
+        if not keys <= {*to_forget(self._steps, blame)}:
+            return False
+        self._blame = blame
+        await self._job.persist(self.forget)
+        return True
 
     async def forget(self) -> None:
         """Forget the failures that the next attempt has to try again. Call this before the attempt's failure is stored."""
-        if not (keys := to_forget(self._steps, self._chained)) or not await self._is_current():
+        if not (keys := to_forget(self._steps, self._blame)) or not await self._is_current():
             return
         async with self._lock:
             await each(self._forget, keys)
@@ -261,14 +289,11 @@ class StepStore:
 
     async def _forget(self, key: str) -> None:
         item = await self._store.item(self._key(key))
-        if item.exists and (stored := Step.load(key, item.value)).has_failed:
-            with suppress(Conflict):  # a later attempt has stored something else
-                if (left := stored.without_failure()) is None:
-                    await self._store.delete(self._key(key), version=item.version)
-                    del self._steps[key]
-                else:
-                    await self._store.put(self._key(key), left.dump(), version=item.version)
-                    self._remember(key, left)
+        with suppress(Conflict):  # a later attempt has stored something else
+            if (left := await forget_failure(self._store, self._key(key), item)) is None:
+                del self._steps[key]
+            else:
+                self._remember(key, left)
 
 
 def _described(waits: list[Step]) -> str:

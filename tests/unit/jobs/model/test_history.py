@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 from clusterkit import ValueUnreadable
-from clusterkit.jobs.model.history import Overview, Step, overview_of, to_forget
+from clusterkit.jobs.model.history import Blame, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.step_order import QUIET, StepOrder, Turn
 
 
@@ -27,11 +27,11 @@ def test_a_failed_child_is_passed_by_a_later_wait_but_not_by_the_end_of_its_sibl
         "1/b": Step("b", "call", 2.0, ended=4.0),
         "1/s": Step("s", "step", 3.5, error="OSError"),
     }
-    assert to_forget(steps, []) == ["1/a"]
+    assert to_forget(steps, Blame()) == ["1/a"]
     steps["1/c"] = Step("c", "sleep", 5.0)
-    assert (to_forget(steps, []), to_forget(steps, ["1/a", "1/s"])) == ([], ["1/a", "1/s"])
+    assert (to_forget(steps, Blame()), to_forget(steps, Blame(["1/a", "1/s"]))) == ([], ["1/a", "1/s"])
     steps["2/a"] = Step("a#2", "call", 6.0, ended=7.0)
-    assert to_forget(steps, ["1/a"]) == []
+    assert to_forget(steps, Blame(["1/a"])) == []
 
 
 def turns(order, wall, *, is_running=False):
@@ -146,16 +146,16 @@ def test_the_clock_jumps_to_the_next_end_only_when_the_branches_are_quiet():
 def test_a_chained_failure_is_forgotten_with_those_of_the_steps_inside_it():
     steps = {f"1/{name}": Step(name, "step", 1.0, error="E") for name in ("outer", "outer/inner", "outer too")}
     steps["1/z"] = Step("z", "sleep", 2.0)
-    assert to_forget(steps, ["1/outer"]) == ["1/outer", "1/outer/inner"]
+    assert to_forget(steps, Blame(["1/outer"])) == ["1/outer", "1/outer/inner"]
 
 
 def test_a_cancelled_step_is_forgotten_like_a_failed_one():
-    assert to_forget({"1/s": Step("s", "step", 1.0, cancelled_after=2.0)}, []) == ["1/s"]
+    assert to_forget({"1/s": Step("s", "step", 1.0, cancelled_after=2.0)}, Blame()) == ["1/s"]
 
 
 def test_a_wait_that_has_not_ended_does_not_keep_an_earlier_failure_of_its_name():
     steps = {"1/c": Step("c", "call", 1.0, ended=2.0, error="E"), "2/c": Step("c#2", "call", 3.0)}
-    assert to_forget(steps, ["1/c"]) == ["1/c"]
+    assert to_forget(steps, Blame(["1/c"])) == ["1/c"]
 
 
 def decide(order, wall, **state):
