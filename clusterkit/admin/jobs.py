@@ -113,8 +113,10 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
     if "id" in options:
         handle = jobs.handle(options["id"])
         if command == "retry":
-            return {"changed": int(await handle.retry(forget_failures=options.get("forget_failures", False)))}
-        return {"changed": int(await {"cancel": handle.cancel, "purge": handle.purge}[command]())}
+            is_changed = await handle.retry(forget_failures=options.get("forget_failures", False))
+        else:
+            is_changed = await (handle.cancel() if command == "cancel" else handle.purge())
+        return {"changed": int(is_changed)}
     return await _change_many(jobs, command, name, state, options)
 
 
