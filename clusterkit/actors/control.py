@@ -22,7 +22,10 @@ class Control:
     """The system messages of one actor."""
 
     def __init__(self, mailbox: Inbox, node: NodeId, loop: AbstractEventLoop) -> None:
+        self.asked: StopRequest | None = None
+        """The last request to stop that was sent."""
         self.stop_request: StopRequest | None = None
+        """The last one that the actor has taken."""
         self._mailbox = mailbox
         self._node = node
         self._loop = loop
@@ -31,9 +34,10 @@ class Control:
     # -- the sender's side
 
     def stop(self, reason: object, *, drain: bool) -> None:
-        """Accept no new messages, and stop."""
+        """Accept no new messages, and stop. An actor that has stopped draining does not begin again."""
         self._mailbox.shut()
-        self._send(STOP, "stop", StopRequest(reason, drain))
+        self.asked = StopRequest(reason, drain and (self.asked is None or self.asked.drain))
+        self._send(STOP, "stop", self.asked)
 
     def hold(self, *, held: bool) -> Future[None]:
         """Suspend or resume the actor; the future is done when that has taken effect."""

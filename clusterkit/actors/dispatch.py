@@ -100,7 +100,7 @@ class Dispatcher:
 
     def is_interrupted(self, error: asyncio.CancelledError) -> bool:
         """Whether the actor or the running task was cancelled, and not only something that the handler awaited."""
-        return self._process.is_killed or self.is_given_up or is_cancelled(error)
+        return self._process.is_cancelling or self.is_given_up or is_cancelled(error)
 
     def run(
         self, kind: str, request: Request, method: Callable[..., Any], args: Any, kwargs: Any = _NO_KWARGS

@@ -349,6 +349,9 @@ class GenServer:
     async def _clusterkit_end(self) -> None:
         """Run before ``terminate``; supervisors stop their children here."""
 
+    def _clusterkit_stop_children(self) -> None:
+        """Run when a stop is overdue; supervisors ask all their remaining children to stop here."""
+
     # -- callbacks
 
     async def init(self) -> None:

@@ -41,6 +41,7 @@ from clusterkit.kernel.telemetry import ACTOR_STOP
 from clusterkit.kernel.turns import AMBIENT, current_turn
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.link import Link
+from clusterkit.wire.messages import Code
 
 if TYPE_CHECKING:
     from clusterkit.actors.host import Host
@@ -57,6 +58,13 @@ class Process:
     """One run of an actor, from its start to its exit."""
 
     dispatcher: ClassVar[type[Dispatcher]] = Dispatcher
+
+    # These change only while the actor stops.
+    is_overdue = False  # it did not stop in time, and has dropped its queued messages
+    is_exiting = False  # it handles no more messages
+    terminating_since: float | None = None  # when its ``terminate`` began, in loop time
+    started_late: tuple["Process", ...] = ()  # what it or its descendants started while the node was closing
+    _is_cancelled = False  # its handlers were cancelled so that ``terminate`` can run
 
     # Beyond 30 attributes Python gives each object a dict of 1.5 KiB.
     __slots__ = (
@@ -81,7 +89,7 @@ class Process:
         self.actor = actor
         self.node = node
         self.current: Request | None = None  # the request that has the turn
-        self.since = 0.0  # when that turn began, in loop time
+        self.since = 0.0  # when that turn began, or else when the last handler did, in loop time
         self.continues: tuple[Any, ...] = ()
         self.mailbox: Inbox = kernel.register(name, type(actor).mailbox or _default_mailbox(kernel.config.mailbox))
         self.mailbox.holder = self
@@ -141,6 +149,11 @@ class Process:
         """The processes that are killed when this one exits."""
         return {}
 
+    @property
+    def has_children(self) -> bool:
+        """Whether it has `children`, without creating that dict."""
+        return bool(vars(self).get("children"))
+
     @cached_property
     def timers(self) -> ActorTimers:
         """The actor's timers."""
@@ -173,12 +186,19 @@ class Process:
                 await (self._in_tasks() if self.handlers.splits else self._in_turn())
             except Stop as stop:
                 reason = stop.reason
+            except asyncio.CancelledError:
+                if self.is_killed or not self._is_cancelled:
+                    raise
+                reason = self._after_cancelled_handlers()
             except ENDS_ALL:
                 raise
             except BaseException as error:  # noqa: BLE001 - the actor crashed; this is logged
                 log_crash(self, error)
                 reason = error
+            self.is_exiting = True
             await self._terminate(reason)
+            if self.is_overdue and not isinstance(reason, BaseException):
+                reason = KILLED  # monitors and links learn that it did not finish its work
         except asyncio.CancelledError:
             reason = KILLED
             raise
@@ -191,6 +211,17 @@ class Process:
                 await self._end_tasks()
             finally:
                 self._close(reason)
+
+    def _after_cancelled_handlers(self) -> object:
+        """Fail the call that had the turn, and return the reason for ``terminate``."""
+        assert self.task is not None
+        assert self.control.asked is not None
+        self.task.uncancel()
+        if self.current is not None and self._turn_task is None:
+            text = f"{self.mailbox.shown} did not stop in time, and its handler was cancelled"
+            self.kernel.fail(self.current, Code.SERVER_DOWN, text, maybe=True)
+            self._end(self.current)
+        return self.control.asked.reason
 
     async def _init(self) -> None:
         try:
@@ -216,6 +247,7 @@ class Process:
         try:
             if type(self.actor)._clusterkit_end is not GenServer._clusterkit_end:
                 await self._callback("terminate", self.actor._clusterkit_end)
+            self.terminating_since = self.kernel.now()
             await self._callback("terminate", self.actor.terminate, reason)
         except ENDS_ALL:
             raise
@@ -358,6 +390,8 @@ class Process:
         request.holder = self
         if concurrent:
             self._turns += 1
+            if self.current is None:
+                self.since = self.kernel.now()
             task = self.side.spawn(self._handle(request, concurrent=True), request.handler)
         else:
             task = self._take_turn(self._handle(request), request.handler)
@@ -468,6 +502,18 @@ class Process:
         return len(self._running) - (self._turn_task is not None)
 
     @property
+    def running_handlers(self) -> int:
+        """The number of handlers and deferred replies that have not finished."""
+        return len(self._running) + (self.current is not None and self._turn_task is None)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether it is starting, or has messages to finish. Timers and other signals do not count."""
+        if self.current is not None and self.current.kind != SIGNAL:
+            return True
+        return bool(self.beside or (self.mailbox.messages and not self.suspended))
+
+    @property
     def is_current(self) -> bool:
         """Whether the caller runs inside this actor."""
         task = asyncio.current_task()
@@ -485,6 +531,22 @@ class Process:
     def stop(self, reason: object, *, drain: bool = True) -> None:
         """Accept no new messages, and stop after the current handler; with ``drain`` after all queued messages."""
         self.control.stop(reason, drain=drain)
+
+    def stop_draining(self) -> None:
+        """Make an actor that was asked to stop drop its queued messages."""
+        self.is_overdue = True
+        self.stop(self.control.asked.reason if self.control.asked is not None else SHUTDOWN, drain=False)
+
+    def cancel_handlers(self) -> None:
+        """Cancel the running handlers of an overdue actor, once. Unlike after `kill`, ``terminate`` runs."""
+        if self.task is not None and not (self.is_exiting or self.is_killed or self._is_cancelled):
+            self._is_cancelled = True
+            self.task.cancel()
+
+    @property
+    def is_cancelling(self) -> bool:
+        """Whether the running handlers or callbacks have been cancelled by `kill` or `cancel_handlers`."""
+        return self.is_killed or (self._is_cancelled and not self.is_exiting)
 
     def hold(self, *, held: bool) -> "asyncio.Future[None]":
         """Suspend or resume the actor; the future is done when that has taken effect."""
@@ -508,6 +570,7 @@ class Process:
 
     def _close(self, reason: object) -> None:
         self.actor._clusterkit_process = None
+        self.is_exiting = True
         self.mailbox.shut()
         self._stop_timers()
         if not self.started.done():

@@ -1,16 +1,21 @@
-"""Stops a node's actors within a deadline: each is asked to stop, then cancelled, and logged if it ignores that.
+"""Stops one actor, or all actors of a node, and waits for them. `clusterkit.actors.stop_deadline` limits the time.
 
-Actors stop one after the other, because an actor may need an earlier one, even in its ``terminate``. Without the
-deadline, one actor that waits for a dead node would keep the process alive.
+A closing node stops its actors in these phases:
+
+1. *Settle.* All actors keep running for a moment while some have work, because a handler may need any of them.
+2. *Stop.* The program's actors stop one after the other, the newest first, because an actor may need an earlier one,
+   even in its ``terminate``. Each first handles its queued messages.
+3. The node's own actors stop likewise. The program's actors may need them, even if they were started on first use.
 """
 
 import asyncio
 import logging
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
+from clusterkit.actors.stop_deadline import IN_ORDER, OVERTIME, StopDeadline, log_unfinished, with_descendants
 from clusterkit.runtime import now
 from clusterkit.system.signals import wait_for_signal
 
@@ -18,38 +23,127 @@ logger = logging.getLogger("clusterkit.node")
 
 _OWN = "clusterkit."  # the name prefix of the node's own actors
 _KILL_TIMEOUT = 1.0  # seconds an actor has to exit after it is cancelled
+_SETTLE = 2.0  # seconds at most
+_SETTLE_SHARE = 0.25  # of the time until the deadline, if that is less
+_POLL = 0.02  # seconds between two looks at the actors that are being waited for
 
 
-async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool) -> None:
-    """Stop actors in the reverse of their start order. With ``drain``, each first handles its queued messages.
+async def stop_one(process: Process, timeout: float) -> None:
+    """Wait for an actor that was asked to stop within ``timeout`` seconds. With 0, it gets no overtime."""
+    limit = f"{timeout:g} s (the timeout of node.stop)"
+    if timeout <= 0:
+        if not await process.join(0):
+            log_unfinished(process, limit)
+            await _kill([process])
+        return
+    overtime = StopDeadline(lambda: [process], now() + timeout, limit)
+    try:
+        if not await process.join(timeout + OVERTIME + _KILL_TIMEOUT):
+            _log_stuck(process)
+    finally:
+        overtime.cancel()
 
-    A slow actor gets half of the remaining time. After that it keeps running while the next one is stopped. The node's
-    own actors stop after the program's actors, which may need them, even if they were started on first use.
+
+async def stop_all(processes: Mapping[int, Process], deadline: float, limit: str) -> None:
+    """Stop the actors of a node that closes normally. ``processes`` is its live table, in the order of their start."""
+
+    def of_program() -> list[Process]:
+        return [process for process in processes.values() if process.parent is None and not is_own(process)]
+
+    def of_node() -> list[Process]:
+        return [process for process in processes.values() if process.parent is None and is_own(process)]
+
+    await _settle(of_program, now() + min(_SETTLE, (deadline - now()) * _SETTLE_SHARE))
+    await _stop_in_order(of_program, max(deadline, now()), limit)
+    # The node's own actors are quick. If the overtime is used up, they get the first moments of a new one.
+    await _stop_in_order(of_node, max(deadline, now() + IN_ORDER), limit)
+
+
+async def _settle(actors: Callable[[], list[Process]], deadline: float) -> None:
+    """Wait until no actor has work, except for the newest, which is about to drain anyway."""
+    while now() < deadline:
+        roots = actors()
+        if not any(process.has_work and process is not roots[-1] for process in with_descendants(roots)):
+            return
+        await asyncio.sleep(min(_POLL, deadline - now()))
+
+
+async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, limit: str) -> None:
+    """Stop actors, the newest first. One that a handler starts meanwhile follows the actor of that handler."""
+    overtime = StopDeadline(actors, deadline, limit)
+    asked: set[Process] = set()
+    waiting = actors()
+    try:
+        while waiting and now() < deadline + IN_ORDER:
+            process = waiting.pop()
+            asked.add(process)
+            if not process.is_exiting:
+                process.stop(SHUTDOWN)
+            await _wait_for_turn(process, waiting, deadline)
+            waiting += process.started_late
+            if not waiting:
+                waiting = [process for process in actors() if process not in asked]
+        await _wait_for_exit(actors, deadline + OVERTIME + _KILL_TIMEOUT)
+    finally:
+        overtime.cancel()
+
+
+async def _wait_for_turn(process: Process, waiting: list[Process], deadline: float) -> None:
+    """Wait until the next actor may stop, which is normally when this one has.
+
+    A ``terminate`` that has used half of its time without sending to the others continues next to theirs, so that two
+    slow ones can both finish.
+    """
+    handled: int | None = None
+    while not await process.join(min(_POLL, deadline + IN_ORDER - now())) and now() < deadline + IN_ORDER:
+        if process.terminating_since is None:
+            continue
+        if handled is None:
+            handled = _count_handled(waiting)
+        if (process.terminating_since + deadline) / 2 <= now() < deadline and _count_handled(waiting) == handled:
+            return
+
+
+def _count_handled(actors: list[Process]) -> int:
+    return sum(process.handled for process in with_descendants(actors))
+
+
+async def _wait_for_exit(actors: Callable[[], list[Process]], deadline: float) -> None:
+    while running := actors():
+        if now() >= deadline:
+            for process in running:
+                _log_stuck(process)
+            return
+        await asyncio.wait([process.task for process in running if process.task], timeout=deadline - now())
+
+
+async def abort_all(processes: Iterable[Process], deadline: float) -> None:
+    """Stop the actors of a node that closes after an exception: in the usual order, without draining or overtime.
+
+    A slow actor gets half of the remaining time. After that it keeps running while the next one is stopped.
     """
     top = [process for process in reversed(list(processes)) if process.parent is None]
-    top.sort(key=lambda process: (process.mailbox.name or "").startswith(_OWN))
+    top.sort(key=is_own)
     for process in top:
-        process.stop(SHUTDOWN, drain=drain)
+        process.stop(SHUTDOWN, drain=False)
         await process.join(max(0.0, deadline - now()) / 2)
-    tasks = [process.task for process in top if process.task is not None and not process.task.done()]
-    if not tasks:
-        return
-    _, late = await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
-    for process in top:
-        if process.task in late:
-            process.kill()
-    if late:
-        _, stuck = await asyncio.wait(late, timeout=_KILL_TIMEOUT)
-        for task in stuck:
-            _log_stuck(task.get_name())
+    if tasks := [process.task for process in top if process.task is not None and not process.task.done()]:
+        _, late = await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
+        await _kill([process for process in top if process.task in late])
 
 
-async def end_in_time(process: Process, timeout: float) -> None:
-    """Wait for an actor that was asked to stop, and cancel it after ``timeout`` seconds."""
-    if not await process.join(timeout):
+async def _kill(processes: list[Process]) -> None:
+    for process in processes:
         process.kill()
-        if not await process.join(_KILL_TIMEOUT):
-            _log_stuck(process.mailbox.shown)
+    deadline = now() + _KILL_TIMEOUT
+    for process in processes:
+        if not await process.join(max(0.0, deadline - now())):
+            _log_stuck(process)
+
+
+def is_own(process: Process) -> bool:
+    """Return whether an actor belongs to the node, and not to its program."""
+    return (process.mailbox.name or "").startswith(_OWN)
 
 
 async def signal_of_main() -> str:
@@ -59,5 +153,6 @@ async def signal_of_main() -> str:
     return await wait_for_signal()
 
 
-def _log_stuck(shown: str) -> None:
-    logger.error("%s does not stop because it ignores cancellation: its code must re-raise CancelledError", shown)
+def _log_stuck(process: Process) -> None:
+    text = "%s does not stop because it ignores cancellation: its code must re-raise CancelledError"
+    logger.error(text, process.mailbox.shown)

@@ -91,6 +91,11 @@ class Supervisor(GenServer):
         if self._clusterkit_supervising is not None:
             await self._clusterkit_supervising.close()
 
+    def _clusterkit_stop_children(self) -> None:
+        """Stop all children at once."""
+        if self._clusterkit_supervising is not None:
+            self._clusterkit_supervising.stop_together()
+
     @call(concurrent=True)
     async def start_child(self, child: Child[A]) -> Ref[A]:
         """Start another child, add it to the end of the list, and supervise it.

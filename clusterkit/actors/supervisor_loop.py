@@ -3,8 +3,9 @@
 Everything happens in callbacks: when a child exits, when its ``init`` has run, or when a timer fires. A supervisor that
 is handling a message therefore restarts its children without delay, and there is no task that could hang.
 
-Each step has a time limit: `Supervisor.start_timeout` for a start, `Child.shutdown` for a stop. After that the child is
-cancelled, twice if necessary. If it still runs, an error is logged and the supervisor continues without it.
+Each step has a time limit: `Supervisor.start_timeout` for a start, `Child.shutdown` and the overtime of
+`clusterkit.actors.stop_deadline` for a stop. After that the child is cancelled, twice if necessary. If it still runs,
+an error is logged and the supervisor continues without it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from clusterkit.actors.ending import advice, has_started
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import KILLED, SHUTDOWN, reason_text
+from clusterkit.actors.stop_deadline import OVERTIME, StopDeadline
 from clusterkit.actors.subclasses import host_of
 from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
@@ -69,16 +71,16 @@ _KILL_TIMEOUT = 4.0  # seconds a child has to exit after it is cancelled; its ow
 class _Run:
     """One run of one child."""
 
-    __slots__ = ("child", "error", "has_started", "is_over", "key", "number", "process", "timer")
+    __slots__ = ("child", "error", "has_started", "is_over", "is_stopping", "key", "number", "process", "timer")
 
     def __init__(self, child: Child[Any], key: Key, number: int) -> None:
         self.child = child
         self.key = key
         self.number = number
         self.process: Process | None = None
-        self.timer: asyncio.TimerHandle | None = None
+        self.timer: asyncio.TimerHandle | StopDeadline | None = None
         self.error: BaseException | None = None  # why it could not be started
-        self.has_started = self.is_over = False
+        self.has_started = self.is_stopping = self.is_over = False
 
     def clear_timer(self) -> None:
         """Cancel the timer of the current step."""
@@ -149,6 +151,14 @@ class SupervisorLoop:
         """Stop all children."""
         self._step(ShutdownRequested())
         await self._closed
+
+    def stop_together(self) -> None:
+        """Stop all children and their descendants at once, because there is no time left for their order."""
+        self._step(ShutdownRequested())
+        for run in reversed(list(self._runs.values())):
+            self._stop_run(run)
+            if (nested := _nested(run.process)) is not None:
+                nested.stop_together()
 
     async def start(self, child: Child[A]) -> Ref[A]:
         """Start another child."""
@@ -249,7 +259,8 @@ class SupervisorLoop:
         if run.has_started or run.error is not None or run.process is None or not has_started(run.process):
             return  # too late: it is being cancelled
         run.has_started = True
-        run.clear_timer()
+        if not run.is_stopping:
+            run.clear_timer()
         self._step(ChildStarted(run.key, run.number))
 
     def _not_started(self, run: _Run) -> ChildEnded:
@@ -316,30 +327,40 @@ class SupervisorLoop:
         return not self._begun.done() and bool(self._runs)
 
     def _stop(self, effect: StopChild) -> None:
-        run = self._runs[effect.key]
-        assert run.process is not None
-        if run.is_over:
-            return  # it has already exited, and that event is queued
+        self._stop_run(self._runs[effect.key])
+
+    def _stop_run(self, run: _Run) -> None:
+        process = run.process
+        if process is None or run.is_over or run.is_stopping:
+            return  # if it has exited, that event is queued
+        run.is_stopping = True
         run.clear_timer()
         timeout = _stop_timeout(run)
         if not timeout:
             self._kill(run)
             return
-        run.process.stop(SHUTDOWN, drain=_nested(run.process) is None)
-        run.timer = self._loop.call_later(timeout, self._kill, run)
+        process.stop(SHUTDOWN, drain=_nested(process) is None)
+        limit = f"{timeout:g} s (the shutdown of its Child in supervisor {self.shown})"
+        run.timer = StopDeadline(lambda: [process], self._loop.time() + timeout, limit, partial(self._killed, run))
 
     @property
     def stop_timeout(self) -> float:
         """The longest time that the supervisor may take to stop, in seconds."""
         return _STOP_TIMEOUT + sum(
-            _stop_timeout(run) + _KILLS * _KILL_TIMEOUT for run in self._runs.values() if not run.is_over
+            _stop_timeout(run) + OVERTIME + _KILLS * _KILL_TIMEOUT for run in self._runs.values() if not run.is_over
         )
+
+    def _killed(self, run: _Run, process: Process, times: int = 1) -> None:
+        """Give a child that has been cancelled some time to exit."""
+        if process is run.process:
+            run.clear_timer()
+            run.timer = self._loop.call_later(_KILL_TIMEOUT, self._kill, run, times)
 
     def _kill(self, run: _Run, times: int = 0) -> None:
         assert run.process is not None
         if times < _KILLS:
             run.process.kill()
-            run.timer = self._loop.call_later(_KILL_TIMEOUT, self._kill, run, times + 1)
+            self._killed(run, run.process, times + 1)
             return
         logger.error("supervisor %s: %s does not stop because it ignores cancellation", self.shown, run.child.shown)
         run.is_over = True

@@ -15,14 +15,15 @@ from clusterkit.actors.inspection import ActorInfo, ClassInfo, find_handler, ins
 from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
-from clusterkit.actors.stopping import end_in_time, stop_all
+from clusterkit.actors.stop_deadline import with_descendants
+from clusterkit.actors.stopping import abort_all, is_own, stop_all, stop_one
 from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.core.contexts import asynccontextmanager, contextmanager
 from clusterkit.errors import ArgumentError, NoSuchServer, UsageError
 from clusterkit.kernel.address import missing
 from clusterkit.kernel.cancellation import TaskBody
 from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.turns import inherited
+from clusterkit.kernel.turns import current_turn, inherited
 from clusterkit.runtime import Shielded, Tasks, now
 
 logger = logging.getLogger("clusterkit.actors")
@@ -72,9 +73,10 @@ class ActorTable:
             raise ArgumentError(f"node.start takes a GenServer object, such as Cart(), not {actor!r}")
         if name is not None:
             check_actor_name(name)
-        if kernel.links.leaving:
-            raise UsageError(f"node {kernel.id.name} is closing: no actor can be started")
+        owner = self._owner_of_late_start() if kernel.links.leaving else None
         process = self._node.spawn(actor, name)
+        if owner is not None:
+            owner.started_late += (process,)
         starter = self.current if link else None
         if starter is not None:
             starter.watching.link(process.ref)
@@ -82,6 +84,16 @@ class ActorTable:
         if link and starter is None:
             kernel.monitors.watch(ref.address, lambda reason: self._linked_ended(process, reason))
         return ref
+
+    def _owner_of_late_start(self) -> Process:
+        """Return the actor after which one that starts on a closing node stops. Only a handler may start one now."""
+        request = current_turn()  # also in the tasks that a handler has created
+        owner = request.holder if request is not None and request.holder is not None else self.current
+        if not isinstance(owner, Process) or owner.is_exiting or owner.kernel is not self._node.kernel:
+            raise UsageError(f"node {self._node.kernel.id.name} is closing: no actor can be started")
+        while owner.parent is not None:
+            owner = owner.parent
+        return owner
 
     def _linked_ended(self, process: Process, reason: str) -> None:
         if reason != NORMAL and not self._node.kernel.links.leaving and not self.failed.done():
@@ -202,13 +214,22 @@ class ActorTable:
                 raise TimeoutError(f"{process.mailbox.shown} is busy with {process.handling!r}")
 
     async def stop(self, ref: Ref[Any] | str, reason: object, *, timeout: float, drain: bool) -> None:
-        """Stop an actor, and cancel it if that takes more than ``timeout`` seconds."""
+        """Stop an actor, and cut its work short if that takes more than ``timeout`` seconds."""
         process = self.find(ref)
         process.stop(reason, drain=drain)
         if not process.is_current:  # an actor that stops itself exits after the current handler
             with self._waiting_for(process):
-                await end_in_time(process, timeout)
+                await stop_one(process, timeout)
 
     async def stop_all(self, deadline: float, *, drain: bool) -> None:
         """Stop all actors, in the reverse of their start order."""
-        await stop_all(self.processes.values(), deadline, drain=drain)
+        if drain:
+            limit = f"{self._node.kernel.config.drain_timeout:g} s (Config.drain_timeout)"
+            await stop_all(self.processes, deadline, limit)
+        else:
+            await abort_all(self.processes.values(), deadline)
+
+    def was_active_since(self, time: float) -> bool:
+        """Return whether an actor of the program has begun to handle a message since a loop time. O(actors)."""
+        roots = (process for process in self.processes.values() if process.parent is None and not is_own(process))
+        return any(process.handled and process.since >= time for process in with_descendants(roots))

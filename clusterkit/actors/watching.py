@@ -97,7 +97,7 @@ class ActorMonitors:
                 logger.warning(text, process.mailbox.shown, ref, reason, advice(process) if is_fault else "")
             if is_fault:
                 process.fault = f"it was linked to {ref!r}, which exited: {reason}"
-            process.stop(reason, drain=False)
+            process.stop(reason, drain=reason == SHUTDOWN and process.kernel.links.leaving)
 
     def monitor_nodes(self) -> None:
         """Put `MemberUp` and `MemberDown` events into the mailbox from now on."""

@@ -111,6 +111,11 @@ class Inbox:
         return len(self._user) - self._gone
 
     @property
+    def messages(self) -> int:
+        """The number of queued calls, casts and info messages. Unlike the length, it leaves out signals."""
+        return self.limit - self._room_left - (_CLOSED if self.closing else 0)
+
+    @property
     def shown(self) -> str:
         """The actor's name, or its serial number, for logs and errors."""
         return self.name or f"#{self.serial}"

@@ -169,6 +169,11 @@ class SavingProcess(Process):
         if self._save != "never":
             self._is_spoiled = self.is_guarded = self._is_ending = True
 
+    def cancel_handlers(self) -> None:
+        """Kill the actor, because the changes of a cancelled handler must not be saved."""
+        if not self.is_exiting:
+            self.kill()
+
     def note_crash(self) -> None:
         """Stop saving in the background, because a failure is about to stop the actor."""
         self._has_crashed = self._is_ending = True
