@@ -18,6 +18,7 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError, WrongRing
 from clusterkit.gossip import events
+from clusterkit.gossip.departure import Departure
 from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.events import Effect
@@ -89,6 +90,7 @@ class JoinedRing:
         self.dialer = self._new_dialer()
         self._state_directory = state_directory
         self._presence = presence
+        self.departure = Departure(kernel.id.name, presence, lambda: self.driver if self.membership else None)
         self._notify = notify
         self._refresh = refresh
         self._tasks = Tasks(f"ring/{kernel.id.name}")
@@ -344,7 +346,7 @@ class JoinedRing:
             self._kernel, membership, self._state_directory, self._carry_out
         )
         self.driver.step(events.Started(saved, has_seeds))
-        self.driver.step(events.SetReady(self._presence.ready))
+        self.driver.step(events.SetReady(self._presence.is_shown_ready))
 
     def _set_ring(self, ring_id: str) -> None:
         self._kernel.links.me = replace(self._kernel.links.me, ring=ring_id)
@@ -428,20 +430,31 @@ class JoinedRing:
 
     # -- leave
 
-    async def leave(self, timeout: float) -> None:
+    async def leave(self, timeout: float, *, is_default: bool = False) -> None:
         """Leave the ring; see `GossipRing.leave`."""
         self._kernel.check_loop()
         async with self._changing:
             self._is_preset, self._refusal = False, ""
             if self.driver is None:
                 return
-            await self._stop_seeking()
-            await self._presence.hand_over(now() + timeout)
-            await self._announce_leave(now() + timeout)
-            self._set_ring("")
-            await self._kernel.links.part_all(Reason.LEAVE, now() + timeout)
-            await self._end_run(save=False)
-            await self._state_directory.clear()
+            try:
+                await self.departure.inform_members()
+                if is_default:  # it suits acknowledgements but not a program's data
+                    await self.departure.hand_over(self._kernel.config.drain_timeout, "Config.drain_timeout")
+                else:
+                    await self.departure.hand_over(timeout, "the timeout of ring.leave")
+                await self._leave(timeout)
+            finally:
+                self.departure.resume()
+
+    async def _leave(self, timeout: float) -> None:
+        await self._stop_seeking()
+        await self._presence.hand_over(now() + timeout)
+        await self._announce_leave(now() + timeout)
+        self._set_ring("")
+        await self._kernel.links.part_all(Reason.LEAVE, now() + timeout)
+        await self._end_run(save=False)
+        await self._state_directory.clear()
 
     async def aclose(self, *, leave: bool, deadline: float) -> None:
         """Leave the ring, or only stop, and cancel all tasks."""

@@ -11,28 +11,41 @@ from itertools import islice
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing
-from clusterkit.gossip.members import Member, MemberJoined, MemberLeft, MemberRemoved, MemberUpdated, RingChanged
+from clusterkit.gossip.members import (
+    Member,
+    MemberJoined,
+    MemberLeft,
+    MemberRemoved,
+    MemberUp,
+    MemberUpdated,
+    RingChanged,
+)
 from clusterkit.gossip.ring_events import RingEvent
 from clusterkit.hashring.ring import HashRing
 from clusterkit.hashring.tokens import Key
 from clusterkit.kernel.listeners import Listeners
 
-_MOVING = (MemberJoined, MemberLeft, MemberRemoved, MemberUpdated)
-"""The events after which keys may have other owners."""
+_MOVING = (MemberJoined, MemberLeft, MemberRemoved, MemberUpdated, MemberUp)
+"""The events after which keys may have other owners, or the same owners in a new incarnation."""
 _MANY = 16  # above this many changes the ring is rebuilt, because each single change costs a pass over all tokens
 
 
 class KeyOwners:
     """The owners of keys; ``member`` returns a member by name.
 
+    ``last_resort`` returns the node that owns all keys if no member is available, or None.
+
     Changes are only recorded; the tokens of new members are computed at the next lookup.
     """
 
-    def __init__(self, member: Callable[[str], Member | None]) -> None:
+    def __init__(
+        self, member: Callable[[str], Member | None], last_resort: Callable[[], NodeId | None] = lambda: None
+    ) -> None:
         self._hashes: HashRing[NodeId] = HashRing()
         self._noted = self._hashes
         self._changed: dict[str, None] = {}
         self._member = member
+        self._last_resort = last_resort
 
     def follow(self, name: str) -> None:
         """Record that a member changed."""
@@ -67,16 +80,27 @@ class KeyOwners:
         return (member.node, member.weight) != (node, self._hashes.weight(name))
 
     def note(self) -> None:
-        """Remember the current owners, for `moved`."""
+        """Remember the current owners, for `change`."""
         self._noted = self.hashes.copy()
 
-    def moved(self) -> float:
-        """Return the share of keys, 0 to 1, whose owner changed since the last `note` or `moved`. O(members)."""
-        before, after = self._noted, self.hashes
-        if before.weights == after.weights:
-            return 0.0
+    def change(self) -> RingChanged | None:
+        """Return the change of owners since the last `note` or `change`, if there is one. O(members)."""
+        before = self._noted
         self.note()
-        return before.diff(after).fraction
+        if before.weights == self._noted.weights:
+            return None
+        moved = before.diff(self._noted).fraction
+        return RingChanged(moved, before=before, after=self._noted.copy()) if moved else None
+
+    def snapshot(self, *, alive: bool) -> HashRing[NodeId]:
+        """Return a copy of the hash ring, in which keys have the owners that `find` names."""
+        ring = self.hashes.copy()
+        if alive:
+            usable = [node for node in ring if self._is_available(node)] or [self._last_resort()]
+            names = {node.name for node in usable if node is not None}
+            for name in [name for name in ring.weights if name not in names]:
+                ring.remove(name)
+        return ring
 
     def find(self, key: Key, *, alive: bool) -> NodeId:
         """Return the owner of a key; raises `EmptyRing`."""
@@ -92,10 +116,17 @@ class KeyOwners:
         return tuple(islice(self._available(key), n)) if alive else self.hashes.range(key, n)
 
     def _available(self, key: Key) -> Iterator[NodeId]:
+        is_found = False
         for node in self.hashes.walk(key):
-            member = self._member(node.name)
-            if member is not None and member.available:
+            if self._is_available(node):
+                is_found = True
                 yield node
+        if not is_found and (last := self._last_resort()) is not None:
+            yield last
+
+    def _is_available(self, node: NodeId) -> bool:
+        member = self._member(node.name)
+        return member is not None and member.available
 
 
 class KeyMoves:
@@ -119,5 +150,5 @@ class KeyMoves:
 
     def _report(self) -> None:
         self._pending = False
-        if moved := self._keys.moved():
-            self._listeners.notify(RingChanged(moved))
+        if (change := self._keys.change()) is not None:
+            self._listeners.notify(change)

@@ -14,6 +14,7 @@ from typing import Any
 
 from clusterkit.core.event_queue import Lagged as Lagged  # noqa: PLC0414 - all events of members are imported from here
 from clusterkit.core.identity import NodeId
+from clusterkit.hashring.ring import HashRing
 
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 REPLACED = "another node has its address"
@@ -128,9 +129,15 @@ class MemberUpdated:
 
 @dataclass(frozen=True, slots=True)
 class RingChanged:
-    """Keys have new owners: ``moved`` is their share of all keys, from 0 to 1."""
+    """Keys have new owners: ``moved`` is their share of all keys, from 0 to 1.
+
+    ``before`` and ``after`` are the hash rings of all members, as `GossipRing.snapshot` returns them. They take no part
+    in comparisons, and are empty in an event that a program has made without them.
+    """
 
     moved: float
+    before: HashRing[NodeId] = field(default_factory=HashRing, kw_only=True, compare=False, repr=False)
+    after: HashRing[NodeId] = field(default_factory=HashRing, kw_only=True, compare=False, repr=False)
 
 
 MemberEvent = MemberJoined | MemberUp | MemberSuspect | MemberDown | MemberLeft | MemberRemoved | MemberUpdated

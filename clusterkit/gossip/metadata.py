@@ -26,19 +26,27 @@ from clusterkit.wire.payload import decode_without_messages, encode
 logger = logging.getLogger("clusterkit.ring")
 
 _RESERVED = "clusterkit."
+WITHDRAWN_KEY = "clusterkit.withdrawn"
+"""In the metadata of a member with services that is not ready only because it is about to leave."""
 Work = Callable[[float], Awaitable[object]]
 Check = Callable[[], bool | Awaitable[bool]]
 
 
 class Presence:
-    """This node's metadata and readiness; ``publish`` is called with the packed metadata when it changes."""
+    """This node's metadata and readiness, which are passed to ``publish`` and ``publish_ready`` when they change."""
 
-    def __init__(self, publish: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, publish: Callable[[bytes], None], publish_ready: Callable[[bool], None] = lambda _: None
+    ) -> None:
         self.meta: dict[str, Any] = {}
         self.packed = b""
         self.ready = True
-        """Whether this node is ready for work."""
+        """Whether the program says that this node is ready for work."""
+        self.is_withdrawn = False
+        """Whether it is about to leave. See `clusterkit.gossip.departure`."""
+        self.has_services = False
         self._publish = publish
+        self._publish_ready = publish_ready
         self._followers: dict[Callable[[str], object], None] = {}
         self._leaving: dict[Work, None] = {}
         self._essential: set[Work] = set()
@@ -46,6 +54,28 @@ class Presence:
         """Called with each member that this node's program has removed from the ring."""
         self.after_join: list[Callable[[NodeId], Awaitable[object]]] = []
         """Awaited before a join returns, with a member that has accepted this node. Each limits its own time."""
+
+    @property
+    def is_shown_ready(self) -> bool:
+        """Whether the members see this node as ready."""
+        return self.ready and not self.is_withdrawn
+
+    def set_ready(self, ready: bool) -> None:
+        """Record and publish the program's readiness."""
+        self.ready = ready
+        self._show_readiness()
+
+    def set_withdrawn(self, is_withdrawn: bool) -> None:
+        """Begin or end a withdrawal."""
+        if is_withdrawn != self.is_withdrawn:
+            self.is_withdrawn = is_withdrawn
+            self._show_readiness()
+
+    def _show_readiness(self) -> None:
+        """Publish the readiness. Services stay usable during a withdrawal, because no other member may offer them."""
+        with suppress(UsageError):  # the metadata is full, so the services go offline a little earlier
+            self.put(WITHDRAWN_KEY, (self.is_withdrawn and self.ready and self.has_services) or None)
+        self._publish_ready(self.is_shown_ready)
 
     def announce(self, key: str, value: Any) -> None:
         """Set one of the user's values; None removes it."""

@@ -5,7 +5,7 @@ Joining and leaving are in `clusterkit.gossip.join`, decisions about members in
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
@@ -22,6 +22,7 @@ from clusterkit.gossip.metadata import Check, Presence, watch_health
 from clusterkit.gossip.ring_events import CALLBACK_EVENTS, RingEvent
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.hashring.nodes import checked_weight
+from clusterkit.hashring.ring import HashRing
 from clusterkit.hashring.tokens import Key
 from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.events import LinkDown, LinkUp
@@ -49,15 +50,17 @@ class GossipRing:
         self._kernel = kernel
         self._tasks = Tasks(f"health/{kernel.id.name}")
         self._listeners: Listeners[RingEvent] = Listeners(CALLBACK_EVENTS, logger, kernel.events.callbacks.tasks)
-        self.presence = Presence(self._announce)
+        self.presence = Presence(self._announce, lambda ready: self._publish(SetReady(ready)))
         """This node's metadata and readiness, and the services that follow the members."""
         self.state_directory = state_directory
         """The directory in which this node keeps state between restarts."""
         self.unreached: Callable[[], Sequence[str]] = tuple
         """Returns the names of the members that only the database knows, for a message that they miss."""
         self._joined = JoinedRing(kernel, state_directory, self.presence, self._notify, self._refresh)
+        self.departure = self._joined.departure
+        """The first steps of closing. Not part of the public interface."""
         self._followed: Member | None = None
-        self._keys = KeyOwners(self.member)
+        self._keys = KeyOwners(self.member, self._last_resort)
         self._keys.follow(kernel.id.name)  # outside a ring it owns all keys
         self._moves = KeyMoves(self._keys, self._listeners)
         kernel.events.on(LinkUp, self._listeners.notify)
@@ -163,6 +166,18 @@ class GossipRing:
         """Return the first ``n`` members in the preference order of a key; fewer if there are fewer."""
         return self._keys.range(key, n, alive=alive)
 
+    def snapshot(self, *, alive: bool = False) -> HashRing[NodeId]:
+        """Return a copy of the hash ring, which later changes of the members do not affect.
+
+        With ``alive``, it has only the members that are up and ready, and may be empty. Its ``find`` names the owners
+        that `find` names now with the same argument.
+        """
+        return self._keys.snapshot(alive=alive)
+
+    def _last_resort(self) -> NodeId | None:
+        """Return this node if it has withdrawn in favour of members that are no longer usable themselves."""
+        return self._kernel.id if self.presence.is_withdrawn and self.presence.ready else None
+
     def next(self, node: NodeLike, n: int = 2) -> tuple[NodeId, ...]:
         """Return the ``n`` members that follow a member on the hash ring; raises `UnknownNode`."""
         return self._keys.hashes.next(name_of(node), n)
@@ -254,12 +269,23 @@ class GossipRing:
         await self._joined.meet(node, to_seconds("timeout", timeout))
 
     async def leave(self, timeout: Duration = LEAVE_TIMEOUT) -> None:
-        """Leave the ring: notify every live member, send queued messages, and close the links.
+        """Leave the ring: run the `before_leave` callbacks, notify the members, send what is queued, close the links.
 
         Waits up to ``timeout`` seconds for the members' acknowledgements, up to ``timeout`` again for queued messages,
         and a second for the links to close. The node may `join` again afterwards. Does nothing outside a ring.
         """
-        await self._joined.leave(to_seconds("timeout", timeout))
+        await self._joined.leave(to_seconds("timeout", timeout), is_default=timeout is LEAVE_TIMEOUT)
+
+    def before_leave(self, callback: Callable[[], Awaitable[object]]) -> Callable[[], None]:
+        """Await ``callback()`` before this node leaves its ring or closes normally. Returns a function that removes it.
+
+        Use it to hand data over. By then, `find` and `snapshot` with ``alive=True`` name the new owners, here and on
+        the other members, unless no other member is usable. The node still answers, and its links and actors work.
+
+        All callbacks run concurrently. They are cancelled after `Config.drain_timeout`, or after the ``timeout`` that
+        is passed to `leave`. That and their errors are logged, and the node leaves anyway.
+        """
+        return self.departure.add(callback)
 
     def end_streams(self) -> None:
         """Close all event streams, including any that are opened later."""
@@ -427,8 +453,7 @@ class GossipRing:
 
     def set_ready(self, ready: bool) -> None:
         """Tell the members whether this node is ready for work. A node is ready by default."""
-        self.presence.ready = ready
-        self._publish(SetReady(ready))
+        self.presence.set_ready(ready)
 
     def announce(self, key: str, value: Any) -> None:
         """Publish a value for this node, which all members can read in `Member.meta`. None removes it.

@@ -1,5 +1,8 @@
 """Opening and closing a node: the order of the steps, and what happens when one is cancelled or fails.
 
+A node that closes normally stops being chosen for keys, finishes its jobs, hands its data over while it still answers,
+stops its actors (`clusterkit.actors.stopping`), and leaves.
+
 Rules:
 
 - If `Lifecycle.open` fails or is cancelled, it first releases everything that it has acquired.
@@ -30,6 +33,7 @@ from clusterkit.gossip.takeover import Takeover
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.registry.services import Services
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
 from clusterkit.settings.node import NodeSettings
 from clusterkit.store.sql.database import Database
@@ -45,6 +49,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger("clusterkit.node")
 
 _WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
+_AFTER_DEADLINE = 2.0  # seconds by which a node is closed after its actors have run out of time
+_TO_LEAVE = 0.1  # seconds that a node has at least to say goodbye
+_STRAGGLERS = 0.05  # seconds for requests whose senders chose this node just before it withdrew
+_RECENTLY = 1.0  # seconds; a node whose actors have been idle for so long does not wait for such requests
 _ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
 
 
@@ -269,9 +277,8 @@ class Lifecycle:
     def _steps(self, reason: Reason, timeout: float) -> Iterable[_Step]:
         """Yield the steps of closing in their order. Each reads the deadline when it runs."""
         kernel, ring = self.kernel, self.ring
-        for capability in self._capabilities:
-            if isinstance(capability, LazyJobs) and capability.used is not None:
-                yield _Step(partial(self._drain_jobs, capability, timeout), drains=True)
+        if ring is not None and self._drain:
+            yield from self._steps_while_answering(ring, timeout)
         if self._plan.group is not None:
             yield _Step(self._plan.group.stop)
         if kernel is not None and ring is not None:
@@ -281,7 +288,7 @@ class Lifecycle:
             if reason is Reason.LEAVE:
                 yield _Step(partial(self._hand_over, ring, timeout), drains=True)
             kernel.links.leaving = True
-            yield _Step(lambda: self._actors.stop_all(self.deadline, drain=self._drain), drains=True)
+            yield _Step(self._stop_actors, drains=True)
             if self._takeover is not None:
                 yield _Step(self._takeover.aclose)
             yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
@@ -299,6 +306,14 @@ class Lifecycle:
         if self.watchdog is not None:
             self.watchdog.close()
 
+    def _steps_while_answering(self, ring: GossipRing, timeout: float) -> Iterable[_Step]:
+        """Yield the first steps of a normal close, during which all parts of the node still work."""
+        ring.departure.withdraw(is_closing=True)
+        for capability in self._capabilities:
+            if isinstance(capability, LazyJobs) and capability.used is not None:
+                yield _Step(partial(self._drain_jobs, capability, timeout), drains=True)
+        yield _Step(partial(self._depart, ring, timeout), drains=True)
+
     def _is_relieved(self, ring: GossipRing) -> bool:
         """Return whether a worker leaves without `Config.leave_on_close`, because another one keeps its machine's directory.
 
@@ -314,6 +329,25 @@ class Lifecycle:
                 await jobs.drain()
             finally:
                 self.deadline = min(self.deadline, now() + timeout)
+
+    async def _depart(self, ring: GossipRing, timeout: float) -> None:
+        """Keep answering until the members send elsewhere, and let the program hand over. Actors keep their time."""
+        if self._drain:
+            await ring.departure.inform_members()
+            if ring.presence.is_withdrawn and self._actors.was_active_since(now() - _RECENTLY):
+                await asyncio.sleep(_STRAGGLERS)
+            await ring.departure.hand_over(timeout, "Config.drain_timeout")
+        if self._drain:
+            self.deadline = max(self.deadline, now() + timeout * 3 / 4)
+
+    async def _stop_actors(self) -> None:
+        """Stop the actors. If they have used up the time, keep some to send what their ``terminate`` has queued."""
+        await self._actors.stop_all(self.deadline, drain=self._drain)
+        if self._drain and now() + _TO_LEAVE > self.deadline:
+            self.deadline = max(now() + _TO_LEAVE, min(now() + _AFTER_DEADLINE / 2, self.deadline + _AFTER_DEADLINE))
+        for capability in self._capabilities:
+            if isinstance(capability, Services):
+                capability.actors_stopped()
 
     async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
         """Give the store the whole timeout to hand over, and caches a quarter. Actors keep their own time."""

@@ -85,6 +85,8 @@ class OwnServices:
 
     def __init__(self, kernel: Kernel, presence: Presence, announced: Callable[[], None]) -> None:
         self.closed = False
+        self.last_meta: dict[str, Any] = {}
+        """The metadata from before `aclose`. The node's own handlers use its services until the actors have stopped."""
         self._kernel = kernel
         self._presence = presence
         self._announced = announced
@@ -168,6 +170,7 @@ class OwnServices:
         except BaseException:
             self._services = before
             raise
+        self._presence.has_services = bool(own)
         self._announced()
 
     def check_open(self) -> None:
@@ -222,6 +225,7 @@ class OwnServices:
     async def aclose(self) -> None:
         """Announce that this node's services can no longer be used, and stop the health checks."""
         self.closed = True
+        self.last_meta = self._presence.meta
         if self._services:
             closing = [replace(own.offer, healthy=False) for own in self._services.values() if not own.is_withheld]
             self._presence.put(META_KEY, pack(closing) or None)

@@ -8,6 +8,7 @@ guarantees.
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from itertools import count
 from typing import Any, Literal, TypeVar, get_args
 
@@ -17,7 +18,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, NoOffer, OfferTimeout, UnknownNode
 from clusterkit.gossip.discovery import name_of
 from clusterkit.gossip.members import Member
-from clusterkit.gossip.metadata import Check
+from clusterkit.gossip.metadata import WITHDRAWN_KEY, Check
 from clusterkit.hashring.tokens import Key
 from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.listeners import EventStream, Listeners
@@ -63,6 +64,7 @@ class Services:
         self._resolved: dict[Place, int] = {}  # by service, the number of its last `resolve`
         self._turns = count(1)
         self._changed = asyncio.Event()  # set and replaced at each change
+        self._is_stopped = False  # the node's actors have stopped
         ring.presence.follow(self._look)
 
     # -- the services of this node
@@ -113,8 +115,17 @@ class Services:
     def _member(self, name: str) -> Member | None:
         """Return a member. For this node, use its local state instead of the ring's view."""
         if name == self._kernel.id.name:
-            return Member(self._kernel.id, ready=self._ring.ready, meta=self._ring.presence.meta)
-        return self._ring.member(name)
+            is_draining = self._own.closed and not self._is_stopped
+            meta = self._own.last_meta if is_draining else self._ring.presence.meta
+            return Member(self._kernel.id, ready=self._ring.ready, meta=meta)
+        member = self._ring.member(name)
+        return replace(member, ready=True) if member is not None and WITHDRAWN_KEY in member.meta else member
+
+    def _is_leaving(self, offer: Offer) -> bool:
+        if offer.peer.name == self._kernel.id.name:
+            return self._ring.presence.is_withdrawn
+        member = self._ring.member(offer.peer.name)
+        return member is not None and WITHDRAWN_KEY in member.meta
 
     def _own_changed(self) -> None:
         self._look(self._kernel.id.name)  # immediately, because the ring may report the change later
@@ -175,6 +186,8 @@ class Services:
         - ``least``: the node with the fewest pending calls from this node (for a service of this node: messages in the
           actor's mailbox); among equals the one that was chosen longest ago.
 
+        A node that is about to leave is chosen only if no other offers the resource.
+
         O(offers), for ``ring`` at worst O(members). Raises `NoOffer`, `ConfigError`.
         """
         check_text(resource, "resource")
@@ -185,6 +198,7 @@ class Services:
         offers = self.offers(resource)
         if not offers:
             raise NoOffer(f"node {self._kernel.id.name} knows no running node that offers {resource!r}", (resource,))
+        offers = [offer for offer in offers if not self._is_leaving(offer)] or offers
         if pick == "random":
             chosen = self._rng.choice(offers)
         elif key is not None:
@@ -265,6 +279,11 @@ class Services:
     def end_streams(self) -> None:
         """Close all event streams, including any that are opened later."""
         self._listeners.close()
+
+    def actors_stopped(self) -> None:
+        """Let the services of a closing node go offline for the node itself, as they have for the other members."""
+        self._is_stopped = True
+        self._own_changed()
 
     async def aclose(self) -> None:
         """Announce that this node's services can no longer be used, and stop the health checks and the streams."""

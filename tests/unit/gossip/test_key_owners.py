@@ -73,8 +73,8 @@ def test_bulk_changes_give_the_same_owners_and_report_the_moved_share() -> None:
     for member in members.values():
         hashes.insert(member.node, member.weight)
     assert [members.keys_of.find(key, alive=False) for key in KEYS] == [hashes.find(key) for key in KEYS]
-    assert 0.9 < members.keys_of.moved() < 1.0
-    assert members.keys_of.moved() == 0.0
+    assert 0.9 < members.keys_of.change().moved < 1.0
+    assert members.keys_of.change() is None
 
 
 def test_a_member_that_is_down_keeps_its_keys_and_with_alive_the_next_is_chosen() -> None:

@@ -1,0 +1,98 @@
+"""The first steps of a node that leaves its ring or closes: it stops being chosen, and its program hands over.
+
+The node *withdraws* by announcing that it is not ready, which members of every release understand. It does that only if
+another member can take its keys. Its links and actors keep working, and `GossipRing.ready` keeps the program's value.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from inspect import isawaitable
+from typing import Any
+
+from clusterkit.core.foreign_errors import printable
+from clusterkit.errors import ArgumentError, NotConverged
+from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.metadata import Presence
+from clusterkit.runtime import Tasks, now
+
+logger = logging.getLogger("clusterkit.ring")
+
+_NOTICE = 0.5  # seconds that the members have to confirm a withdrawal; one that hangs must not delay the leave
+HandOver = Callable[[], Awaitable[object]]
+
+
+class Departure:
+    """The withdrawal of one node. ``driver`` returns that of its ring, or None outside a ring."""
+
+    def __init__(self, name: str, presence: Presence, driver: Callable[[], Driver | None]) -> None:
+        self._name = name
+        self._presence = presence
+        self._driver = driver
+        self._callbacks: dict[object, HandOver] = {}
+        self._tasks = Tasks(f"before_leave/{name}", logged=False)
+        self._handing_over = asyncio.Lock()  # a node may close while it is leaving
+        self._is_closing = False
+
+    def add(self, callback: HandOver) -> Callable[[], None]:
+        """Register a callback, and return a function that removes it."""
+        if not callable(callback):
+            raise ArgumentError(f"before_leave takes an async function without arguments, not {callback!r}")
+        key = object()
+        self._callbacks[key] = callback
+
+        def remove() -> None:
+            self._callbacks.pop(key, None)
+
+        return remove
+
+    def withdraw(self, *, is_closing: bool) -> None:
+        """Stop being chosen by lookups with ``alive=True``, if another member is usable."""
+        self._is_closing |= is_closing
+        driver = self._driver()
+        members = driver.membership.members.values() if driver is not None else ()
+        if any(member.available and member.node.incarnation for member in members if member.name != self._name):
+            self._presence.set_withdrawn(True)
+
+    def resume(self) -> None:
+        """End the withdrawal after a leave, also one that was cancelled, because the node may join again."""
+        if not self._is_closing:
+            self._presence.set_withdrawn(False)
+
+    async def inform_members(self) -> None:
+        """Wait briefly until the members know of the withdrawal, and so have stopped sending by key."""
+        self.withdraw(is_closing=False)  # another member may have become usable
+        if self._presence.is_withdrawn and (driver := self._driver()) is not None:
+            with suppress(NotConverged):
+                await driver.converged(_NOTICE)
+
+    async def hand_over(self, timeout: float, setting: str) -> None:
+        """Run the program's callbacks concurrently. Their errors are logged, and so is the end of their time."""
+        deadline = now() + timeout
+        async with self._handing_over:
+            if self._driver() is None or not self._callbacks:
+                return
+            running = {self._tasks.spawn(self._run(one), _name_of(one)): one for one in self._callbacks.values()}
+            try:
+                _, late = await asyncio.wait(running, timeout=max(0.0, deadline - now()))
+                for task, callback in running.items():
+                    if task in late:
+                        text = "before_leave callback %s of %s did not finish within %g s (%s), and is cancelled"
+                        logger.warning(text, _name_of(callback), self._name, timeout, setting)
+            finally:
+                await self._tasks.aclose()
+
+    async def _run(self, callback: HandOver) -> None:
+        try:
+            result = callback()
+            if isawaitable(result):
+                await result
+        except Exception as error:
+            text = "before_leave callback %s of %s failed"
+            logger.error(text, _name_of(callback), self._name, exc_info=printable(error))
+
+
+def _name_of(callback: Any) -> str:
+    function = getattr(callback, "func", callback)  # of a partial
+    return str(getattr(function, "__qualname__", type(function).__name__))
