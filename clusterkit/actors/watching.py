@@ -3,13 +3,14 @@
 import logging
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.ending import advice
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, SHUTDOWN, Down, Exit
-from clusterkit.gossip.members import Lagged, MemberDown, MemberUp
+from clusterkit.gossip.members import Lagged, MemberDown, MemberLeft, MemberRemoved, MemberUp, State
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.monitors import NOCONNECTION, Monitor
 
@@ -32,6 +33,7 @@ class ActorMonitors:
         self._links: dict[Ref[Any], Monitor] = {}
         self._ended_links: OrderedDict[Address, None] = OrderedDict()  # linked processes that have exited
         self._undo: list[Callable[[], None]] = []  # functions that unsubscribe `monitor_nodes`
+        self._up: set[str] = set()  # the members whose leave or removal is news
         self._queued_events = self._missed_events = 0  # member events in the mailbox, and dropped events
 
     def monitor(self, ref: Ref[Any]) -> Monitor:
@@ -102,8 +104,23 @@ class ActorMonitors:
     def monitor_nodes(self) -> None:
         """Put `MemberUp` and `MemberDown` events into the mailbox from now on."""
         if not self._undo:
-            on = self._process.node.ring.on
-            self._undo = [on(MemberUp, self._member_event), on(MemberDown, self._member_event)]
+            ring = self._process.node.ring
+            self._up = {member.name for member in ring.members if member.node.incarnation and not member.is_out}
+            self._undo = [ring.on(MemberUp, self._member_up), ring.on(MemberDown, self._member_down)]
+            self._undo += [ring.on(MemberLeft, self._member_gone), ring.on(MemberRemoved, self._member_gone)]
+
+    def _member_up(self, event: MemberUp) -> None:
+        self._up.add(event.member.name)
+        self._member_event(event)
+
+    def _member_down(self, event: MemberDown) -> None:
+        self._up.discard(event.member.name)
+        self._member_event(event)
+
+    def _member_gone(self, event: MemberLeft | MemberRemoved) -> None:
+        if event.member.name in self._up:
+            why = "left" if isinstance(event, MemberLeft) else "removed"
+            self._member_down(MemberDown(replace(event.member, state=State.DOWN, why=why)))
 
     def _member_event(self, event: MemberUp | MemberDown | Lagged) -> None:
         if self._queued_events >= _MAX_EVENTS:

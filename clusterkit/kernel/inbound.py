@@ -8,6 +8,7 @@ Rules:
 """
 
 import json
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge, ProtocolError
 from clusterkit.hooks import header_problem
 from clusterkit.kernel.address import missing
+from clusterkit.kernel.bursts import FULL
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
@@ -46,7 +48,7 @@ if TYPE_CHECKING:
 
 COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
-_KERNEL_SERVICES = (ROOM, UNTAKEN, PIECES)  # services that kernels offer to each other
+_KERNEL_SERVICES = (ROOM, FULL, UNTAKEN, PIECES)  # services that kernels offer to each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # looking up an enum member costs 100 ns
 _REPLY, _ERROR, _CANCEL = int(Op.REPLY), int(Op.ERROR), int(Op.CANCEL)
 _Make = Callable[..., Request]
@@ -208,7 +210,8 @@ class Inbound:
             inbox.arrival.is_done = True  # so `put` does not wake it later
             woken.append(inbox.arrival)
         if not (inbox.put(request) or self._put_over_limit(inbox, request)):
-            kernel.fail(request, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
+            code = Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL
+            kernel.fail(request, code, inbox.refusal_text, maybe=False)
 
     def _keep_or_fail(self, link: Link, to: str | int, request: Request, code: Code, text: str) -> None:
         """Refuse a call, unless it may wait for its actor to start."""
@@ -219,6 +222,8 @@ class Inbound:
         """Answer a request from the peer's kernel."""
         if to == ROOM:
             self._kernel.pushback.asked(link, number, args)
+        elif to == FULL:
+            self._kernel.bursts.asked(link, number, args)
         elif to == PIECES:
             self.large.asked(link, number, handler, args)
         else:
@@ -283,7 +288,7 @@ class Inbound:
         if envelope[0] == CALL:
             link.send_always(Notice(pack_error(envelope[1], Code.SERVER_DOWN, pack_text(why), maybe=False), Lane.REPLY))
         else:
-            self._kernel.dead(self._kernel.id, _target_of(envelope), why, "no", "session_ended")
+            self._lose(self._kernel.id, [_target_of(envelope)], why, "no", "session_ended")
 
     def _from_member(self, link: Link, op: int, fields: list[Any]) -> None:
         monitors, pushback = self._kernel.monitors, self._kernel.pushback
@@ -296,7 +301,7 @@ class Inbound:
                 self._cancels.setdefault(fields[1], set()).add(fields[0])
             case Op.REFUSED:
                 pushback.note_refused(link, *fields)
-                self.untaken.note_refused(link, *fields[:2])
+                self.untaken.note_refused(link, *fields)
             case Op.MONITOR | Op.LINK:
                 monitors.asked(link, *fields)
             case Op.DEMONITOR:
@@ -353,6 +358,7 @@ class Inbound:
             is_taken = (
                 inbox.put(request)
                 or (self.starting.use_backlog(link) and inbox.put_anyway(request))
+                or self._kernel.bursts.admit(link, to, inbox, request)
                 or self._put_over_limit(inbox, request)
             )
         if not is_taken:
@@ -368,7 +374,7 @@ class Inbound:
         elif not (inbox.put(request) or inbox.put_anyway(request)):
             kernel.mailbox_full(inbox, request)
             if request.kind == CALL:
-                kernel.fail(request, Code.MAILBOX_FULL, inbox.full_text, maybe=False)
+                kernel.fail(request, Code.MAILBOX_FULL, inbox.refusal_text, maybe=False)
             else:
                 self._refuse(link, to, request, inbox)
 
@@ -427,6 +433,7 @@ class Inbound:
             elif call.fate != Fate.QUEUED:
                 call.lose(why, never_sent=False)
         self._kernel.pushback.forget(link)
+        self._kernel.bursts.forget(link)
         self.untaken.forget(link)
         self.large.discard(link)
         self._kernel.monitors.forget(link)
@@ -470,9 +477,23 @@ class Inbound:
             self.ring.link_refused(link, error)
 
     def _report(self, link: Link, messages: list[Outgoing], why: str, executed: Executed, code: str) -> None:
-        for message in messages:
-            if not (isinstance(message, Call) or message.is_notice or message.lane == Lane.CONTROL):
-                self._kernel.dead(link.peer, _target_of(msgpack.unpackb(message.body)), why, executed, code)
+        targets = [
+            _target_of(msgpack.unpackb(message.body))
+            for message in messages
+            if not (isinstance(message, Call) or message.is_notice or message.lane == Lane.CONTROL)
+        ]
+        self._lose(link.peer, targets, why, executed, code)
+
+    def _lose(self, node: NodeId, targets: list[str], why: str, executed: Executed, code: str) -> None:
+        """Report dead letters, and log those that are not replies: the caller of a reply gets an error."""
+        for target in targets:
+            self._kernel.dead(node, target, why, executed, code)
+        reason = f"the link ended ({why})" if code == "session_ended" else why
+        if executed == "maybe":
+            reason += " without an acknowledgement, so delivery is uncertain"
+        for target, count in Counter(targets).items():
+            if target != "reply":
+                self._kernel.losses.add(node.name, target, f"{code} {executed}", reason, count)
 
 
 def _request_with(headers: Any, kind: type[Request], *fields: Any) -> Request:

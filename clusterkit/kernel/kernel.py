@@ -40,6 +40,7 @@ from clusterkit.errors import (
 )
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address, missing
+from clusterkit.kernel.bursts import Bursts
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.deadlocks import WAITERS, WAITING, DeadlockDetector
@@ -50,6 +51,7 @@ from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.inner_calls import InnerCalls
 from clusterkit.kernel.large_sender import LargeSender
 from clusterkit.kernel.listeners import Listeners
+from clusterkit.kernel.losses import LossLog
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback, send_when_room, wait_for_room
@@ -122,6 +124,10 @@ class Kernel:
         self.events: Listeners[NodeEvent] = Listeners(get_args(NodeEvent), logger)
         self.monitors = Monitors(self)
         self.pushback = Pushback(self)
+        self.bursts = Bursts(self)
+        self.losses = LossLog(self.loop)
+        self._default_mailbox = Mailbox(config.mailbox)
+        self._has_default_limit = not config.is_set("mailbox")
         self._boxes: dict[str | int, Inbox] = {}
         self.find: Callable[[str | int], Inbox | None] = self._boxes.get  # the mailbox of a name or serial on this node
         self._serials = count(1)
@@ -137,11 +143,13 @@ class Kernel:
 
     # -- names
 
-    def register(self, name: str | None, policy: Mailbox) -> Inbox:
-        """Create and register an inbox. Raises `NameInUse`."""
+    def register(self, name: str | None, policy: Mailbox | None) -> Inbox:
+        """Create and register an inbox, by default with the limit `Config.mailbox`. Raises `NameInUse`."""
         if name is not None and name in self._boxes:
             raise NameInUse(f"an actor named {name!r} already runs on {self.id.name}: stop it, or use another name")
-        inbox: Inbox = Inbox(next(self._serials), name, policy, lambda request, why: self._drop(inbox, request, why))
+        limits = policy or self._default_mailbox
+        inbox: Inbox = Inbox(next(self._serials), name, limits, lambda request, why: self._drop(inbox, request, why))
+        inbox.is_default = policy is None and self._has_default_limit
         self._boxes[inbox.serial] = inbox
         if name is not None:
             self._boxes[name] = inbox
@@ -288,7 +296,7 @@ class Kernel:
         if inbox.closing:
             return ServerDown(inbox.full_text, node=self.id, target=target)
         self.mailbox_full(inbox, request)
-        return MailboxFull(inbox.full_text, node=self.id, target=target)
+        return MailboxFull(inbox.refusal_text, node=self.id, target=target)
 
     def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
         """Return whether a call must be refused now because its actor is waiting for it, directly or indirectly.
@@ -449,6 +457,8 @@ class Kernel:
         size = len(body)
         if self.pushback.refused:
             self.pushback.check(link, address, handler)
+        if self.bursts.full:
+            self.bursts.check(link, address, handler)
         if size > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout), headers)
         message.body, message.fate = body, _NEW
@@ -546,6 +556,7 @@ class Kernel:
         self.inbound.starting.close()
         await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
+        self.losses.close()
         self.home.close()
         error = UsageError(f"node {self.id.name} was closed while the call waited")
         for call in self._deadlines.clear():

@@ -63,6 +63,13 @@ class Mailbox:
             raise ConfigError(f"Mailbox(overflow={self.overflow!r}): it must be one of {', '.join(get_args(Overflow))}")
 
 
+def advice_for(to: str | int) -> str:
+    """Return how the error for a mailbox that rejects a message ends. A program cannot change the library's actors."""
+    if str(to).startswith("clusterkit."):
+        return ""
+    return '. To let senders wait instead, give the actor\'s class mailbox = Mailbox(overflow="block")'
+
+
 class Arrival(Waiter):
     """The reusable awaitable on which the reader of an inbox waits for messages."""
 
@@ -89,6 +96,7 @@ class Inbox:
         self.limit = policy.limit
         self.max_bytes = policy.bytes
         self.overflow = policy.overflow
+        self.is_default = False  # the program has set no limit: see `clusterkit.kernel.bursts`
         self.size = 0  # bytes of packed payload in the queue, without large requests
         self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits
@@ -103,6 +111,7 @@ class Inbox:
         self._room_left = policy.limit  # messages until it is full; far below 0 when it is closing
         self._line: Senders[Request] | None = Senders() if policy.overflow == "block" else None
         self._askers: deque[Callable[[], None]] = _NONE  # callbacks for remote senders that wait for room
+        self._lets_in = self._line is not None  # whether anyone may wait for room
         self.arrival = Arrival(self._loop)
         """Completes when a request arrives or `wake` is called. Only one reader may wait at a time."""
         self._swept_at = 0.0
@@ -128,6 +137,12 @@ class Inbox:
         waiting = self.limit - self._room_left
         size = f" ({self.size} bytes)" if self.size else ""
         return f"the mailbox of {self.shown} is full: {waiting} messages wait{size}"
+
+    @property
+    def refusal_text(self) -> str:
+        """`full_text` with the remedy, for a sender."""
+        is_rejecting = self.overflow == "reject" and not self.closing
+        return self.full_text + advice_for(self.shown) if is_rejecting else self.full_text
 
     # -- in
 
@@ -183,6 +198,7 @@ class Inbox:
         """Call ``callback`` once, when there is room again or the mailbox closes."""
         self._askers = self._askers or deque()
         self._askers.append(callback)
+        self._lets_in = True
 
     @property
     def has_system(self) -> bool:
@@ -308,7 +324,7 @@ class Inbox:
         if request.kind != SIGNAL:
             self._room_left += 1
             self.size -= request.size
-            if self._line is not None:
+            if self._lets_in:
                 self._let_in()
         return request
 
@@ -326,6 +342,8 @@ class Inbox:
         while user and user[0].kind == CALL and not user[0].expects_reply:
             self.size -= user.popleft().size
             self._gone -= 1
+        if self._askers and self.is_default:
+            self._let_in()  # their bytes may have filled the mailbox
 
     def take_reentrant(self) -> Request | None:
         """Take a call to a concurrent handler that the current turn is waiting for, directly or indirectly.
@@ -348,7 +366,7 @@ class Inbox:
             self._line.let_in(self._admit)
         if self._askers and not self._is_full:
             self._askers.popleft()()  # only one per free place, because each may send many messages
-            while self._askers and len(self._user) <= self._gone:
+            while self._askers and (self.is_default or len(self._user) <= self._gone):
                 self._askers.popleft()()
 
     def _admit(self, request: Request) -> bool:

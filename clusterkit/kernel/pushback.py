@@ -7,7 +7,8 @@ followed by a request that is answered when there is room, so a flood waits at i
 actor handles in about a tenth of a second, because other senders' messages queue behind it and have deadlines.
 
 Refused messages are counted and reported to the sender once per loop iteration (REFUSED). The sender's next cast to
-that actor then raises `MailboxFull`. While the link is not open, only the outbox limits what is sent.
+that actor then raises `MailboxFull`. The default mailbox stops its senders instead (`clusterkit.kernel.bursts`). While
+the link is not open, only the outbox limits what is sent.
 
 Two alternatives were rejected. A credit per message would need an account for each pair of node and actor, kept exact
 on both sides across disconnections and restarts, and a lost credit would stall a sender. Pausing the connection would
@@ -16,6 +17,7 @@ let one slow actor stop all traffic between two nodes, including the failure det
 
 import asyncio
 from collections import Counter, OrderedDict
+from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -23,6 +25,7 @@ from clusterkit.errors import LinkFull, MailboxFull
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call, Outcome, Question
 from clusterkit.kernel.events import Refused
+from clusterkit.kernel.mailbox import advice_for
 from clusterkit.kernel.telemetry import REFUSED
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
@@ -153,9 +156,13 @@ class Pushback:
                 flow.open -= 1
             flow.set_blocks(outcome[2] == _YES if outcome[1] else None)
 
+        self.ask(link, address, came, is_for_room=is_for_room)
+
+    def ask(self, link: Link, address: Address, answered: Callable[[Outcome], object], *, is_for_room: bool) -> None:
+        """Ask whether an actor's mailbox blocks. With ``is_for_room``, the answer comes when it has room."""
         number = self._kernel.new_number()
         body = pack_call(number, ROOM, "", _FOREVER, encode([address.to, is_for_room]), None)
-        Question(loop, Address(address.node, ROOM), str(address.to), came).send(link, number, body)
+        Question(self._kernel.loop, Address(address.node, ROOM), str(address.to), answered).send(link, number, body)
 
     def look_again(self, link: Link) -> None:
         """Wake all senders that wait for a peer: the link is not open any more."""
@@ -182,13 +189,14 @@ class Pushback:
                 del self.refused[link]
             lost = f"{count} message{'s' if count > 1 else ''} before this one"
             text = f"the mailbox of {address} was full: it refused {lost}, and this one was not sent"
+            text += advice_for(address.to)
             raise MailboxFull(text, node=link.peer, target=f"{address.to}.{handler}")
 
     # -- the receiver's side
 
     def asked(self, link: Link, number: int, args: bytes) -> None:
         """Reply whether a mailbox blocks. A request for room is answered only when there is room."""
-        to, waits = _parse_request(args)
+        to, waits = parse_request(args)
         inbox, session = self._kernel.find(to), link.session
 
         def answer(*, blocks: bool) -> None:
@@ -201,12 +209,11 @@ class Pushback:
 
         if inbox is None and self._kernel.inbound.starting.defer(link, to, ask_again):
             return
-        if inbox is None or inbox.overflow != "block":
-            answer(blocks=False)
-        elif not waits or inbox.has_room:
-            answer(blocks=True)
+        blocks = inbox is not None and inbox.overflow == "block"
+        if inbox is not None and waits and (blocks or inbox.is_default) and not inbox.has_room:
+            inbox.when_room(lambda: answer(blocks=blocks))
         else:
-            inbox.when_room(lambda: answer(blocks=True))
+            answer(blocks=blocks)
 
     def refuse(self, link: Link, to: str | int, code: Code) -> None:
         """Count a refused message from the peer. REFUSED is sent at the end of this loop iteration."""
@@ -230,7 +237,7 @@ class Pushback:
         self._unreported.pop(link, None)
 
 
-def _parse_request(args: bytes) -> tuple[str | int, bool]:
+def parse_request(args: bytes) -> tuple[str | int, bool]:
     """Return the actor that a request is about ("" if the request is invalid), and whether it asks for room."""
     try:
         to, waits = decode(args)

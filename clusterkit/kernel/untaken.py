@@ -1,19 +1,18 @@
-"""Undeliverable casts and info messages: logs each kind once, and explains them to the sending node.
+"""Undeliverable casts and info messages: logs them, and explains them to the sending node.
 
 A wrong name or wrong arguments are a programming error, but a cast has no reply that would reveal it. So when REFUSED
 (`clusterkit.kernel.pushback`) gives such a reason, the sender asks the other node which messages were refused and why,
 with one request at a time. A node of an earlier release replies that there is no such server.
 """
 
-import logging
+from collections import Counter
 from typing import TYPE_CHECKING
 
-from clusterkit.core.identity import NodeId
-from clusterkit.core.text import one_line
 from clusterkit.errors import NoSuchServer
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Outcome, Question
 from clusterkit.kernel.events import DeadLetter
+from clusterkit.kernel.mailbox import advice_for
 from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack_call, pack_reply
@@ -24,15 +23,17 @@ from clusterkit.wire.session import Lane, Notice
 if TYPE_CHECKING:
     from clusterkit.kernel.kernel import Kernel
 
-logger = logging.getLogger("clusterkit.kernel")
-
 UNTAKEN = "clusterkit.untaken"  # the service name for the request
 _MISTAKES = {
     Code.NO_SERVER: "no server of that name",
     Code.NO_METHOD: "no handler accepts it",
     Code.BAD_ARGUMENTS: "the arguments do not fit",
 }
-_MAX_LOGGED = 256  # kinds of failure; a program may generate unlimited names
+_REASONS: dict[str, str] = {
+    **{str(code): reason for code, reason in _MISTAKES.items()},
+    Code.MAILBOX_FULL: f"the mailbox is full{advice_for('')}",
+    Code.SERVER_DOWN: "the actor or its node is stopping",
+}
 _MAX_REPORTED = 64  # kinds of failure in one reply
 _LONGEST = 1_024  # characters of a reason
 _OWN = "clusterkit."
@@ -45,19 +46,9 @@ class Untaken:
 
     def __init__(self, kernel: "Kernel") -> None:
         self._kernel = kernel
-        self._logged: set[tuple[str, str, str]] = set()
         self._reasons: dict[Link, dict[tuple[str, Code], str]] = {}  # by peer, until it asks
-        self._refused: dict[Link, dict[tuple[str | int, str], None]] = {}  # by peer, while a request is in flight
-
-    def _log(self, node: NodeId, target: str, code: str, reason: str) -> None:
-        kind = (node.name, target, code)
-        if target.startswith(_OWN) or kind in self._logged or len(self._logged) >= _MAX_LOGGED:
-            return
-        self._logged.add(kind)
-        text = "a message for %s on %s was not delivered: %s (logged once; DeadLetter events report each)"
-        logger.warning(text, one_line(target), node.name, one_line(reason))
-        if len(self._logged) == _MAX_LOGGED:
-            logger.warning("messages of %d kinds were not delivered: no more kinds are logged", _MAX_LOGGED)
+        self._refused: dict[Link, Counter[tuple[str | int, str]]] = {}  # by peer, while a request is in flight
+        self._explained: dict[Link, list[tuple[str, str, str]]] = {}  # by peer: a reply may overtake its REFUSED
 
     # -- the receiver's side
 
@@ -65,8 +56,7 @@ class Untaken:
         """Report a message that no mailbox or handler accepted. ``target`` names the actor and handler for display."""
         kernel, link = self._kernel, request.link
         kernel.dead(kernel.id, target, reason, "no", code)
-        if code in _MISTAKES:
-            self._log(kernel.id, target, code, reason)
+        kernel.losses.add(kernel.id.name, target, code, reason)
         if link is None or link.role is not Role.NODE:
             return
         kernel.pushback.refuse(link, to, code)
@@ -83,18 +73,21 @@ class Untaken:
 
     # -- the sender's side
 
-    def note_refused(self, link: Link, to: str | int, code: str) -> None:
-        """Ask the peer which messages it refused, if the reason is a programming error."""
-        if code not in _MISTAKES or str(to).startswith(_OWN):
+    def note_refused(self, link: Link, to: str | int, code: str, count: int) -> None:
+        """Log refused messages. If the reason is a programming error, first ask the peer which they were."""
+        if str(to).startswith(_OWN):
+            return
+        refused = self._refused.get(link, Counter())
+        if code not in _MISTAKES or (len(refused) >= _MAX_REPORTED and (to, code) not in refused):
+            self._log(link, {(to, code): count})
             return
         is_asked = link in self._refused
-        refused = self._refused.setdefault(link, {})
-        if len(refused) < _MAX_REPORTED:
-            refused[to, code] = None
+        refused[to, code] += count
+        self._refused[link] = refused
         if not is_asked:
             self._ask(link, refused)
 
-    def _ask(self, link: Link, refused: dict[tuple[str | int, str], None]) -> None:
+    def _ask(self, link: Link, refused: Counter[tuple[str | int, str]]) -> None:
         asked = dict(refused)
         refused.clear()
         request = Question(
@@ -103,22 +96,35 @@ class Untaken:
         number = self._kernel.new_number()
         request.send(link, number, pack_call(number, UNTAKEN, "", _REPLY_TIMEOUT, encode([]), None))
 
-    def _answered(self, link: Link, asked: dict[tuple[str | int, str], None], outcome: Outcome) -> None:
+    def _answered(self, link: Link, asked: dict[tuple[str | int, str], int], outcome: Outcome) -> None:
         _, is_answer, value = outcome
         reports = _read(value) if is_answer else []
         if isinstance(value, NoSuchServer):  # a node of an earlier release
             reports = [(str(to), code, _MISTAKES[Code(code)]) for to, code in asked]
         for target, code, reason in reports:
             self._kernel.events.notify(DeadLetter(link.peer, target, reason, "no"))
-            self._log(link.peer, target, code, reason)
+        if reports:
+            self._explained[link] = reports
+        self._log(link, asked)
         if refused := self._refused.pop(link, None):
             self._refused[link] = refused
             self._ask(link, refused)
 
+    def _log(self, link: Link, refused: dict[tuple[str | int, str], int]) -> None:
+        """Log how many messages each actor has refused, with the handler and the reason if the peer has named them."""
+        reports = self._explained.get(link, ())
+        for (to, code), count in refused.items():
+            actor = to if isinstance(to, str) else f"#{to}"
+            named = [report for report in reports if report[1] == code and report[0].startswith(f"{actor}.")]
+            target = ", ".join(report[0] for report in named) or actor
+            reason = "; ".join(report[2] for report in named) or _REASONS.get(code, code)
+            self._kernel.losses.add(link.peer.name, target, code, reason, count)
+
     def forget(self, link: Link) -> None:
         """Forget the peer's session."""
         self._reasons.pop(link, None)
-        self._refused.pop(link, None)
+        self._log(link, self._refused.pop(link, Counter()))
+        self._explained.pop(link, None)
 
 
 def _read(answer: bytes) -> list[tuple[str, str, str]]:

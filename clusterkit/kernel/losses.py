@@ -1,0 +1,85 @@
+"""Logs casts and infos that were not delivered, without flooding the log.
+
+The first loss of a kind is logged at once. Further ones are counted, and their number is logged at growing intervals
+and when the node closes. So the log accounts for every message. The library's own messages are left out, because
+their senders repeat them or raise.
+"""
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+from clusterkit.core.text import one_line
+
+logger = logging.getLogger("clusterkit.kernel")
+
+_MAX_KINDS = 256  # a program may generate unlimited names
+_FIRST_INTERVAL, _LAST_INTERVAL = 1.0, 60.0  # seconds
+_GROWTH = 4
+_OWN = "clusterkit."
+_Kind = tuple[str, str, str]  # the node, the actor with its handler, and the code of the dead letter
+_OTHERS: _Kind = ("any node", "other actors", "")
+
+
+@dataclass(slots=True)
+class _Tally:
+    """The losses of one kind since its last line in the log."""
+
+    timer: asyncio.TimerHandle
+    interval: float = _FIRST_INTERVAL
+    count: int = 0
+    reason: str = ""  # of the latest one
+
+
+class LossLog:
+    """The recent losses that one node knows of, as sender or as receiver."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._tallies: dict[_Kind, _Tally] = {}
+
+    def add(self, node: str, target: str, code: str, reason: str, count: int = 1) -> None:
+        """Log or count messages for ``target`` on ``node``."""
+        if target.startswith(_OWN):
+            return
+        kind = (node, target, code)
+        if kind not in self._tallies and len(self._tallies) >= _MAX_KINDS:
+            kind, reason = _OTHERS, f"{target} on {node}: {reason}"
+            if kind not in self._tallies:
+                text = "messages of %d kinds were not delivered: no more kinds are logged for now, but they are counted"
+                logger.warning(text, _MAX_KINDS)
+                self._begin(kind)
+        if (tally := self._tallies.get(kind)) is not None:
+            tally.count += count
+            tally.reason = reason
+            return
+        self._begin(kind)
+        text = "%s for %s on %s %s not delivered: %s (DeadLetter and Refused events have the details)"
+        amount, verb = ("1 message", "was") if count == 1 else (f"{count} messages", "were")
+        logger.warning(text, amount, one_line(target), node, verb, one_line(reason))
+
+    def close(self) -> None:
+        """Log the remaining counts."""
+        tallies, self._tallies = self._tallies, {}
+        for kind, tally in tallies.items():
+            tally.timer.cancel()
+            _log_count(kind, tally)
+
+    def _begin(self, kind: _Kind) -> None:
+        self._tallies[kind] = _Tally(self._loop.call_later(_FIRST_INTERVAL, self._end_interval, kind))
+
+    def _end_interval(self, kind: _Kind) -> None:
+        tally = self._tallies[kind]
+        if not tally.count and tally.interval == _LAST_INTERVAL:
+            del self._tallies[kind]
+            return
+        _log_count(kind, tally)
+        tally.count, tally.interval = 0, min(tally.interval * _GROWTH, _LAST_INTERVAL)
+        tally.timer = self._loop.call_later(tally.interval, self._end_interval, kind)
+
+
+def _log_count(kind: _Kind, tally: _Tally) -> None:
+    if tally.count:
+        node, target, _ = kind
+        amount = "1 more message" if tally.count == 1 else f"{tally.count} more messages"
+        logger.warning("lost %s for %s on %s: %s", amount, one_line(target), node, one_line(tally.reason))
