@@ -25,7 +25,7 @@ from clusterkit.kernel.bursts import FULL
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
-from clusterkit.kernel.large_receiver import PIECES, LargeReceiver
+from clusterkit.kernel.large_receiver import PIECES, WIDE, LargeReceiver
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.pushback import ROOM
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
-_KERNEL_SERVICES = (ROOM, FULL, UNTAKEN, PIECES)  # services that kernels offer to each other
+_KERNEL_SERVICES = (ROOM, FULL, UNTAKEN, PIECES, WIDE)  # services that kernels offer to each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # looking up an enum member costs 100 ns
 _REPLY, _ERROR, _CANCEL = int(Op.REPLY), int(Op.ERROR), int(Op.CANCEL)
 _Make = Callable[..., Request]
@@ -224,8 +224,8 @@ class Inbound:
             self._kernel.pushback.asked(link, number, args)
         elif to == FULL:
             self._kernel.bursts.asked(link, number, args)
-        elif to == PIECES:
-            self.large.asked(link, number, handler, args)
+        elif to in (PIECES, WIDE):
+            self.large.asked(link, number, handler, args, is_wide=to == WIDE)
         else:
             self.untaken.asked(link, number)
 

@@ -36,6 +36,7 @@ from clusterkit.errors import (
     NoSuchServer,
     RemoteError,
     ServerDown,
+    UnsupportedPayload,
     UsageError,
 )
 from clusterkit.hooks import Headers
@@ -70,6 +71,7 @@ from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
 from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
 from clusterkit.wire.signatures import UNTYPED, Signature
+from clusterkit.wire.wide import MAX_WIDTH, Wide
 
 logger = logging.getLogger("clusterkit.kernel")
 protect_loggers()
@@ -97,6 +99,16 @@ _COUNTED = (
 def new_incarnation(after: int = 0) -> int:
     """Draw the incarnation for a run that starts now."""
     return draw_incarnation(int(wall_time() * 1000), int.from_bytes(entropy(4), "big"), after)
+
+
+def _for_client(reply: bytes, call: Call) -> bytes:
+    """Return a packed reply that a member passes on. Raises `UnsupportedPayload` for a wide one."""
+    if type(reply) is not Wide:
+        return reply
+    text = f"reply: a list or dict has too many elements; the maximum is {MAX_WIDTH} (only members accept more)"
+    error = UnsupportedPayload(text, path="reply", target=call.target)
+    error.executed = "maybe"
+    raise error
 
 
 class Kernel:
@@ -243,8 +255,10 @@ class Kernel:
         if not packed:
             del call.request  # break the reference cycle, so that the result is not kept until the next collection
             return value
+        if type(args) is _PACKED:
+            return _for_client(value, call)
         try:
-            return value if type(args) is _PACKED else decode(value, "reply", signature.result, self)
+            return decode(value, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from error
 

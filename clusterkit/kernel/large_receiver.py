@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from clusterkit.kernel.kernel import Kernel
 
 PIECES = "clusterkit.pieces"  # the service name for announcements and pieces
+WIDE = "clusterkit.wide"  # the one for the announcement of a wide payload, which earlier releases therefore refuse
 BEGIN, PIECE = "begin", "piece"
 
 
@@ -33,19 +34,19 @@ class LargeReceiver:
     def __len__(self) -> int:
         return len(self._assemblies)
 
-    def asked(self, link: Link, number: int, handler: str, args: bytes) -> None:
+    def asked(self, link: Link, number: int, handler: str, args: bytes, *, is_wide: bool) -> None:
         """Answer an announcement or a piece; raises `ProtocolError` for an invalid announcement."""
-        answer = self._add(link, args) if handler == PIECE else self._begin(link, *_announcement(args))
+        answer = self._add(link, args) if handler == PIECE else self._begin(link, *_announcement(args), is_wide)
         link.send_always(Notice(pack_reply(number, encode(answer)), Lane.REPLY))
 
-    def _begin(self, link: Link, to: str | int | None, size: int, sizes: list[list[int]]) -> bool | int:
+    def _begin(self, link: Link, to: str | int | None, size: int, sizes: list[list[int]], is_wide: bool) -> bool | int:
         """Return whether there is room now, or the limit if the message exceeds it."""
         self.discard(link)
         if max(size, sum(sum(segments) for segments in sizes)) > self._kernel.max_message:
             return self._kernel.max_message
         if to is not None and not self._has_room(link, to):
             return False
-        self._assemblies[link] = Assembly(sizes, reserve)
+        self._assemblies[link] = Assembly(sizes, reserve, is_wide=is_wide)
         return True
 
     def _has_room(self, link: Link, to: str | int) -> bool:

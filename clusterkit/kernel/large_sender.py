@@ -18,11 +18,19 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from clusterkit.errors import CallError, CallTimeout, LinkFull, MailboxFull, MessageTooLarge, NodeDown
+from clusterkit.errors import (
+    CallError,
+    CallTimeout,
+    LinkFull,
+    MailboxFull,
+    MessageTooLarge,
+    NodeDown,
+    UnsupportedPayload,
+)
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call, Outcome, Question
-from clusterkit.kernel.large_receiver import BEGIN, PIECE, PIECES
+from clusterkit.kernel.large_receiver import BEGIN, PIECE, PIECES, WIDE
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack, pack_discard, pack_headers
@@ -150,6 +158,8 @@ class _Transfer:
         self._address = address
         self._target = handler if address is None else f"{address.to}.{handler}"
         self._open: deque[tuple[Question, asyncio.Future[Outcome]]] = deque()
+        if message.refusal is not None and not (link.role is kernel.links.me.role is Role.NODE):
+            raise self._too_wide("only members accept more")
         if link.role is not Role.NODE or len(message.envelope()) > link.max_body:
             raise self._too_large(link.max_body)
         if message.size > kernel.max_message:
@@ -172,8 +182,11 @@ class _Transfer:
 
     async def _announce(self) -> bool:
         to = None if self._address is None else self._address.to
-        self._ask(BEGIN, encode([to, self.message.size, self.message.sizes]))
+        is_wide = self.message.refusal is not None
+        self._ask(BEGIN, encode([to, self.message.size, self.message.sizes]), WIDE if is_wide else PIECES)
         answer = await self._answer()
+        if answer is None and is_wide:
+            raise self._too_wide(f"{self.link.peer.name} runs an earlier release, which accepts no more")
         if type(answer) is not bool:
             raise self._too_large(answer if type(answer) is int else self.link.max_body)
         self.has_no_room = not answer
@@ -192,15 +205,15 @@ class _Transfer:
             if await self._answer() is not True:
                 raise self._down("it dropped the pieces")
 
-    def _ask(self, name: str, args: bytes | memoryview) -> None:
+    def _ask(self, name: str, args: bytes | memoryview, service: str = PIECES) -> None:
         self._check_link()
         link, loop = self.link, self._kernel.loop
         answer: asyncio.Future[Outcome] = loop.create_future()
-        address = Address(link.peer, PIECES, pinned=True)
+        address = Address(link.peer, service, pinned=True)
         request = Question(loop, address, name, lambda outcome: None if answer.done() else answer.set_result(outcome))
         request.lane, number = Lane.STREAM, self._kernel.new_number()
         self._open.append((request, answer))
-        request.send(link, number, pack((CALL, number, PIECES, name, _FOREVER, args)))
+        request.send(link, number, pack((CALL, number, service, name, _FOREVER, args)))
 
     async def _answer(self) -> Any:
         """Return the reply to the oldest request, or None if the peer does not support it."""
@@ -234,6 +247,11 @@ class _Transfer:
 
     def _too_large(self, limit: int) -> CallError:
         return self.error(MessageTooLarge, f"the maximum is {limit}")
+
+    def _too_wide(self, why: str) -> CallError:
+        refusal = self.message.refusal
+        assert refusal is not None
+        return UnsupportedPayload(f"{refusal} ({why})", path=refusal.path, node=self.link.peer, target=self._target)
 
     def _down(self, why: str) -> NodeDown:
         text = f"node {self.link.peer.name} is down ({why}): {self}"

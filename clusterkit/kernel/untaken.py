@@ -101,7 +101,7 @@ class Untaken:
         reports = _read(value) if is_answer else []
         if isinstance(value, NoSuchServer):  # a node of an earlier release
             reports = [(str(to), code, _MISTAKES[Code(code)]) for to, code in asked]
-        for target, code, reason in reports:
+        for target, _, reason in reports:
             self._kernel.events.notify(DeadLetter(link.peer, target, reason, "no"))
         if reports:
             self._explained[link] = reports

@@ -4,13 +4,13 @@ from typing import Any
 
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.wire.codec import SCALARS
-from clusterkit.wire.payload import Packed, decode, encode
+from clusterkit.wire.payload import Packed, decode, encode_wide
 from clusterkit.wire.signatures import LazyCodec, Signature
 
 
 def as_received(value: Any, root: str, codec: LazyCodec, kernel: Kernel) -> Any:
     """Return a value as another node would receive it. Raises `UnsupportedPayload`."""
-    return value if type(value) in SCALARS else decode(encode(value, root, codec), root, codec, kernel)
+    return value if type(value) in SCALARS else decode(encode_wide(value, root, codec), root, codec, kernel)
 
 
 def copied(args: Any, kwargs: dict[str, Any], signature: Signature, kernel: Kernel) -> tuple[Any, dict[str, Any]]:
@@ -23,4 +23,6 @@ def copied(args: Any, kwargs: dict[str, Any], signature: Signature, kernel: Kern
 
 def size_of(args: Any, kwargs: dict[str, Any], signature: Signature) -> int:
     """Return the size of the packed arguments in bytes."""
-    return len(encode(args, "args", signature.arguments)) + len(kwargs and encode(kwargs, "kwargs", signature.named))
+    return len(encode_wide(args, "args", signature.arguments)) + len(
+        kwargs and encode_wide(kwargs, "kwargs", signature.named)
+    )

@@ -26,7 +26,7 @@ from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.node import Node
 from clusterkit.wire.channel import OVERHEAD
 from clusterkit.wire.messages import Code, Op
-from clusterkit.wire.payload import encode
+from clusterkit.wire.payload import encode_wide
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.signatures import UNTYPED, Signature
 
@@ -103,10 +103,10 @@ class PackingKernel(Kernel):
         to, handler, args, kwargs = address.to, request.handler, request.args, request.kwargs
         request.packed = True
         if request.kind == INFO:
-            request.args, request.kwargs = encode(args[0], "info"), None
+            request.args, request.kwargs = encode_wide(args[0], "info"), None
             return INFO, to, request.args
-        request.args = encode(args, "args", self._signature.arguments)
-        request.kwargs = encode(kwargs, "kwargs", self._signature.named) if kwargs else None
+        request.args = encode_wide(args, "args", self._signature.arguments)
+        request.kwargs = encode_wide(kwargs, "kwargs", self._signature.named) if kwargs else None
         head = (CALL, _WIDEST_CALL_NUMBER, to, handler, 1_000) if request.kind == CALL else (CAST, to, handler)
         return (*head, request.args, request.kwargs) if kwargs else (*head, request.args)
 
@@ -115,7 +115,7 @@ class PackingKernel(Kernel):
         if request.link is not None or not request.expects_reply or _asks_supervisor(request):
             super().reply(request, value)
             return
-        payload = encode(value, "reply", request.result)
+        payload = encode_wide(value, "reply", request.result)
         size = LargeMessage((int(Op.REPLY), _WIDEST_CALL_NUMBER, payload)).size
         self._check_size(size, f"a reply of {size} bytes", "reply")
         request.expects_reply = False

@@ -4,6 +4,7 @@ Without annotations, a payload may contain None, bool, int (64 bits), float, str
 lists, tuples, dicts with str keys, and objects of classes marked with `message`. It may be at most 64 levels deep and
 65,536 elements wide. A tuple arrives as a list, a bytearray as bytes, and a datetime in UTC, except that the fields of
 a message arrive as annotated. With a handler's annotations (`clusterkit.wire.signatures`), many more types can be sent.
+Arguments and results between members may be wider (`clusterkit.wire.wide`).
 
 The *sender* checks everything, because msgpack packs several things that the receiver would reject, such as int keys
 and values nested too deeply. `UnsupportedPayload` gives the path of the wrong part.
@@ -42,6 +43,7 @@ from clusterkit.wire.pieces import Detached
 from clusterkit.wire.references import STORING, received_by
 from clusterkit.wire.segments import TYPED_EXT, Segments, holds_long, segments_of
 from clusterkit.wire.signatures import LazyCodec
+from clusterkit.wire.wide import Wide, WideReader
 
 __all__ = [
     "MAX_DEPTH",
@@ -56,6 +58,7 @@ __all__ = [
     "decode_without_messages",
     "encode",
     "encode_stored",
+    "encode_wide",
 ]
 
 MESSAGE_EXT = 1
@@ -130,7 +133,8 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, limit
     """Pack a value; raises `UnsupportedPayload`.
 
     Paths in errors begin with ``root``. With the ``codec`` of a handler, the value may have the types that its
-    annotations name. A payload of more than ``limit`` bytes is returned as a `Detached`.
+    annotations name. A payload of more than ``limit`` bytes is returned as a `Detached`. With a ``limit``, which
+    only messages have, the payload may be wide, and is then a `Detached` too.
 
     >>> decode(encode([1, ("two", 3.0)]))
     [1, ['two', 3.0]]
@@ -140,9 +144,9 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, limit
     if (kind is tuple or kind is list) and len(value) <= MAX_WIDTH:
         for item in value:
             if len(item) > limit if type(item) is bytes else type(item) not in SCALARS:
-                return _encode_any(value, root, codec, limit)
+                return _encode_any(value, root, codec, limit, limit != _UNLIMITED)
     elif len(value) > limit if kind is bytes else kind not in SCALARS:
-        return _encode_any(value, root, codec, limit)
+        return _encode_any(value, root, codec, limit, limit != _UNLIMITED)
     try:  # only short scalars, as in nearly all arguments and results
         packed = _pack_flat(value)
     except (OverflowError, ValueError, TypeError):
@@ -165,19 +169,31 @@ def encode_stored(value: Any, root: str, codec: LazyCodec | None = None) -> byte
         STORING.reset(token)
 
 
-def _encode_any(value: Any, root: str, codec: LazyCodec | None, limit: int) -> bytes:
+def encode_wide(value: Any, root: str, codec: LazyCodec | None = None) -> bytes:
+    """Like `encode`, for a message that stays on its node but has the limits between members. May return a `Wide`."""
+    if type(value) in SCALARS or _is_flat(value):
+        return encode(value, root, codec)
+    return _encode_any(value, root, codec, _UNLIMITED, may_be_wide=True)
+
+
+def _encode_any(value: Any, root: str, codec: LazyCodec | None, limit: int, may_be_wide: bool = False) -> bytes:
     if type(value) is Packed:
         return bytes(value) if len(value) <= limit else Detached.of([bytes(value)])
     is_ready = (codec is None or not codec.packs) and is_plain(value, limit)
+    refusal = None
     if not is_ready:
-        value = convert(value, root, codec)
+        value, refusal = _convert(value, root, codec, may_be_wide)
     try:
-        if not is_ready and limit != _UNLIMITED and holds_long(value, limit):
+        if not is_ready and refusal is None and limit != _UNLIMITED and holds_long(value, limit):
             return Detached.of(segments_of(value, limit, _pack))
         packed = _pack(value)
     except (OverflowError, ValueError, TypeError, Mismatch) as error:  # UnicodeEncodeError is a ValueError
         blame(value, root)
         raise UnsupportedPayload(f"{root}: {error}", path=root) from error
+    if refusal is not None:
+        wide = Wide(packed)
+        wide.refusal = refusal
+        return wide if limit == _UNLIMITED else Detached.of([wide])
     return packed if len(packed) <= limit else Detached.of([packed])
 
 
@@ -187,34 +203,38 @@ def _is_flat(value: Any) -> bool:
 
 def convert(value: Any, root: str, codec: LazyCodec | None) -> Any:
     """Convert and check a value by its annotations. Scalars and flat sequences of them are never converted."""
+    return _convert(value, root, codec, may_be_wide=False)[0]
+
+
+def _convert(
+    value: Any, root: str, codec: LazyCodec | None, may_be_wide: bool
+) -> tuple[Any, UnsupportedPayload | None]:
+    """Return what `convert` does, and the result of `check_payload`."""
     if codec is None or type(value) is bytes or _is_flat(value):
-        check_payload(value, root, codec)
-        return value
+        return value, check_payload(value, root, codec, may_be_wide=may_be_wide)
     if not codec.packs:
         try:
-            check_payload(value, root, None)
+            return value, check_payload(value, root, None, may_be_wide=may_be_wide)
         except UnsupportedPayload:  # for example a numpy number where the annotation says int
             pass
-        else:
-            return value
     try:
         value = codec.inner.pack(value)
     except Mismatch as error:
         raise misfit(error, root) from error
     except RecursionError:  # an object contains itself
         raise unsupported(f"{root}: nested deeper than {MAX_DEPTH}", root) from None
-    check_payload(value, root, codec)
-    return value
+    return value, check_payload(value, root, codec, may_be_wide=may_be_wide)
 
 
 class _Packed:
     """A message or a tagged value that is not unpacked yet."""
 
-    __slots__ = ("code", "data")
+    __slots__ = ("code", "data", "unpack")
 
-    def __init__(self, code: int, data: bytes) -> None:
+    def __init__(self, code: int, data: bytes, unpack: Callable[[bytes], Any] | None) -> None:
         self.code = code
         self.data = data
+        self.unpack = unpack  # in a wide payload
 
 
 class _Content:
@@ -228,9 +248,9 @@ _NESTED = frozenset({list, dict, _Packed, _Content})
 Open = Callable[[Tagged], Any]
 
 
-def _ext(code: int, data: bytes) -> _Packed:
+def _ext(code: int, data: bytes, unpack: Callable[[bytes], Any] | None = None) -> _Packed:
     if code in (MESSAGE_EXT, TYPED_EXT):
-        return _Packed(code, data)
+        return _Packed(code, data, unpack)
     raise ValueError(f"unknown extension type {code} with {len(data)} bytes")
 
 
@@ -283,6 +303,8 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
     try:  # an array has at most as many elements as bytes, so short payloads need no limit
         if type(data) is bytes and len(data) <= MAX_WIDTH:
             value = _unpack(data, timestamp=3, ext_hook=_ext)
+        elif type(data) is Wide:
+            value = WideReader(_ext).unpack(data)
         else:
             value = data.read(_unpack_long, _Content) if isinstance(data, Segments) else _unpack_long(data)
     except Exception as error:  # StackError and others have no common base
@@ -412,7 +434,7 @@ def _build_tagged(content: Any, depth_left: int, open_tagged: Open) -> Any:
 
 def _unpack_inside(packed: _Packed) -> Any:
     try:
-        inner = _unpack_long(packed.data)
+        inner = (packed.unpack or _unpack_long)(packed.data)
     except Exception as error:  # StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}") from error
     packed.data = b""  # otherwise nested messages would keep a copy for each level

@@ -1,6 +1,7 @@
 """The sender's checks of a payload. They reject whatever the receiver would, with the path of the wrong part."""
 
 from collections.abc import Awaitable
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Any
 
@@ -13,13 +14,16 @@ from clusterkit.wire.field_checks import Mismatch
 from clusterkit.wire.message_types import MessageType, sent_type_of
 from clusterkit.wire.segments import NARROW
 from clusterkit.wire.signatures import LazyCodec
+from clusterkit.wire.wide import MAX_ITEMS
+from clusterkit.wire.wide import MAX_WIDTH as MAX_WIDTH  # noqa: PLC0414
 
 MAX_DEPTH = 64
-MAX_WIDTH = 65_536
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 STR_ONLY = frozenset({str})
 SEQUENCES = (list, tuple)
 _LEAVES = (str, bytes, bytearray, memoryview, int, float)
+_ITEMS: ContextVar[list[int] | None] = ContextVar("items", default=None)
+"""While a wide payload is checked: a list with the number of its elements so far."""
 
 
 def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
@@ -50,15 +54,37 @@ class _NeedsTypeError(Exception):
         self.path, self.problem, self.advice, self.with_types = path, problem, advice, with_types
 
 
-def check_payload(value: Any, root: str, codec: LazyCodec | None) -> None:
-    """Raise `UnsupportedPayload` for a value that the receiver would refuse, with advice that fits its ``codec``."""
+class _TooWideError(Exception):
+    """A container has more than `MAX_WIDTH` elements. The arguments are its path and its length."""
+
+
+def check_payload(
+    value: Any, root: str, codec: LazyCodec | None, *, may_be_wide: bool = False
+) -> UnsupportedPayload | None:
+    """Raise `UnsupportedPayload` for a value that the receiver would refuse, with advice that fits its ``codec``.
+
+    With ``may_be_wide``, the error for a valid wide payload (`clusterkit.wire.wide`) is returned instead.
+    """
     try:
         _check_value(value, root, 1)
+    except _TooWideError as error:
+        path, length = error.args
+        refusal = unsupported(f"{path}: {length} elements; the maximum is {MAX_WIDTH}", path)
+        if not may_be_wide:
+            raise refusal from None
     except _NeedsTypeError as error:
         advice = error.advice
         if codec is not None and codec.follows_annotations:
             advice = f": {why}" if (why := codec.explain(error.path)) else advice + error.with_types
         raise unsupported(f"{error.path}: {error.problem}{advice}", error.path) from None
+    else:
+        return None
+    token = _ITEMS.set([0])
+    try:
+        check_payload(value, root, codec)
+    finally:
+        _ITEMS.reset(token)
+    return refusal
 
 
 def _check_value(value: Any, path: str, depth: int) -> None:
@@ -101,8 +127,11 @@ def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
 
 def _check_tagged(value: Tagged, path: str, depth: int) -> None:
     _check_width((), path, depth)
+    if value.unset is not None:
+        _count(1 + len(value.unset), path)
     if value.tag == "map":
         keys, values = value.value
+        _count(2 + len(values), path)
         _check_width(keys, path, depth + 2)
         for key, item in zip(keys, values, strict=True):
             _check_value(key, f"{path}: the key {key!r}", depth + 3)
@@ -119,6 +148,7 @@ def _check_tagged(value: Tagged, path: str, depth: int) -> None:
 def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
     _check_width((), path, depth)
     fields, unconverted = _read(value, kind, path)
+    _count(len(fields), path)
     for name, field in fields.items():
         _check_value(field, f"{path}.{name}", depth + 1)
     try:
@@ -174,8 +204,19 @@ def _check_datetime(value: datetime, path: str) -> None:
 def _check_width(value: Any, path: str, depth: int) -> None:
     if depth > MAX_DEPTH:
         raise unsupported(f"{path}: nested deeper than {MAX_DEPTH}", path)
-    if len(value) > MAX_WIDTH:
-        raise unsupported(f"{path}: {len(value)} elements; the maximum is {MAX_WIDTH}", path)
+    if _ITEMS.get() is not None:
+        _count(len(value), path)
+    elif len(value) > MAX_WIDTH:
+        raise _TooWideError(path, len(value))
+
+
+def _count(elements: int, path: str) -> None:
+    """Count the elements of a wide payload, as its receiver will."""
+    if (items := _ITEMS.get()) is not None:
+        items[0] += elements
+        if items[0] > MAX_ITEMS:
+            problem = f"the value has more than {MAX_ITEMS:,} elements in all, which is the maximum"
+            raise unsupported(f"{path}: {problem}; send it in parts, or as bytes", path)
 
 
 def blame(value: Any, path: str) -> None:

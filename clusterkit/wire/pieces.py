@@ -15,6 +15,7 @@ from typing import Any, Self
 from clusterkit.errors import ProtocolError
 from clusterkit.wire.messages import Op, check, pack, pack_large
 from clusterkit.wire.segments import Segments
+from clusterkit.wire.wide import Wide
 
 MAX_SEGMENTS = 1_024  # of one payload; one with more is announced as a single segment
 _MAY_BE_LARGE = (Op.CALL, Op.CAST, Op.INFO, Op.REPLY)
@@ -50,6 +51,8 @@ class LargeMessage:
         """For each payload, the bytes of its segments."""
         self.size = len(pack(self.fields)) + sum(sum(lengths) + _longer_head(sum(lengths)) for lengths in sizes)
         """The bytes of the message if it were packed whole."""
+        self.refusal = next((first.refusal for first, *_ in self._payloads if type(first) is Wide), None)
+        """If a payload is wide: the error for a receiver that does not accept that."""
 
     def pieces(self, size: int) -> Iterator[memoryview]:
         """Yield the payloads in order, in pieces of at most ``size`` bytes."""
@@ -76,7 +79,14 @@ class Assembly:
     (True, True, [3, 'log', b'abc'])
     """
 
-    def __init__(self, sizes: Sequence[Sequence[int]], reserve: Callable[[int], BytesIO] = lambda _: BytesIO()) -> None:
+    def __init__(
+        self,
+        sizes: Sequence[Sequence[int]],
+        reserve: Callable[[int], BytesIO] = lambda _: BytesIO(),
+        *,
+        is_wide: bool = False,
+    ) -> None:
+        self._is_wide = is_wide
         self._reserve = reserve
         self._counts = list(map(len, sizes))
         self._sizes = [size for payload in sizes for size in payload]
@@ -105,8 +115,13 @@ class Assembly:
         if not self.is_complete or envelope.count(b"") != len(self._counts):
             raise ProtocolError("the pieces do not fit their message", proven=True)
         rest = iter(self._segments)
-        payloads = (next(rest) if count == 1 else Segments(list(islice(rest, count))) for count in self._counts)
+        payloads = (self._payload(list(islice(rest, count))) for count in self._counts)
         return [next(payloads) if field == b"" else field for field in envelope]
+
+    def _payload(self, segments: list[bytes]) -> bytes | Segments:
+        if self._is_wide:
+            return Wide(b"".join(segments))
+        return segments[0] if len(segments) == 1 else Segments(segments)
 
 
 def check_envelope(envelope: list[Any]) -> None:

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Any
 
 from clusterkit.wire.codec import Tagged
+from clusterkit.wire.wide import Wide
 
 TYPED_EXT = 2
 NARROW = 15  # elements of a container whose head is one byte
@@ -97,5 +98,5 @@ def _read(rest: Iterator[bytes], unpack: Callable[[bytes], Any], typed: Callable
     return unpack(segment)
 
 
-PACKED = (bytes, Segments)
+PACKED = (bytes, Segments, Wide)
 """The types of a payload that has arrived and is not unpacked yet."""
