@@ -335,8 +335,9 @@ class GenServer:
         on_its_loop(self).watching.unlink(ref)
 
     def monitor_nodes(self) -> None:
-        """Pass `MemberUp` and `MemberDown` to ``handle_info`` when members of the ring join, fail or return.
+        """Pass `MemberUp` and `MemberDown` to ``handle_info`` when members of the ring come and go.
 
+        A member that leaves or is removed while it is up is reported as `MemberDown`, with ``why`` "left" or "removed".
         At most 1,024 events are queued. Further events are dropped, and a `Lagged` reports how many.
         """
         on_its_loop(self).watching.monitor_nodes()

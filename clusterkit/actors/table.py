@@ -118,6 +118,7 @@ class ActorTable:
                     *(type(actor).__qualname__, field, value),
                 )
         process = make(actor, kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end)
+        process.mailbox.is_default = type(actor).mailbox is None and not kernel.config.is_set("mailbox")
         self.processes[process.mailbox.serial] = process
         self._mailboxes.setdefault(type(actor).__name__, {})[process.mailbox.serial] = process.mailbox
         process.task = self._tasks.spawn(TaskBody(process.run(), process.kernel.loop), process.mailbox.shown)

@@ -19,6 +19,7 @@ DEAD_LETTER_CODES = (  # explained in docs/reference/metrics.md
     "alarm_failed",
     "task_cancelled",
     "timer_cancelled",
+    "monitor_cancelled",
 )
 
 

@@ -138,8 +138,6 @@ class Kernel:
         self.pushback = Pushback(self)
         self.bursts = Bursts(self)
         self.losses = LossLog(self.loop)
-        self._default_mailbox = Mailbox(config.mailbox)
-        self._has_default_limit = not config.is_set("mailbox")
         self._boxes: dict[str | int, Inbox] = {}
         self.find: Callable[[str | int], Inbox | None] = self._boxes.get  # the mailbox of a name or serial on this node
         self._serials = count(1)
@@ -155,13 +153,11 @@ class Kernel:
 
     # -- names
 
-    def register(self, name: str | None, policy: Mailbox | None) -> Inbox:
-        """Create and register an inbox, by default with the limit `Config.mailbox`. Raises `NameInUse`."""
+    def register(self, name: str | None, policy: Mailbox) -> Inbox:
+        """Create and register an inbox. Raises `NameInUse`."""
         if name is not None and name in self._boxes:
             raise NameInUse(f"an actor named {name!r} already runs on {self.id.name}: stop it, or use another name")
-        limits = policy or self._default_mailbox
-        inbox: Inbox = Inbox(next(self._serials), name, limits, lambda request, why: self._drop(inbox, request, why))
-        inbox.is_default = policy is None and self._has_default_limit
+        inbox: Inbox = Inbox(next(self._serials), name, policy, lambda request, why: self._drop(inbox, request, why))
         self._boxes[inbox.serial] = inbox
         if name is not None:
             self._boxes[name] = inbox

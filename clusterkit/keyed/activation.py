@@ -181,6 +181,7 @@ class Activation(SavingProcess):
     async def _end_tasks(self) -> None:
         if self._is_interrupted:
             self._stop_timers()
+            self._report_monitors()
             self._is_interrupted = False
             for name in self._side.unattended() if self._side is not None else ():
                 text = "the task was cancelled because its key is moving or restarting"
@@ -193,6 +194,12 @@ class Activation(SavingProcess):
             advice = 'use an alarm, which needs another save= than "never"' if self._save == "never" else "use an alarm"
             self._report_loss("timer_cancelled", f"{timer.tag!r:.80}", "handle_info", f"{text}: {advice}")
         super()._stop_timers()
+
+    def _report_monitors(self) -> None:
+        for kind, what in self.watching.describe() if self._is_interrupted and "watching" in vars(self) else ():
+            text = f"{what} was cancelled because its actor is idle, moving or restarting"
+            advice = "keep what it watches in a field, and monitor or link again in init"
+            self._report_loss("monitor_cancelled", kind, "handle_info", f"{text}: {advice}")
 
     def _report_loss(self, code: str, name: str, method: str, text: str) -> None:
         self.kernel.dead(self.kernel.id, f"{self._shown}.{method}", text, "maybe" if method == name else "no", code)
@@ -215,6 +222,7 @@ class Activation(SavingProcess):
     def _close(self, reason: object) -> None:
         if not self._is_closed:  # otherwise it has been abandoned
             self._is_closed = True
+            self._report_monitors()
             super()._close(reason)
 
     def _cancel_timers(self) -> None:

@@ -40,15 +40,16 @@ async def start(sim: SimCluster, writer: Writer, *, suspended: bool = False) -> 
 
 async def send(ref: Ref[Writer], rows: Any, pause: float = 0.0) -> list[Any]:
     """Cast each row, and return those for which that did not raise."""
-    returned = []
+    returned, errors = [], set()
     for row in rows:
         try:
             await ref.cast(Writer.write, row)
             returned.append(row)
         except MailboxFull as error:
-            assert (error.executed, 'overflow="block"' in str(error)) == ("no", True)
+            errors.add((error.executed, 'overflow="block"' in str(error)))
         if pause:
             await asyncio.sleep(pause)
+    assert errors <= {("no", True)}
     return returned
 
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import CallTimeout, ConfigError, DeadLetter, GivenUp, NoQuorum, ServerDown, call
+from clusterkit import CallTimeout, ConfigError, DeadLetter, GenServer, GivenUp, NoQuorum, ServerDown, call
 from clusterkit.runtime import now
 from tests.support.carts import Cart, actor_ring, key_owned_by
 
@@ -104,6 +104,40 @@ async def test_a_lost_timer_is_reported(why, caplog):
         assert sorted(letter.target[:10] for letter in dead) == ["Lobby['one", "Lobby['two"]
         assert node.kernel.dead_letters["timer_cancelled"] == 2
     assert caplog.text.count("the timer 'close' was cancelled") == 1
+
+
+class Watcher(GenServer):
+    trap_exit = True
+
+    @call
+    async def watch(self, how: str) -> None:
+        session = self.node.ref(GenServer, "nobody" if how == "fired" else "session", on="z")
+        if how == "link":
+            self.link(session)
+        elif how == "nodes":
+            self.monitor_nodes()
+        elif how == "removed":
+            self.demonitor(self.monitor(session))
+        else:
+            self.monitor(session)
+
+    def handle_info(self, info):
+        pass
+
+
+@pytest.mark.parametrize("why", ["idle", "move"])
+async def test_lost_monitors_and_links_are_reported(why, caplog):
+    async with actor_ring(Watcher, "abz", idle_timeout=2 if why == "idle" else 60) as sim:
+        watchers, dead = sim["z"].actors(Watcher), []
+        (node := sim["b"]).on(DeadLetter, dead.append)
+        await sim.run("z", sim["z"].start(Watcher(), name="session"))
+        for how in ("one", "two", "link", "nodes", "fired", "removed"):
+            await watchers[key_owned_by(watchers, "b", how)].watch(how)
+        await asyncio.sleep(0.1)
+        await (sim.stop("b") if why == "move" else asyncio.sleep(5))
+        assert sorted(letter.target[9:12] for letter in dead) == ["lin", "nod", "one", "two"]
+        assert node.kernel.dead_letters["monitor_cancelled"] == 4
+    assert caplog.text.count("the monitor of session on z was cancelled") == 1
 
 
 @pytest.mark.parametrize("handler", ["add_beside", "add_deferred"])
