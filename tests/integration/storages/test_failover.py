@@ -205,3 +205,17 @@ async def test_a_write_that_the_synchronous_standby_lacks_is_never_acknowledged(
             unknown = unknown or failure.value
         await pair.fail_over()
         assert await node.store("s").get("key") == 1
+
+
+async def test_an_increment_that_the_synchronous_standby_lacks_is_never_acknowledged(pair):
+    await pair.make_synchronous()
+    async with Node("shop", database=pair.url, config=replace(QUICK, drain_timeout=0.5)) as node:
+        await node.store("s").increment("key")
+        await pair.stop_replication()
+        store, unknown = node.store.find("s", None, 1.5), None
+        for _ in range(4):
+            with pytest.raises(NoQuorum) as failure:
+                await store.increment("key", retry=unknown)
+            unknown = unknown or failure.value
+        await pair.fail_over()
+        assert await node.store("s").get("key") == 1

@@ -85,3 +85,13 @@ def test_a_plain_list_that_is_replaced_by_an_equal_one_of_an_own_class_is_report
     release.actor.thing = type("Stack", (list,), {})([1])
     assert release.schema.pack(release.actor, {}, last) == last
     assert ["Cart.thing is of type Stack" in text for text in release.schema.take_warnings()] == [True]
+
+
+def test_a_new_value_at_the_address_of_the_former_one_is_a_change() -> None:
+    release = Release(None, {"price": Decimal(0)}, price=Decimal)
+    last = release.schema.pack(release.actor, {})
+    for number in range(1, 100):
+        release.actor.price = None  # which frees the former value
+        release.actor.price = Decimal(number)
+        former, last = last, release.schema.pack(release.actor, {}, last)
+        assert last != former
