@@ -153,12 +153,9 @@ class FieldLoader:
         if not fields.keys() <= values.keys() and codec.kind.model_config.get("extra") in (None, "ignore"):
             values = plain(node.value) | values  # its own validator may convert a former field
         try:
-            return codec.build(values, node.unset)
+            return codec.validate(values, node.unset)
         except Mismatch as error:
-            defaults = [name for name in node.unset or () if name in values and _is_default(fields, name, values)]
-            if not defaults:
-                raise
-            model = codec.build({name: value for name, value in values.items() if name not in defaults}, node.unset)
+            model = codec.build_with_defaults(values, node.unset, error)
             self.invalid_defaults[node.tag] = error.reason
             return model
 
@@ -166,13 +163,6 @@ class FieldLoader:
 def _is_model_extra(cls: type, name: str, saved: Mapping[str, int] | None) -> bool:
     """Return whether a value is one of the extras that a model allows, and was not a field when it was saved."""
     return getattr(cls, "model_config", {}).get("extra") == "allow" and name not in (saved or ())
-
-
-def _is_default(fields: Mapping[str, Any], name: str, values: dict[str, Any]) -> bool:
-    is_default = False
-    with suppress(Exception):  # the field may be gone, and a factory or `==` is the user's code
-        is_default = bool(values[name] == fields[name].get_default(call_default_factory=True, validated_data=values))
-    return is_default
 
 
 def _changed(made: Any, names: Iterable[str], values: Mapping[str, Any], codecs: Mapping[str, Codec]) -> list[str]:

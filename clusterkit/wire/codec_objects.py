@@ -6,7 +6,7 @@ class: it never looks up a class by a name that came from outside.
 
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
@@ -89,6 +89,7 @@ class DataclassCodec(ObjectCodec):
     def __init__(self, kind: Any, field_codecs: FieldCodecs) -> None:
         super().__init__(kind, field_codecs)
         self._fields = Fields(kind, self.tag)
+        self.field_names = self._fields.names
 
     def _read(self, value: Any) -> dict[str, Any]:
         return self._fields.read(value)
@@ -127,11 +128,12 @@ class ModelCodec(ObjectCodec):
     def _is_converted(self, name: str, received: Tagged) -> bool:
         """Return whether a validator of the model makes use of an unknown field, as it may after a rename."""
         try:
-            full = self.build(self._each(received.value, "unpack"))
+            full = self.build(self._each(received.value, "unpack"), received.unset)
         except Mismatch:
             return False
         try:
-            short = self.build(self._each({key: part for key, part in received.value.items() if key != name}, "unpack"))
+            others = {key: part for key, part in received.value.items() if key != name}
+            short = self.build(self._each(others, "unpack"), received.unset)
         except Mismatch:
             return True
         with suppress(Exception):  # `!=` of numpy arrays, for example
@@ -141,6 +143,37 @@ class ModelCodec(ObjectCodec):
 
     def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
         """Validate the fields. ``unset`` are those that were not given when the model was first made."""
+        try:
+            return self.validate(values, unset)
+        except Mismatch as error:
+            return self.build_with_defaults(values, unset, error)
+
+    def build_with_defaults(self, values: dict[str, Any], unset: list[str] | None, error: Mismatch) -> Any:
+        """Build a model that `validate` has refused with ``error``, since pydantic does not validate defaults."""
+        defaults = {name: values[name] for name in unset or () if self._is_default(name, values, error)}
+        if not defaults or self.kind.__pydantic_root_model__:
+            raise error
+        model = self.validate({name: value for name, value in values.items() if name not in defaults}, unset)
+        fields = self.kind.__pydantic_fields__
+        vars(model).update({name: value for name, value in defaults.items() if fields[name].default_factory})
+        return model
+
+    def _is_default(self, name: str, values: dict[str, Any], error: Mismatch) -> bool:
+        """Return whether an unset field has its default. A factory such as ``datetime.now`` gives another each time."""
+        try:
+            field, value = self.kind.__pydantic_fields__[name], values[name]
+            default = field.get_default(call_default_factory=True, validated_data=values)
+            if value == default:
+                return True
+            cause: Any = error.__cause__
+            is_refused = any(found["loc"][:1] == (name,) for found in cause.errors())
+        except Exception:  # noqa: BLE001 - the field may be gone, and a factory or `==` is the user's code
+            return False
+        is_alike = type(value) is type(default) and isinstance(value, Hashable)  # so it was not changed in place
+        return is_refused and is_alike and field.default_factory is not None
+
+    def validate(self, values: dict[str, Any], unset: list[str] | None) -> Any:
+        """Build a model, and validate all given fields, also defaults. Raises `Mismatch`."""
         try:
             model = self._input.validate(values)
             if unset and not self.kind.__pydantic_root_model__:
