@@ -67,6 +67,7 @@ SENDING: Final[dict[str, tuple[Registered, ...]]] = {}
 RUNNING: Final[dict[str, tuple[Registered, ...]]] = {}
 FAILING: Final[set[Callable[[Work, BaseException], AbstractContextManager[Any]]]] = set()
 """For clusterkit's own adapters; see `failing`."""
+_TRACING: Final = {"traceparent", "tracestate", "baggage", "sentry-trace"}
 
 
 def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
@@ -103,6 +104,16 @@ def remove(hook: Hook) -> None:
                 del table[kind]
 
 
+def mark_tracing(*names: str) -> None:
+    """Say that some headers only trace where work came from, as a request id does, and do not change what it does.
+
+    Calls of a unique job that differ only in such headers become one job without a warning.
+    """
+    if not all(isinstance(name, str) for name in names):
+        raise ConfigError(f"the names of headers are {names!r:.80}: give each as a string")
+    _TRACING.update(name.lower() for name in names)
+
+
 def _register(
     table: dict[str, tuple[Registered, ...]], new: Registered, kinds: Collection[str], known: Collection[str]
 ) -> None:
@@ -131,6 +142,11 @@ class Wait:
     """The names of the hooks that have seen the wait as an exception without having chosen that."""
     has_failed: bool = False
     """Whether a hook that takes it for an ordinary exit has raised, as when a commit fails."""
+
+
+def is_tracing(name: str) -> bool:
+    """Return whether a header belongs to a standard for tracing, or was given to `mark_tracing`."""
+    return name.lower() in _TRACING
 
 
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:

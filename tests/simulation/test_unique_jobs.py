@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from clusterkit import ConfigError, Conflict, NoQuorum, current_job, job
+from clusterkit import ConfigError, Conflict, NoQuorum, current_job, hooks, job
 from clusterkit.jobs.model.uniqueness import POINTERS
 from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.table import JobTable
@@ -256,3 +256,54 @@ async def test_invalid_options_of_a_call_are_refused():
         with pytest.raises(TypeError, match="do not fit"):
             await jobs.enqueue(plain, unique=True)
         assert await states(jobs) == []
+
+
+# -- deadlines and headers
+
+
+@pytest.mark.parametrize(("second", "lasts"), [(60, 68), (1, 10), (None, None)])
+async def test_a_duplicate_gives_the_waiting_job_the_later_deadline(second, lasts):
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(plain)  # its dispatcher drops overdue jobs
+        first = await jobs.submit(render, [7], expires=10)
+        await asyncio.sleep(8)
+        assert (await jobs.submit(render, [7], expires=second)).id == first.id
+        await asyncio.sleep((lasts or 100) - 9)
+        assert (await first.info()).state == "waiting"
+        await asyncio.sleep(2)
+        stored = await JobTable(sim["a"].store("clusterkit.jobs")).read(first.id)  # a handle would drop it itself
+        assert stored.record.state == ("cancelled" if lasts else "waiting")
+
+
+async def test_concurrent_duplicates_share_the_write_that_extends_a_deadline(monkeypatch):
+    async with SimCluster(1) as sim:
+        await sim["a"].jobs.submit(render, [7], expires=10)
+        writes, write = [], JobTable.write
+        monkeypatch.setattr(JobTable, "write", lambda *args: writes.append(args) or write(*args))
+        await asyncio.gather(*(sim["a"].jobs.submit(render, [7], expires=20 + n) for n in range(50)))
+        assert len(writes) <= 100
+
+
+@pytest.mark.parametrize("replace", [False, True])
+async def test_a_duplicate_with_other_headers_of_the_application_is_reported_once(replace, caplog, monkeypatch):
+    monkeypatch.setattr(hooks, "_TRACING", set(hooks._TRACING))
+    monkeypatch.setattr(hooks, "SENDING", {})
+    headers = {}
+    hooks.on_send(lambda work: work.headers.update(headers))
+    hooks.mark_tracing("Request-Id")
+
+    async def warnings_after(tenant, key):
+        headers.update({"tenant": tenant, "traceparent": headers.get("traceparent", "") + "0"})
+        headers["request-id"] = headers["traceparent"]
+        await sim["a"].jobs.submit(render, [7], unique_key=key, replace=replace)
+        return [record.getMessage() for record in caplog.records if "headers" in record.getMessage()]
+
+    async with SimCluster(1) as sim:
+        for tenant in ("ada", "ada", "bob", "bob"):
+            assert await warnings_after(tenant, (tenant, 7)) == []
+        await warnings_after("ada", 7)
+        await warnings_after("bob", 7)
+        [warning] = await warnings_after("eve", 7)
+        assert all(word in warning for word in ("render", "'tenant'", "unique_key", "mark_tracing"))
+        assert "bob" not in warning

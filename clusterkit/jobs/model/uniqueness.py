@@ -122,6 +122,13 @@ def replace(waiting: JobRecord, new: JobRecord) -> JobRecord:
     return transitions.require(record, VALUES, is_needed=VALUES in waiting.needs.split())
 
 
+def outlasting(waiting: JobRecord, duplicate: JobRecord) -> JobRecord:
+    """Return a job that does the work of a duplicate too, and so has the later deadline of the two, or none."""
+    if not waiting.expires or 0 < duplicate.expires <= waiting.expires:
+        return waiting
+    return waiting._replace(expires=duplicate.expires)
+
+
 def as_duplicate(record: JobRecord, holder_id: str, now: float) -> JobRecord:
     """Return what is stored for a duplicate whose id its producer has handed out already."""
     ended = transitions.cancel(record._replace(error=f"JobCancelled: it was a duplicate of job {holder_id!r}"), now)

@@ -4,18 +4,24 @@ Any other job is one write, `JobTable.add`.
 """
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from clusterkit import hooks
+from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
 from clusterkit.jobs.model import uniqueness
+from clusterkit.jobs.model.django_tasks import title_of
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_key
 from clusterkit.jobs.model.uniqueness import POINTERS, Holder, Pointer, pointer_key
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import BATCH, JobTable, Stored, check_owner
 from clusterkit.runtime import entropy, gather_all, in_batches, wall_time
 from clusterkit.store.limits import unpack
+
+logger = logging.getLogger("clusterkit.jobs")
 
 _TIDY_INTERVAL, _TIDY_PER_KEY = 300.0, 0.02  # seconds between two looks at all pointers, and more for each that stays
 
@@ -47,6 +53,7 @@ class Adder:
         self._is_late = is_late
         self._expiry = Expiry(table)
         self._replacing: dict[str, _Call] = {}  # the latest call for each pointer
+        self._longest: dict[str, JobRecord] = {}  # for each pointer, the call under way that expires last
 
     async def add(self, job_id: str, record: JobRecord) -> Added:
         """Enqueue a job, unless its id exists or a waiting job holds its key."""
@@ -66,6 +73,8 @@ class Adder:
             if key in self._replacing:
                 self._replacing[key].later = call
             self._replacing[key] = call
+        elif record.expires and (key not in self._longest or record.expires > self._longest[key].expires):
+            self._longest[key] = record
         try:
             added = await self._add_unique(job_id, record, call)
             stored_as = "" if added == Added(job_id, is_duplicate=True) else added.id
@@ -74,6 +83,8 @@ class Adder:
             call.stored_as.set_result(stored_as)
             if self._replacing.get(key) is call:
                 del self._replacing[key]
+            if self._longest.get(key) is record:
+                del self._longest[key]
 
     async def add_many(self, jobs: Sequence[tuple[str, JobRecord]]) -> list[Added]:
         """Enqueue jobs with new ids, with the result that adding them one after the other would have."""
@@ -124,16 +135,42 @@ class Adder:
         return Stored(tentative, await self._table.write(job_id, tentative, version))
 
     async def _join(self, holder_id: str, held: Stored, record: JobRecord, call: _Call) -> Added:
-        """Leave a waiting job as it is, or replace it. Raises `Conflict` if it has changed.
+        """Replace a waiting job, or else extend its deadline if need be. Raises `Conflict` if it has changed.
 
-        Of concurrent replacements from one producer, only the latest is written. The others wait for that.
+        Of concurrent replacements from one producer, only the latest is written. The others wait for that. In the same
+        way, one write extends the deadline for all concurrent calls.
         """
+        warn_of_other_headers(self._table, held.record, record)
         if uniqueness.replaces_late(held.record, record) if self._is_late else record.replaces:
             if call.later is not None and (stored_as := await asyncio.shield(call.later.stored_as)):
                 return Added(stored_as, is_duplicate=True)
             await self._expiry.announce(holder_id, record)
             await self._table.write(holder_id, uniqueness.replace(held.record, record), held.version)
+        elif not record.replaces and uniqueness.outlasting(held.record, record) != held.record:
+            longest = uniqueness.outlasting(record, self._longest.get(pointer_key(record), record))
+            await _extend(self._table, holder_id, held, longest)
         return Added(holder_id, is_duplicate=True)
+
+
+async def _extend(table: JobTable, holder_id: str, held: Stored, duplicate: JobRecord) -> None:
+    """Let a waiting job last as long as a duplicate would have. Raises `Conflict` if it has changed."""
+    if (extended := uniqueness.outlasting(held.record, duplicate)) != held.record:
+        await Expiry(table).announce(holder_id, extended)
+        await table.write(holder_id, extended, held.version)
+
+
+def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobRecord) -> None:
+    """Warn, once for each job, if one job does the work of two calls whose headers differ, such as their tenants."""
+    names = {name for name, _ in holder.headers.items() ^ duplicate.headers.items() if not hooks.is_tracing(name)}
+    if names and (title := title_of(duplicate)) not in table.warned:
+        table.warned.add(title)
+        shown = ", ".join(map(repr, sorted(names)))  # the values may be secret
+        text = (
+            f"two calls of the unique job {title} have become one job, although their headers differ in {shown}. It"
+            " runs with those of one call only. If that matters, add their values to the job's unique_key, as in"
+            f" unique_key=lambda order: (tenant.get(), order). If not, call hooks.mark_tracing({shown})"
+        )
+        logger.warning("%s", one_line(text))
 
 
 async def add_prepared(table: JobTable, job_id: str, record: JobRecord) -> None:
@@ -159,6 +196,7 @@ async def admit(table: JobTable, job_id: str, own: Stored, record: JobRecord) ->
     Unlike `add_prepared`, this never deletes or creates that record. So it succeeds once, however late it is repeated.
     """
     expiry = Expiry(table)
+    record = uniqueness.outlasting(record, own.record)  # it may stand for duplicates already
     await expiry.announce(job_id, record)
     if not record.is_unique:
         await table.write(job_id, record, own.version)
@@ -177,9 +215,12 @@ async def admit(table: JobTable, job_id: str, own: Stored, record: JobRecord) ->
     elif holder is Holder.OVERDUE:
         await expiry.drop({pointer.id: held})
     else:
+        warn_of_other_headers(table, held.record, record)
         if uniqueness.replaces_late(held.record, record):
             await expiry.announce(pointer.id, record)
             await table.write(pointer.id, uniqueness.replace(held.record, record), held.version)
+        elif not record.replaces:
+            await _extend(table, pointer.id, held, record)
         await table.write(job_id, uniqueness.as_duplicate(record, pointer.id, wall_time()), own.version)
     return holder in (Holder.NONE, Holder.WAITING)
 

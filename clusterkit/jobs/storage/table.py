@@ -79,6 +79,11 @@ class JobTable:
         """How many jobs of each name were dropped through this table, for the metrics."""
         return Counter()
 
+    @cached_property
+    def warned(self) -> set[str]:
+        """The jobs for which a duplicate with other headers has been reported."""
+        return set()
+
     @property
     def max_payload(self) -> int:
         """The bytes that a job's arguments, its result, or a value that is sent to it may have."""

@@ -22,8 +22,8 @@ from typing import NamedTuple, Protocol, TypeVar
 from clusterkit.errors import Conflict, MessageTooLarge, ValueUnreadable
 from clusterkit.jobs.model.outbox import DUPLICATE, Placeholder, Row, hold, placeholder_in
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_in, job_key
-from clusterkit.jobs.model.uniqueness import as_duplicate, duplicates
-from clusterkit.jobs.storage.adding import admit
+from clusterkit.jobs.model.uniqueness import as_duplicate, duplicates, outlasting
+from clusterkit.jobs.storage.adding import admit, warn_of_other_headers
 from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import entropy, gather_all, wall_time
 
@@ -43,6 +43,9 @@ class Outbox(Protocol):
 
     async def read(self, after: str, limit: int) -> list[Row]:
         """Return the first rows that follow an id."""
+
+    async def rows_of(self, job_id: str) -> list[Row]:
+        """Return the rows of one job id, in their order. This may read the whole table."""
 
     async def count(self) -> int:
         """Return the number of rows."""
@@ -89,6 +92,10 @@ class Drain:
             after = rows[-1].id
         await self._finish(keeps_unique=False)
         return self.moved
+
+    async def run_for(self, rows: list[Row]) -> None:
+        """Move some rows ahead of the others. Raises as `run` does."""
+        await self._move(rows, keeps_unique=False)
 
     async def _move(self, rows: list[Row], *, keeps_unique: bool) -> None:
         firsts: dict[str, Row] = {}  # the first row gets a job id, and the others follow when it has
@@ -194,7 +201,7 @@ class Drain:
 
     async def _collapse(self, group: list[str]) -> str | None:
         """Cancel the jobs of some `duplicates`, except the first that still has its placeholder. Return that row."""
-        while len(group) > 1 and not await self._renew(group[0]):
+        while len(group) > 1 and not await self._renew(group[0], group[1:]):
             found = zip(group[1:], await self._each(group[1:], self._placeholder), strict=True)
             self._stored |= (left := {row_id: stored for row_id, stored in found if stored})
             group = [*left]
@@ -203,16 +210,21 @@ class Drain:
         await self._each(group[1:], partial(self._settle, duplicate_of=self._decided[group[0]].job_id))
         return group[0]
 
-    async def _renew(self, row_id: str) -> bool:
-        """Write the placeholder of a row again, and return whether it has one.
+    async def _renew(self, row_id: str, others: list[str]) -> bool:
+        """Write the placeholder of a row again, with the deadline that its duplicates need. Return whether it has one.
 
         Another drainer may be about to cancel it for a job that it saw waiting before the other rows were committed. That
         job may have started too early for them. The new version makes that drainer look again.
         """
         while stored := await self._placeholder(row_id):
+            record = stored.record
+            for duplicate in (self._decided[other].record for other in others):
+                warn_of_other_headers(self._table, record, duplicate)
+                if duplicate.enqueued >= record.enqueued:  # a call that replaces ends the earlier ones
+                    record = outlasting(record, duplicate)
             with suppress(Conflict):
-                version = await self._table.write(self._decided[row_id].job_id, *stored)
-                self._stored[row_id] = Stored(stored.record, version)
+                version = await self._table.write(self._decided[row_id].job_id, record, stored.version)
+                self._stored[row_id] = Stored(record, version)
                 return True
         return False
 
