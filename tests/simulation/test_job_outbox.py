@@ -12,7 +12,9 @@ from clusterkit.jobs.declaring.preparing import prepare
 from clusterkit.jobs.model.outbox import new_row
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.transactions import draining
+from clusterkit.jobs.transactions.collecting import _Passes
 from clusterkit.jobs.transactions.draining import Drain
+from clusterkit.runtime import Tasks
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation
@@ -50,6 +52,12 @@ class Rows:
         rows = sorted(row for row in self.rows.values() if row.id > after)[:limit]
         await self.pause()
         return rows
+
+    async def rows_of(self, job_id):
+        return sorted(row for row in self.rows.values() if row.job_id == job_id)
+
+    def close(self):
+        pass
 
     def marked(self, row, mark):
         return row._replace(mark=row.mark or mark)
@@ -311,3 +319,34 @@ async def test_jobs_that_are_stored_after_a_commit_collapse_and_replace_no_newer
         assert (await jobs.handle("job-007").info()).state == "cancelled"
         await asyncio.sleep(10)
     assert sorted(RAN) == [19 if replace else 0, 101]
+
+
+@pytest.mark.parametrize("is_together", [True, False])
+async def test_a_unique_row_gives_its_deadline_to_the_job_that_does_its_work(is_together):
+    RAN.clear()
+    async with SimCluster(1) as sim:
+        table, outbox = JobTable(sim["a"].store("clusterkit.jobs")), Rows()
+        outbox.commit(1, unique_key="k", expires=10)
+        if not is_together:
+            await Drain(table, outbox).run()
+        await asyncio.sleep(8)
+        outbox.commit(2, unique_key="k", expires=10)
+        await Drain(table, outbox).run()
+        await asyncio.sleep(5)
+        sim["a"].jobs.work(note)
+        await asyncio.sleep(3)
+        assert RAN == [1]
+
+
+@pytest.mark.parametrize(("options", "goes_ahead"), [({}, True), ({"unique_key": "k"}, False)])
+async def test_a_handle_takes_its_job_out_of_a_long_backlog_unless_its_order_matters(options, goes_ahead, monkeypatch):
+    monkeypatch.setattr(draining, "PAGE", 2)
+    async with SimCluster(1) as sim:
+        table, outbox, tasks = JobTable(sim["a"].store("clusterkit.jobs")), Rows(lambda: asyncio.sleep(0.2)), Tasks("t")
+        for number in range(20):
+            outbox.commit(number, **(options if number == 19 else {}))
+        passes = _Passes(table, tasks, lambda: outbox)
+        await asyncio.gather(passes.collect("job-19"), passes.collect("unknown"))
+        assert (await table.read("job-19")).record.state == "waiting"
+        assert (await table.read("job-18") is None) == goes_ahead
+        await tasks.aclose()

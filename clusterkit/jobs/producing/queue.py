@@ -63,6 +63,7 @@ from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.obstacles import Obstacles
 from clusterkit.jobs.storage.table import BATCH, RESERVED, JobTable, Stored
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
+from clusterkit.jobs.transactions.collecting import Collector
 from clusterkit.jobs.transactions.sending import Request, Sender, depends, may_depend, send
 from clusterkit.runtime import Tasks, gather_all, wall_time
 from clusterkit.store.limits import MAX_VALUE, pack, unpack
@@ -127,9 +128,10 @@ class JobQueue(ScheduleMethods):
         self._max_payload = max_value - RESERVED
         self._watch_tasks = Tasks("jobs", parent)
         obstacles = Obstacles(self._table, self._watch_tasks, self._workers)
-        self._watches = JobWatches(self._table, self._watch_tasks, self._watch_cost, obstacles)
         self._adder = Adder(self._table)
         self._sender = Sender(self._table, self._watch_tasks, loop, self._reserve, group, ask)
+        self._collector = Collector(self._table, self._watch_tasks, self._sender, ask)
+        self._watches = JobWatches(self._table, self._watch_tasks, self._watch_cost, obstacles, self._collector.collect)
         self._ids = JobIds()
         self._handled = 0
         self._known: dict[str, JobType] = {}

@@ -9,15 +9,15 @@ the job again at growing intervals, and opens the watch only when its readers ha
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
 from clusterkit.errors import NoQuorum, UsageError
-from clusterkit.jobs.model.records import JOB, RUNNING, WAITING, JobRecord, job_key, state_in
+from clusterkit.jobs.model.records import JOB, RUNNING, TENTATIVE, WAITING, JobRecord, job_key, state_in
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.obstacles import Obstacles
-from clusterkit.jobs.storage.table import JobTable
+from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import Tasks, entropy, wait_for_event, wall_time
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent, Synced
 
@@ -82,10 +82,19 @@ class Waiter(NamedTuple):
 class JobWatches:
     """The watches of one node or client. They only wake readers: a watch may lag behind what its caller has written.
 
-    ``watch_cost`` returns how many members a watch asks.
+    ``watch_cost`` returns how many members a watch asks. ``collect`` moves a job from the outboxes into the store, and
+    returns whether there is any outbox.
     """
 
-    def __init__(self, table: JobTable, tasks: Tasks, watch_cost: Callable[[], int], obstacles: Obstacles) -> None:
+    def __init__(
+        self,
+        table: JobTable,
+        tasks: Tasks,
+        watch_cost: Callable[[], int],
+        obstacles: Obstacles,
+        collect: Callable[[str], Awaitable[bool]],
+    ) -> None:
+        self._collect = collect
         self.obstacles = obstacles
         self._watch_cost = watch_cost
         self._table = table
@@ -124,10 +133,17 @@ class JobWatches:
             if not group.waiters and group.error is None:
                 group.timer = asyncio.get_running_loop().call_later(_LINGER, self._end, prefix)
 
+    async def find(self, job_id: str) -> Stored | None:
+        """Return a job as `Expiry.read` does, also one that is committed to an outbox. Raises `NoQuorum`."""
+        stored = await self._expiry.read(job_id)
+        if (stored is None or stored.record.state == TENTATIVE) and await self._collect(job_id):
+            return await self._expiry.read(job_id)
+        return stored
+
     async def _read(self, job_id: str) -> JobRecord | None:
         while True:
             with suppress(NoQuorum):
-                stored = await self._expiry.read(job_id)
+                stored = await self.find(job_id)
                 return stored.record if stored else None
             await asyncio.sleep(_RETRY)
 

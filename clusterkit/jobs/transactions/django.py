@@ -9,7 +9,7 @@ import logging
 import sys
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -26,10 +26,12 @@ T = TypeVar("T")
 PREFIX = "django:"
 """Begins the name of the outbox in one database. The alias follows."""
 APP, LABEL = "clusterkit.contrib.django.outbox", "clusterkit_outbox"
+_MIGRATION = "0001_initial"  # which creates the table
 _TIMEOUT = 60.0  # seconds after which a query is left to its thread
 _IDLE = 3_600.0  # seconds for which the thread keeps its connection
 
 _warned: set[str] = set()
+_with_table: set[tuple[str, str]] = set()  # the alias and the name of each database in which the table was found
 
 
 def handler() -> Any:
@@ -198,6 +200,28 @@ def check_installed(connection: Any) -> None:
         raise UsageError(f"connection= is a copy, or belongs to another thread: use connections[{connection.alias!r}]")
 
 
+def check_table(connection: Any) -> None:
+    """Raise `ConfigError` if the table is missing. Django would hide the error of an insert in a migration."""
+    database = connection.alias, str(connection.settings_dict["NAME"])
+    if database in _with_table:
+        return
+    connection.validate_no_broken_transaction()
+    connection.ensure_connection()
+    with connection.wrap_database_errors, closing(connection.create_cursor()) as cursor:  # `assertNumQueries` misses it
+        tables = connection.introspection.table_names(cursor, include_views=True)
+    if _model()._meta.db_table not in tables:  # noqa: SLF001 - public in Django
+        raise ConfigError(
+            f"the outbox has no table in the database {connection.alias!r} yet: run migrate. A migration that enqueues"
+            f" must depend on the one that creates it: add ({LABEL!r}, {_MIGRATION!r}) to its dependencies"
+        )
+    _with_table.add(database)
+
+
+def forget_tables(**_: object) -> None:
+    """Let `check_table` look again. This receives Django's signals before and after migrations."""
+    _with_table.clear()
+
+
 def insert(alias: str, group: str, rows: Iterable[Row]) -> None:
     """Insert rows in this thread's transaction."""
     model = _model()
@@ -297,6 +321,10 @@ class DjangoOutbox:
             if len(found) >= limit:
                 break
         return sorted(found)[:limit]
+
+    async def rows_of(self, job_id: str) -> list[Row]:
+        """Return the rows of one job id, in their order."""
+        return await self._run(lambda: sorted(_fetch(self._rows().filter(job_id=job_id))))
 
     async def count(self) -> int:
         """Return the number of rows."""

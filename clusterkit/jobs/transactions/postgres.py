@@ -22,6 +22,7 @@ _CREATE = f"""DO $$ BEGIN
     PERFORM pg_advisory_xact_lock(x'636b6462'::bigint), set_config('search_path', ({_HOME})::regnamespace::text, true);
     {OUTBOX_TABLE} END $$"""
 _READ = f"SELECT id, job_id, record, mark FROM {OUTBOX_TABLE_NAME} WHERE id > $1 ORDER BY id LIMIT $2"
+_ROWS_OF = f"SELECT id, job_id, record, mark FROM {OUTBOX_TABLE_NAME} WHERE job_id = $1 ORDER BY id"
 _MARK = f"""
     UPDATE {OUTBOX_TABLE_NAME} SET mark = CASE mark WHEN '' THEN $2 ELSE mark END WHERE id = ANY($1) RETURNING id, mark"""
 _REMEDY = "let an administrator run what `clusterkit store ddl --outbox --grant ROLE` prints"
@@ -106,6 +107,16 @@ class PostgresOutbox:
             if self.is_missing:
                 return []
             raise
+
+    async def rows_of(self, job_id: str) -> list[Row]:
+        """Return the rows of one job id, in their order."""
+        return [Row(*row) for row in await self._database.query(_ROWS_OF, job_id)]
+
+    async def may_drain(self) -> bool:
+        """Return whether the table exists, and the node's role may read and change it."""
+        found = await self._database.query(_DESCRIBE)
+        self.is_missing = not found
+        return bool(found and found[0][-1])
 
     async def count(self) -> int:
         """Return the number of rows."""

@@ -295,6 +295,7 @@ def _through_django(connection: Any, reach: Reach, request: Request, then: Calla
     django.check_installed(connection)
     if not (connection.in_atomic_block or django.is_manual(connection)):
         raise outside_transaction()
+    django.check_table(connection)
     sender, ids = reach(lambda sender: sender.begin(request))
     sender.aliases.add(alias := connection.alias)
     pages = _pages(_prepare(sender, request, ids))

@@ -178,3 +178,36 @@ node.jobs.enqueue(enqueues_in_a_process, "process")
         worker = await project.start("clusterkit_worker")
         await eventually(lambda: project.ran() == ["process", "process-after", "thread"])
         await eventually(lambda: re.search("done +ship", worker.output()))
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+async def test_a_missing_table_is_explained_and_a_committed_row_is_known_by_its_id(tmp_path, url, vendor):
+    program = """
+from django.core.management import call_command
+from django.test.utils import CaptureQueriesContext
+from clusterkit import ConfigError
+
+def refusal():
+    with transaction.atomic():
+        try:
+            node.jobs.enqueue(inside, "early")
+        except ConfigError as error:
+            assert not connection.needs_rollback
+            return str(error)
+
+assert "('clusterkit_outbox', '0001_initial')" in refusal()
+call_command("migrate", verbosity=0)
+transaction.set_autocommit(False)
+with CaptureQueriesContext(connection) as queries:
+    node.jobs.enqueue(inside, "manual", id="seven")
+transaction.commit()
+transaction.set_autocommit(True)
+assert len(queries) == 1, list(queries)
+assert node.jobs.handle("seven").cancel()
+call_command("migrate", "clusterkit_outbox", "zero", verbosity=0)
+assert "dependencies" in refusal()
+"""
+    default = django_settings(url if vendor == "postgresql" else tmp_path / "site.db")
+    databases = {"default": default, "other": django_settings(tmp_path / "other.db")}
+    async with Project(tmp_path, f"sqlite:///{tmp_path}/jobs.db", **databases) as project:
+        await project.run("shell", "-c", PRELUDE + program)
