@@ -123,7 +123,7 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
 async def _send(jobs: "Jobs", name: str, options: dict[str, Any]) -> JobsReply:
     handle = jobs.handle(options["id"])
     awaited = (await handle.info()).awaited_values
-    is_new = await handle.send(name, options.get("value"), id=options.get("value_id"))
+    is_new = await handle._send(name, options.get("value"), options.get("value_id"), is_json=True)  # noqa: SLF001
     return {"changed": int(is_new), "awaited_values": [*awaited]}
 
 

@@ -37,18 +37,42 @@ async def answer_schedules(jobs: "Jobs", command: str, options: dict[str, Any], 
         return {"changed": int(await jobs._remove_stored_schedule(name))}  # noqa: SLF001 - the member's own code stays
     if not changes:
         return {"schedules": [_fields(await jobs.schedule(name))]}
+    changes = _with_json_arguments(changes)
+    unfit = None
     try:
         info = await jobs.change_schedule(name, **changes)
     except (UnknownSchedule, UsageError):
         if "job" not in changes or not changes.keys() & {"expression", "every"}:
             raise
         info = await jobs.save_schedule(name, **changes)
-    warning = misleading_step(info.expression) if "expression" in changes else None
+        unfit = _problem_with_arguments(jobs, changes)
+    warning = unfit or (misleading_step(info.expression) if "expression" in changes else None)
     if "job" in changes and not any(info.job in worker.jobs for worker in (await jobs._workers()).values()):  # noqa: SLF001
         warning = warning or f"no running worker has a job named {info.job!r}"
     if info.members:
         warning = f"it applies only when no running member declares that name, as {info.members[0]} does"
     return {"schedules": [_fields(info)], "warning": warning}
+
+
+def _with_json_arguments(changes: dict[str, Any]) -> dict[str, Any]:
+    """Mark the arguments among some changes, so that they are converted to their annotated types."""
+    from clusterkit.jobs.declaring.json_values import JsonDict, JsonList  # noqa: PLC0415 - jobs are loaded on demand
+
+    if isinstance(changes.get("args"), list):
+        changes = changes | {"args": JsonList(changes["args"])}
+    if isinstance(changes.get("kwargs"), dict):
+        changes = changes | {"kwargs": JsonDict(changes["kwargs"])}
+    return changes
+
+
+def _problem_with_arguments(jobs: "Jobs", changes: dict[str, Any]) -> str | None:
+    """Say why a new schedule does not fit this member's version of its job. Other workers may have another."""
+    try:
+        if (kind := jobs._known.get(changes["job"])) is not None:  # noqa: SLF001 - hidden from programs
+            kind.pack_arguments(changes.get("args", []), changes.get("kwargs") or {})
+    except TypeError as error:
+        return f"its runs will wait for a worker that their arguments fit: {error}"
+    return None
 
 
 async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> JobsReply:

@@ -44,7 +44,7 @@ from clusterkit.wire.codec_containers import (
     UnionCodec,
 )
 from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, is_model, registered_codec
-from clusterkit.wire.codec_values import PlainCodec, value_codec
+from clusterkit.wire.codec_values import EnumCodec, PlainCodec, value_codec
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, is_buildable
 from clusterkit.wire.references import Reference, ReferenceCodec
 
@@ -161,7 +161,7 @@ class _Compiler:
         if origin is Unpack and is_typed_dict(args[0]):
             return OptionsCodec(self.fields(args[0]))
         if origin is Literal:  # it may hold enum members
-            return UnionCodec([self.codec(value_type) for value_type in dict.fromkeys(map(type, args))])
+            return UnionCodec([self._literal(value_type, args) for value_type in dict.fromkeys(map(type, args))])
         if origin in {Union, types.UnionType}:
             return UnionCodec([self.codec(member) for member in args])
         kind: Any = type(None) if annotation is None else origin or annotation
@@ -170,6 +170,12 @@ class _Compiler:
         if not isinstance(kind, type):
             return PLAIN
         return self._container(kind, args) or registered_codec(kind) or value_codec(kind) or self._object(kind, args)
+
+    def _literal(self, kind: type, values: tuple[Any, ...]) -> Codec:
+        codec = self.codec(kind)
+        if isinstance(codec, PlainCodec | EnumCodec):  # other codecs may be shared
+            codec.literals = tuple(value for value in values if type(value) is kind)
+        return codec
 
     def _variable(self, variable: TypeVar) -> Codec:
         if variable in self.variables:

@@ -62,6 +62,7 @@ class Codec:
     packs = False  # whether values may have to be tagged
     unpacks = False  # whether untagged values may have to be converted on arrival
     parts: tuple["Codec", ...] = ()
+    literals: tuple[Any, ...] = ()  # the values of its type that a `Literal` names; only JSON is checked against them
 
     def pack(self, value: Any) -> Any:
         """Convert a value for sending; raises `Mismatch` with the path of a part that cannot be sent."""

@@ -23,7 +23,7 @@ class ModelInput:
                 self._aliases[name] = alias
             hint = Annotated[field.annotation, None, *field.metadata]  # type: ignore[name-defined]
             with suppress(Exception):  # a name is not defined, or the annotation works only in its model
-                if any(map(_is_decoder, _parts(hint))):
+                if any(map(_is_decoder, parts_of_hint(hint))):
                     adapter = sys.modules["pydantic"].TypeAdapter
                     self._encoders[name] = adapter(tuple[hint], config={"arbitrary_types_allowed": True})
 
@@ -62,7 +62,7 @@ class ModelInput:
         return None
 
 
-def _parts(hint: Any) -> Iterator[Any]:
+def parts_of_hint(hint: Any) -> Iterator[Any]:
     """Yield the types and the metadata in an annotation, except those of models and dataclasses, which arrive built."""
     waiting, seen = [hint], set()
     for part in waiting:

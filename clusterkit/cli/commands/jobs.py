@@ -176,7 +176,8 @@ def show(settings: Settings, job_id: str) -> None:
 def send(settings: Settings, job_id: str, name: str, value: str | None, value_id: str | None) -> None:
     """Send a JSON value to a job's run.wait(NAME). Use - to read it from stdin; without one it is null.
 
-    The value is kept if the job does not wait for it yet.
+    The worker converts it to the type of the wait. The value is kept if the job does not wait for it yet. If it does,
+    and the value cannot fit, the command fails.
     """
     from clusterkit.runtime import entropy
 

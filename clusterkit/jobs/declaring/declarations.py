@@ -14,6 +14,7 @@ from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.declaring.definition import JobType, check_int, check_name, check_seconds, job_type
 from clusterkit.jobs.declaring.importable import importable
+from clusterkit.jobs.declaring.json_values import JsonDict
 from clusterkit.jobs.declaring.preparing import pack_arguments
 from clusterkit.jobs.model.cron import following, zone_name
 from clusterkit.jobs.model.cron_rules import Rule, interval_of, interval_text, misleading_step, rule_of
@@ -102,7 +103,8 @@ def schedule_of(  # noqa: PLR0913 - keyword options
     rule = Rule(
         timing, needs=needs, expires=kind.options.expires if expires is None else check_seconds(expires, "expires")
     )
-    packed, named = pack_arguments(kind, args, dict(kwargs or {}), limit, f"a schedule of {kind.name}")
+    kwargs = kwargs if isinstance(kwargs, JsonDict) else dict(kwargs or {})
+    packed, named = pack_arguments(kind, args, kwargs, limit, f"a schedule of {kind.name}")
     if (warning := misleading_step(timing)) is not None:
         logger.warning("schedule %r: %s", name, warning)
     priority = kind.options.priority

@@ -13,14 +13,16 @@ from clusterkit.actors.parameters import signature_of
 from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.declaring.fingerprints import fingerprint_of
+from clusterkit.jobs.declaring.json_values import JsonDict, JsonList, from_json, is_marked, mark_json
 from clusterkit.jobs.declaring.keys import Call, UniqueBy, call_key_function, short_text, unique_key
 from clusterkit.jobs.model.queues import check_queue
 from clusterkit.jobs.model.records import QUEUE, SOFT
 from clusterkit.jobs.model.transitions import Policy
 from clusterkit.wire.annotations import hints_of
+from clusterkit.wire.codec import Codec
 from clusterkit.wire.field_checks import Check, Mismatch, compile_check
 from clusterkit.wire.loaded_classes import defined_as
-from clusterkit.wire.payload import encode_stored
+from clusterkit.wire.payload import decode_plain, encode_stored
 from clusterkit.wire.signatures import UNTYPED, function_signature
 from clusterkit.wire.stored import decode_stored
 
@@ -449,14 +451,50 @@ class JobType:
 
     def pack_arguments(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
         """Check and pack arguments. Raises `TypeError`, of which `UnsupportedPayload` is a subclass."""
+        if type(args) is JsonList or type(kwargs) is JsonDict:
+            return self._pack_json(args, kwargs)
         self.check(args, kwargs)
         named = encode_stored(kwargs, "kwargs", self._codecs.named) if kwargs else b""
         return encode_stored(args, "args", self._codecs.arguments), named
+
+    def _pack_json(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
+        """Pack arguments from the command line. Without the function, they are marked for the worker to convert."""
+        if self.function is not None:
+            return self.pack_arguments(*self._from_json(args, kwargs))
+        packed, named = self.pack_arguments(list(args), dict(kwargs))
+        packed = mark_json(packed) if type(args) is JsonList else packed
+        return packed, mark_json(named) if named and type(kwargs) is JsonDict else named
+
+    def _from_json(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Convert and check arguments. JSON that cannot be converted stays as it is, if the checks accept that."""
+        problems: list[str] = []
+
+        def convert(place: int | str, value: Any, codec: Codec) -> Any:
+            try:
+                return from_json(value, codec)
+            except Mismatch as error:
+                problems.append(f"argument {place}{error.path}: {error.reason}")
+                return value
+
+        positional: Any = self._codecs.arguments.inner
+        named: Any = self._codecs.named.inner
+        if type(args) is JsonList:
+            args = [convert(index + 1, value, positional.codec_at(index)) for index, value in enumerate(args)]
+        if type(kwargs) is JsonDict:
+            kwargs = {name: convert(name, value, named.places.get(name, named.rest)) for name, value in kwargs.items()}
+        try:
+            self.check(args, kwargs)
+        except TypeError as error:
+            raise TypeError(f"{error} ({problems[0]})" if problems else str(error)) from error
+        return list(args), dict(kwargs)
 
     def unpack_arguments(self, args: bytes, kwargs: bytes) -> tuple[Any, dict[str, Any]]:
         """Unpack and check arguments. Raises `TypeError` and `PayloadError`."""
         positional = decode_stored(args, "args", self._codecs.arguments)
         named = decode_stored(kwargs, "kwargs", self._codecs.named) if kwargs else {}
+        if self.function is not None and (is_marked(args) or is_marked(kwargs)):
+            positional = JsonList(decode_plain(args)) if is_marked(args) else positional
+            return self._from_json(positional, JsonDict(decode_plain(kwargs)) if is_marked(kwargs) else named)
         self.check(positional, named)
         return positional, named
 

@@ -23,13 +23,12 @@ from clusterkit.jobs.model.django_tasks import title_of
 from clusterkit.jobs.model.info import JobInfo, describe_job, state_of
 from clusterkit.jobs.model.records import CANCELLED, FAILED, FINAL, PROPOSED, TENTATIVE, JobRecord, job_key
 from clusterkit.jobs.running.context import CURRENT
-from clusterkit.jobs.running.step_results import Expected, pack_value
+from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
 from clusterkit.jobs.running.steps import MAX_NAME
-from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.family import Families, StepInfo
 from clusterkit.jobs.storage.inbox import Inbox
 from clusterkit.jobs.storage.schedule_table import settle_proposal
-from clusterkit.jobs.storage.table import JobTable
+from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
 from clusterkit.runtime import wall_time
@@ -122,8 +121,12 @@ class JobHandle(Generic[R_co]):
         Raises `JobEnded`, `MessageTooLarge`, `NoQuorum`, and `TypeError` for a value that cannot be stored, or that the
         job is known to refuse.
         """
+        return await self._send(name, value, id, is_json=False)
+
+    async def _send(self, name: str, value: Any, sent_id: str | None, *, is_json: bool) -> bool:
+        """Implement `send`. With ``is_json`` the value is from the command line, and the worker converts it."""
         name, packed = check_name(name, "name of a value", MAX_NAME), pack_value(value)
-        sent_id = None if id is None else check_name(id, "id of a value", MAX_NAME)
+        sent_id = None if sent_id is None else check_name(sent_id, "id of a value", MAX_NAME)
         if len(packed) > (limit := self._table.max_payload):
             raise MessageTooLarge(f"the value for {name!r} has {len(packed):,} bytes, and the maximum is {limit:,}")
         record = await self._read()
@@ -138,23 +141,30 @@ class JobHandle(Generic[R_co]):
             )
         if is_new:
             slot = await inbox.first_free(name)
-            kinds = await waking.types_for(record, name, slot)
-            if kinds and all(kind and Expected(kind).problem_with(packed) for kind in kinds):
-                expected = Expected(kinds[0]).annotation
-                raise TypeError(f"job {self.id!r} waits for a {expected} as {name!r}, not for a {type(value).__name__}")
-            is_new = await inbox.append(name, packed, sent_id, slot)
+            if is_json:
+                problems = [json_problem(value, shape) for shape in await waking.shapes_for(record, name, slot)]
+                if problems and all(problems):
+                    raise TypeError(f"job {self.id!r} waits for {name!r} with the type {problems[0]}")
+            else:
+                self._check_type(name, value, packed, await waking.types_for(record, name, slot))
+            is_new = await inbox.append(name, packed, sent_id, slot, is_json=is_json)
         if (stored := await self._table.read(self.id)) is None or stored.record.generation != record.generation:
             await Families(self._table).review(self.id, record.generation)  # it was deleted meanwhile
         else:
             await waking.after_value(self.id, stored.record)
         return is_new
 
+    def _check_type(self, name: str, value: Any, packed: bytes, kinds: list[type | None]) -> None:
+        if kinds and all(kind and Expected(kind).problem_with(packed) for kind in kinds):
+            expected = Expected(kinds[0]).annotation
+            raise TypeError(f"job {self.id!r} waits for a {expected} as {name!r}, not for a {type(value).__name__}")
+
     async def cancel(self) -> bool:
         """Cancel the job, and return False if it had ended already. Raises `NoQuorum`.
 
         A running attempt gets `asyncio.CancelledError` a moment later, and can no longer record a result.
         """
-        seen = await settle_proposal(self._table, self.id)
+        seen = await self._stored()
         changed = self._changed(
             await self._table.change(self.id, lambda job: transitions.cancel(job, wall_time()), seen)
         )
@@ -173,6 +183,7 @@ class JobHandle(Generic[R_co]):
         is_list = isinstance(forget_failures, Collection) and not isinstance(forget_failures, str)
         if not (isinstance(forget_failures, bool) or (is_list and all(type(name) is str for name in forget_failures))):
             raise ConfigError(f"forget_failures is {forget_failures!r:.80}: it must be a bool or a list of step names")
+        await self._stored()
         if forget_failures:
             names = None if forget_failures is True else forget_failures
             await Families(self._table).forget_failures(self.id, names)
@@ -187,8 +198,16 @@ class JobHandle(Generic[R_co]):
         await self.info()
         return await Families(self._table).steps(self.id)
 
+    async def _stored(self) -> Stored | None:
+        """Return the job in order to change it. Unlike `_read`, this does not drop one that is overdue."""
+        stored = await settle_proposal(self._table, self.id)
+        if stored is None or stored.record.state == TENTATIVE:
+            stored = await self._watches.find(self.id)
+            self._known(stored.record if stored else None)
+        return stored
+
     async def _read(self) -> JobRecord:
-        stored = await Expiry(self._table).read(self.id)
+        stored = await self._watches.find(self.id)
         return self._known(stored.record if stored else None)
 
     def _known(self, record: JobRecord | None) -> JobRecord:

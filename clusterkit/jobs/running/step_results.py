@@ -6,13 +6,17 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import Any, Union
+
+import msgpack
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload
 from clusterkit.jobs.declaring.control import FailJob
+from clusterkit.jobs.declaring.json_shapes import check_shape, shape_of
+from clusterkit.jobs.declaring.json_values import from_json
 from clusterkit.jobs.model.history import Step
 from clusterkit.wire.annotations import codec_of, hints_of, without_modules
 from clusterkit.wire.codec import PLAIN
@@ -25,6 +29,7 @@ from clusterkit.wire.stored import decode_stored, field_names
 logger = logging.getLogger("clusterkit.jobs")
 
 _MAX_DEPTH = 32
+_MAX_SHAPE = 32 << 10  # bytes
 
 
 class Results:
@@ -194,6 +199,37 @@ class Expected:
         except (PayloadError, Mismatch) as error:
             return error.reason or "it has another type"
         return ""
+
+    def converted(self, packed: bytes) -> tuple[bytes, str]:
+        """Pack the value that some JSON stands for. If there is none, return the JSON as it is, and the reason."""
+        try:
+            return encode_stored(from_json(decode_plain(packed), self._codec.inner), "value", self._codec), ""
+        except Mismatch as error:
+            return packed, f"value{error.path}: {error.reason}"
+        except (PayloadError, UnsupportedPayload, RecursionError) as error:
+            return packed, str(error)
+
+    @cached_property
+    def shape(self) -> bytes:
+        """The annotation and the JSON that fits it, for `json_problem`; empty if that could be anything."""
+        with suppress(Exception):  # without it, only the worker refuses a value
+            shape = shape_of(self._codec.inner)
+            if shape is not None and len(packed := msgpack.packb([self.annotation, shape])) <= _MAX_SHAPE:
+                return bytes(packed)
+        return b""
+
+
+def json_problem(value: Any, expected: type | bytes | None) -> str:
+    """Describe the type of a wait if some JSON cannot fit it. ``expected`` is that type, or its `Expected.shape`."""
+    if isinstance(expected, type):
+        problem = Expected(expected).problem_with(pack_value(value))
+        return problem and f"{expected.__name__} ({problem})"
+    annotation, shape = msgpack.unpackb(expected) if expected else ("", None)
+    try:
+        check_shape(value, shape)
+    except Mismatch as error:
+        return f"{annotation} ({f'{error.path}: ' if error.path else ''}{error.reason})"
+    return ""
 
 
 def pack_value(value: Any) -> bytes:

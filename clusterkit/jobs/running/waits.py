@@ -16,6 +16,7 @@ from clusterkit.jobs.declaring.preparing import prepare
 from clusterkit.jobs.model.history import End, Overview, Step
 from clusterkit.jobs.model.records import dump
 from clusterkit.jobs.running.step_results import Expected, Results, failing_job
+from clusterkit.jobs.storage.inbox import Sent
 from clusterkit.runtime import wall_time
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -131,26 +132,28 @@ class Value(Sleep):
                 if 0 < step.until < sent.at:
                     self._slot += 1  # so that this late value does not wake the job again and again
                     break
-                if self._slot not in taken and self._fits(step, sent.value):
+                if self._slot not in taken and (value := self._fitting(step, sent)) is not None:
                     self._reserved = taken
                     taken.add(self._slot)
-                    return End(sent.at, (sent.value,))
+                    return End(sent.at, (value,))
         text = f"nothing was sent for {step.channel!r} within {step.timeout:g} s"
         return End(step.until, error=TimeoutError(text)) if is_over else None
 
-    def _fits(self, step: Step, packed: bytes) -> bool:
+    def _fitting(self, step: Step, sent: Sent) -> bytes | None:
+        """Return a value as the wait takes it, or None if it does not fit."""
+        packed, reason = self._expected.converted(sent.value) if sent.is_json else (sent.value, "")
         if problem := self._expected.problem_with(packed):
             self._unfit.add(self._slot)
             logger.warning(
                 "job %s passes over value %d of %r, which does not fit (%s), and keeps waiting: send another one",
-                *(self._job_id, self._slot, step.channel, problem),
+                *(self._job_id, self._slot, step.channel, reason or problem),
             )
-        return not problem
+        return None if problem else packed
 
     def described(self, step: Step, end: End | None) -> Step:
-        """Return the step with the value that it has taken, or with the number of the one that it waits for."""
+        """Return the step with the value that it has taken, or with the number and shape of the awaited one."""
         if end is None:
-            return step._replace(slot=self._slot, annotation=self._expected.annotation)
+            return step._replace(slot=self._slot, annotation=self._expected.annotation, result=self._expected.shape)
         return step if end.error else step._replace(slot=self._slot, result=end.results[0])
 
     def result(self, step: Step, end: End) -> Any:

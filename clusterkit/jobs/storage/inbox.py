@@ -29,6 +29,8 @@ class Sent(NamedTuple):
     id: str
     at: float
     value: bytes
+    is_json: bool = False
+    """Whether it is from the command line, and so is converted to the expected type. Release 0.4.0 ignores this."""
 
 
 def address_of(name: str, slot: int) -> str:
@@ -52,8 +54,8 @@ class Inbox:
         match await self._store.get(key := self._prefix + address):
             case None:
                 return None
-            case [version, str(name), str(sent_id), float(at), bytes(value), *_] if version == _FORMAT:
-                return Sent(name, sent_id, at, value)
+            case [version, str(name), str(sent_id), float(at), bytes(value), *later] if version == _FORMAT:
+                return Sent(name, sent_id, at, value, later[:1] == [True])
         raise ValueUnreadable(f"the value {key!r:.200} is not in a known format: upgrade clusterkit", key=key)
 
     async def first_free(self, name: str) -> int:
@@ -75,7 +77,7 @@ class Inbox:
             slot += 1
         return False
 
-    async def append(self, name: str, value: bytes, sent_id: str | None, slot: int) -> bool:
+    async def append(self, name: str, value: bytes, sent_id: str | None, slot: int, *, is_json: bool = False) -> bool:
         """Add a value, given a result of `first_free`. Return False if its id has been used for that name."""
         if sent_id is not None:
             try:
@@ -85,7 +87,7 @@ class Inbox:
         sent_id = entropy(8).hex() if sent_id is None else sent_id
         while True:
             try:
-                sent = Sent(name, sent_id, wall_time(), value)
+                sent = Sent(name, sent_id, wall_time(), value, is_json)
                 await self._store.put(self._prefix + address_of(name, slot), [_FORMAT, *sent], version="")
             except Conflict:
                 if (other := await self.read(address_of(name, slot))) is not None and other.id == sent_id:

@@ -1,7 +1,8 @@
 """Wakes a job when what it waits for has happened. Everything here may be repeated, also concurrently.
 
 A job's ``waits_for`` has one word for each group of children, and one for each value. A list that is too long for the
-record is stored under ``step/<generation>/waits/<token>``.
+record is stored under ``step/<generation>/waits/<token>``. The word of a value ends with its type if that is one of
+`CHECKED_TYPES`, or else with the hash under which ``step/<generation>/waits/`` has the JSON that it accepts.
 
 A parent marks one unfinished child of a group and then reads it again. A child ends and then reads its mark. So at least
 one of them notices the other. Since that child is chosen at random, n children are listed about ln(n) times, however they
@@ -12,6 +13,7 @@ with several groups *lingers*: it is woken after a time that grows with their nu
 """
 
 from collections.abc import AsyncIterator, Iterable, Sequence
+from hashlib import sha256
 from typing import Final
 
 from clusterkit.jobs.model.history import Step
@@ -21,8 +23,10 @@ from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import in_batches, rng, wall_time
 
 _VALUE: Final = "="  # begins the word of a value: its address, a colon, and its type if a sender can check that
+_SHAPE: Final = "#"  # begins the hash of a shape
 _STORED, _LINGERING, _ALL = "@", "!", "*"  # earlier releases write the last for more than 20 groups
 CHECKED_TYPES: Final = {kind.__name__: kind for kind in (bool, int, float, str, bytes)}
+_HASH_LENGTH = 12
 _MAX_WORDS = 20  # in a record
 _MAX_STORED = 25_000  # words; a job with more is woken by the first of these
 _LINGER, _LONGEST_LINGER = 0.05, 60.0  # seconds; the first is multiplied by the square of the number of groups
@@ -47,13 +51,17 @@ class Waking:
         self._store = table.store
 
     async def words_for(self, generation: str, token: str, waits: Iterable[Step]) -> str:
-        """Return the ``waits_for`` of an attempt that ends at these waits."""
-        words = [
-            step.group
-            or f"{_VALUE}{address_of(step.channel, step.slot)}:{step.annotation * (step.annotation in CHECKED_TYPES)}"
-            for step in waits
-            if step.group or step.channel
-        ]
+        """Return the ``waits_for`` of an attempt that ends at these waits, which `Value.described` has returned."""
+        words, shapes = [], {}
+        for step in waits:
+            kind = step.annotation if step.annotation in CHECKED_TYPES else ""
+            if step.channel and step.result and not kind:
+                kind = _SHAPE + sha256(step.result).hexdigest()[:_HASH_LENGTH]
+                shapes[kind] = step.result
+            if step.group or step.channel:
+                words.append(step.group or f"{_VALUE}{address_of(step.channel, step.slot)}:{kind}")
+        for kind, shape in shapes.items():
+            await self._store.put(_list_key(generation, kind), shape)
         if len(words) <= _MAX_WORDS:
             return " ".join(words)
         await self._store.put(_list_key(generation, token), " ".join(words[:_MAX_STORED]))
@@ -72,8 +80,20 @@ class Waking:
 
     async def types_for(self, record: JobRecord, name: str, slot: int) -> list[type | None]:
         """Return the type for each wait that would get a value now, with None for one that a sender cannot check."""
+        return [CHECKED_TYPES.get(kind) for kind in await self._kinds_for(record, name, slot)]
+
+    async def shapes_for(self, record: JobRecord, name: str, slot: int) -> list[type | bytes | None]:
+        """Like `types_for`, but with the packed shape for a wait that has described the JSON that it accepts."""
+        return [
+            await self._store.get(_list_key(record.generation, kind))
+            if kind.startswith(_SHAPE)
+            else CHECKED_TYPES.get(kind)
+            for kind in dict.fromkeys(await self._kinds_for(record, name, slot))
+        ]
+
+    async def _kinds_for(self, record: JobRecord, name: str, slot: int) -> list[str]:
         start = f"{_VALUE}{address_of(name, slot)}:"
-        return [CHECKED_TYPES.get(word[len(start) :]) for word in await self._words(record) if word.startswith(start)]
+        return [word.removeprefix(start) for word in await self._words(record) if word.startswith(start)]
 
     # -- the three occasions
 

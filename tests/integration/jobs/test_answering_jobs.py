@@ -5,6 +5,9 @@ import json
 import shlex
 import sys
 from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
@@ -104,3 +107,44 @@ async def test_the_dashboard_says_what_a_job_waits_for_and_names_a_django_task(d
         await go(page, "job", id=task.id)
         await shows(page, f"Task{MARKUP}")
         assert await page.run("errors") == []
+
+
+@dataclass
+class Approval:
+    by: str
+    limit: Decimal
+
+
+@job(retries=0)
+async def refund(order_id: UUID) -> str:
+    run = current_job()
+    first, second = await run.wait("first", Approval), await run.wait("second", Approval)
+    await run.sleep("replay", 0.01)
+    return f"{order_id.int} {first.by} {first.limit + second.limit}"
+
+
+async def test_json_from_the_command_line_gets_the_annotated_types(database):
+    async with Node("shop", database=database) as node:
+        node.jobs.work(refund)
+        timing = "--job", "refund", "--cron", "0 0 1 1 *"
+        assert "UUID" in await run("jobs", "schedule", "--json", "wrong", *timing, "--args", '["seven"]')
+        await run("jobs", "schedule", "r", "--job", "refund", "--every", "1s", "--args", f'["{UUID(int=7)}"]')
+        async with asyncio.timeout(60):
+            while (info := await anext(node.jobs.list(refund), None)) is None:
+                await asyncio.sleep(0.1)
+        await waiting(handle := node.jobs.handle(info.id), "first")
+        await handle.send("first", {"by": "a program, whose dict is passed over", "limit": 1})
+        await run("jobs", "send", info.id, "second", '{"by": "bob", "limit": 2}')
+        await run("jobs", "send", info.id, "first", '{"by": "ada", "limit": "1.10"}')
+        assert await handle.result(60) == "7 ada 3.10"
+
+
+async def test_send_fails_if_the_value_cannot_fit_the_wait_although_no_worker_runs(database):
+    async with Node("shop", database=database) as node:
+        async with Node("shop", database=database) as worker:
+            worker.jobs.work(refund)
+            await waiting(handle := await node.jobs.enqueue(refund, UUID(int=7)), "first")
+        words = "jobs", "send", "--json", "--id", "once", handle.id, "first"
+        assert "'limit' is missing" in await run(*words, '{"by": "ada"}', code=ExitCode.USAGE)
+        await run(*words, '{"by": "ada", "limit": 1}')
+        assert not await handle.send("first", id="once")

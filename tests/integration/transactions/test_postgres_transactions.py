@@ -338,3 +338,25 @@ async def test_the_example_of_the_guide(node, url):
     async with asyncpg.create_pool(url, min_size=1) as pool:
         await names["place_order"](node, pool, 7)
     await eventually(lambda: RAN == [7])
+
+
+@pytest.mark.parametrize("is_client", [False])
+async def test_a_committed_job_is_known_by_its_id_without_a_worker(node, url, is_client):
+    async with connect("shop", database=url) if is_client else Node("shop", database=url, config=QUICK) as other:
+        await commit(node.jobs, url, 1, id="read")
+        assert (await other.jobs.handle("read").info()).state == "waiting"
+        await commit(node.jobs, url, 2, id="cancelled", unique=True)
+        assert await other.jobs.handle("cancelled").cancel()
+        await commit(node.jobs, url, 3, id="answered")
+        assert await other.jobs.handle("answered").send("paid", True)
+        await commit(node.jobs, url, 4, id="awaited")
+        with pytest.raises(TimeoutError):
+            await other.jobs.handle("awaited").result(0.5)
+        async with transaction("asyncpg", url) as tx:
+            await node.jobs.submit(note, [5], id="open", connection=tx.connection)
+            with pytest.raises(UnknownJob):
+                await other.jobs.handle("open").cancel()
+            await tx.end("rollback")
+        node.jobs.work(note)
+        assert [await other.jobs.handle(name).result(60) for name in ("read", "answered", "awaited")] == [1, 3, 4]
+        assert sorted(RAN) == [1, 3, 4]
