@@ -11,9 +11,11 @@ from clusterkit.actors.ref import plain_result
 from clusterkit.admin.arguments import show
 from clusterkit.admin.replies import CallReport
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
+from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import Refused
 from clusterkit.kernel.failed_calls import IS_OPERATOR
 from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.kernel.pushback import ROOM
 from clusterkit.runtime import now
 
 _ARRIVED = 1.0  # seconds to wait for confirmation that a cast arrived
@@ -64,6 +66,8 @@ async def cast_to_actor(
     try:
         await send(event, *args, **kwargs)
         arrived = await _has_answered(node, on, min(timeout, _ARRIVED))
+        if arrived and not refused:
+            arrived = await _has_stopped_waiting(node, on, server, started + timeout)
         await asyncio.sleep(0)  # lets a refusal that arrived with the ping's reply be reported
         if refused:
             kind, why = _REFUSALS.get(refused[0].reason, _ENDED)
@@ -85,6 +89,17 @@ async def _has_answered(node: Host, on: str, timeout: float) -> bool:
     with suppress(ClusterError):
         await node.ref(GenServer, COMMAND_SERVER, on=on).with_(timeout=timeout).call("ping")
         return True
+    return False
+
+
+async def _has_stopped_waiting(node: Host, on: str, server: str, deadline: float) -> bool:
+    """Wait until a cast no longer waits for its actor. A starting member answers about a mailbox only then."""
+    peer = node.ref(GenServer, server, on=on).address.node
+    if peer is None:
+        return True
+    with suppress(ClusterError):
+        await node.kernel.call(Address(peer, ROOM), "", (server, False), {}, deadline - now())
+        return await _has_answered(node, on, _ARRIVED)  # that answer may have overtaken a refusal
     return False
 
 
