@@ -5,7 +5,7 @@ actor crashes.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from clusterkit.actors.dispatch import Dispatcher, own_cancellation
@@ -36,6 +36,8 @@ class BackgroundTasks:
         """The task of each request that is handled in a task (even if it has the turn) or whose reply is deferred."""
         self.since: dict[Request, float] = {}
         """The loop time at which each of these tasks began."""
+        self.on_stop: dict[object, Callable[[bool], None]] = {}
+        """For each open stream, what ends it when the actor is asked to stop. It is told whether the actor drains."""
         self._process = process
         self._handlers = handlers
         self._cancellable: dict[Request, asyncio.Task[Any]] = {}
@@ -55,6 +57,11 @@ class BackgroundTasks:
             self._process.fail(error)
         else:
             self._process.mailbox.wake()
+
+    def end_streams(self, *, drain: bool) -> None:
+        """End the open streams, so that they do not hold up the stop of the actor."""
+        for end in list(self.on_stop.values()):
+            end(drain)
 
     def unattended(self) -> list[str]:
         """Return the names of the running tasks that serve no call and have not been cancelled."""

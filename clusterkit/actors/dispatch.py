@@ -7,15 +7,17 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
-from functools import cached_property
+from functools import cached_property, partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from clusterkit.actors.alarms import AlarmDue
 from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NOREPLY, GenServer, NoReply, Stop, _NotHandled
-from clusterkit.actors.handlers import RESERVED, Handler, why_not_exported
+from clusterkit.actors.handlers import RESERVED, Handler, how_to_stream, why_not_exported
 from clusterkit.actors.parameters import fits
+from clusterkit.actors.stream_ends import OPEN, READER, REFUSAL
+from clusterkit.actors.stream_source import open_stream
 from clusterkit.actors.threads import HOOKS
 from clusterkit.core.foreign_errors import text_of
 from clusterkit.core.trackers import SENTRY, OwnScope, active_sentry
@@ -155,6 +157,8 @@ class Dispatcher:
                 if type(args) is not list or type(kwargs) is not dict:
                     raise _BadArguments(_NO_ARGUMENTS)
             if handler is None or handler.kind == "cast":
+                if handler is None and (name in self._table or name.startswith(OPEN)):
+                    return self._open_stream(request, method, args, kwargs)
                 value = await self.run("call", request, self._actor.handle_call, (_event(name, args, kwargs), request))
             else:
                 if handler.kind == "on":
@@ -182,6 +186,21 @@ class Dispatcher:
             return self._raised(request, error)
         return _OK
 
+    def _open_stream(self, request: Request, method: Callable[..., Any], args: Any, kwargs: Any) -> Outcome:
+        """Start a stream, and answer with its end. Refuse a call that does not ask for one, and a method that is none."""
+        process, name, kwargs = self._process, request.handler.removeprefix(OPEN), dict(kwargs)
+        reader, shown = kwargs.pop(READER, None), process.mailbox.shown
+        if request.handler not in self._table:
+            return self._refused(request, Code.NO_METHOD, f"{shown} has no async generator {name!r} with @call")
+        if reader is None:
+            return self._refused(request, Code.NO_METHOD, how_to_stream(type(self._actor), name))
+        if not fits(method, args, kwargs):
+            return self._refused(request, Code.BAD_ARGUMENTS, f"the arguments do not fit {shown}.{name}")
+        if process.mailbox.closing:
+            return self._refused(request, Code.SERVER_DOWN, process.mailbox.full_text)
+        self._replies.reply(request, open_stream(process, request, name, reader, partial(method, *args, **kwargs)))
+        return _OK
+
     def _ended_in(
         self, error: Exception, request: Request, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Outcome:
@@ -207,7 +226,7 @@ class Dispatcher:
     async def observed(self, request: Request) -> None:
         """Answer a call, and report its start and stop to telemetry."""
         process, telemetry, time = self._process, self._kernel.telemetry, self._kernel.loop.time
-        handler = request.handler if request.handler in self._table else "handle_call"
+        handler = request.handler.removeprefix(OPEN) if request.handler in self._table else "handle_call"
         start = time()
         if telemetry.wants(CALL_START):
             telemetry.tell(CALL_START, {"depth": len(process.mailbox)}, self._describe(request, handler))
@@ -238,7 +257,7 @@ class Dispatcher:
         return {
             "server": self._process.mailbox.shown,
             "kind": type(self._actor).__name__,
-            "method": request.handler,
+            "method": request.handler.removeprefix(OPEN),
             "handler": handler,
             "caller": str(request.peer),
             "node": str(self._kernel.id),
@@ -275,6 +294,7 @@ class Dispatcher:
         self.open[request] = None
 
     def _refused(self, request: Request, code: Code, text: str, *, maybe: bool = False) -> Outcome:
+        text = REFUSAL + text if request.handler.startswith(OPEN) else text
         self._replies.fail(request, code, text, maybe=maybe)
         return "error", str(code)
 
@@ -289,7 +309,8 @@ class Dispatcher:
 
     def _no_handler(self) -> str:
         name, shown = self._process.handling, self._process.mailbox.shown
-        why = why_not_exported(type(self._actor), str(name)) or f"it has {', '.join(sorted(self._table)) or 'none'}"
+        known = ", ".join(sorted(type(self._actor).__handlers__)) or "none"
+        why = why_not_exported(type(self._actor), str(name)) or f"it has {known}"
         return f"{shown} exports no handler {name!r}: {why}"
 
     def reply(self, request: Request, value: Any) -> None:
@@ -391,6 +412,9 @@ def _table_of(actor: GenServer) -> dict[str, _Entry]:
         name: (handler, _unbound(actor, getattr(actor, handler.attribute)).__get__, handler.signature)
         for name, handler in cls.__handlers__.items()
     }
+    for name, (handler, bind, signature) in list(table.items()):
+        if handler is not None and handler.kind == "stream":  # without a handler, so ordinary calls need no check
+            table[name] = table[OPEN + name] = None, bind, signature
     shared: dict[str, _Entry] = vars(cls).get("_clusterkit_table", {})
     if table == shared:
         return shared

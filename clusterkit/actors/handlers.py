@@ -5,7 +5,7 @@ handler raises `TypeError` at import time.
 """
 
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterable, Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
@@ -16,12 +16,12 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
 from clusterkit.wire.annotations import written_annotations
-from clusterkit.wire.signatures import UNTYPED, Signature, method_signature, signature_of
+from clusterkit.wire.signatures import UNTYPED, Signature, is_streaming, method_signature, signature_of
 
 if TYPE_CHECKING:
     from clusterkit.kernel.request import From
 
-Answering = TypeVar("Answering", bound=Callable[..., Coroutine[Any, Any, Any]])
+Answering = TypeVar("Answering", bound=Callable[..., Coroutine[Any, Any, Any] | AsyncIterable[Any]])
 Event = TypeVar("Event", bound="Callable[[Any, Any], Any] | Callable[[Any, Any, From], Any]")
 Silent = TypeVar("Silent", bound=Callable[..., Coroutine[Any, Any, None]])
 S = TypeVar("S")
@@ -29,7 +29,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 Plain = Callable[Concatenate[S, P], R]
 Awaited = Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
-Kind = Literal["call", "cast", "on"]
+Kind = Literal["call", "cast", "on", "stream"]
 Target = tuple[str, float | None, Signature]
 """A handler as a sender sees it: its event name, its timeout, and the types of its arguments and result."""
 
@@ -92,6 +92,9 @@ def call(
       run to completion.
     - ``thread=True``: the method is a plain ``def`` that may block. It runs in a thread, and callers and subclasses
       await it like an ``async def``. It can use `on_loop` to run code on the event loop.
+
+    An async generator streams its items to a caller that uses `Ref.stream`. It runs as a task of the actor, and its
+    ``timeout`` applies to each item.
 
     Raises `TypeError` if the method does not match the options, and `ConfigError` for an invalid timeout.
     """
@@ -165,14 +168,17 @@ def refuse_generator(function: Any) -> None:
     """Raise `TypeError` for a handler or callback with ``yield``, because calling it would not run its code."""
     if (is_async := inspect.isasyncgenfunction(function)) or inspect.isgeneratorfunction(function):
         raise TypeError(
-            f"{function.__qualname__} is {'an async' if is_async else 'a'} generator, because it contains `yield`, but a"
-            " handler returns one result: return a list, or publish the items to a topic"
+            f"{function.__qualname__} is {'an async' if is_async else 'a'} generator, because it contains `yield`, but only"
+            " an `async def` with its own @call can stream its items: add that, or return a list"
         )
 
 
 def _marked(function: Any, mark: Mark, *, thread: bool = False) -> Any:
-    function = check_method(function, mark.kind, thread=thread)
-    if mark.kind != "on" and not inspect.iscoroutinefunction(function):
+    if mark.kind == "call" and not thread and inspect.isfunction(function) and is_streaming(function):
+        mark = Mark("stream", timeout=mark.timeout)
+    else:
+        function = check_method(function, mark.kind, thread=thread)
+    if mark.kind in ("call", "cast") and not inspect.iscoroutinefunction(function):
         raise TypeError(
             f"@{mark.kind} {function.__qualname__} must be `async def`: its caller awaits it. "
             f"@{mark.kind}(thread=True) runs a plain `def` in a thread"
@@ -207,6 +213,11 @@ def why_not_exported(cls: type, name: str) -> str:
     return ""
 
 
+def how_to_stream(cls: type, name: str) -> str:
+    """Explain how a method that streams is used."""
+    return f"{cls.__name__}.{name} streams its items: read them with stream(), in a `with` block"
+
+
 def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
     """Return the handlers of a class and its bases, by event. Raises `TypeError` for an invalid handler.
 
@@ -228,7 +239,11 @@ def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
 
 def _as_overridden(cls: type, handler: Handler) -> Handler:
     """Adapt a handler to its override, which may lack the decorator, be a plain ``def`` or have other annotations."""
-    refuse_generator(method := getattr(cls, handler.attribute))
+    method = getattr(cls, handler.attribute)
+    if handler.kind != "stream":
+        refuse_generator(method)
+    elif inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
+        raise TypeError(f"{cls.__qualname__}.{handler.attribute} overrides a stream, so it must be an async generator")
     is_async = inspect.iscoroutinefunction(method)
     return replace(handler, is_async=is_async, signature=method_signature(cls, handler.attribute))
 

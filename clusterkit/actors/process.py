@@ -58,6 +58,7 @@ class Process:
     """One run of an actor, from its start to its exit."""
 
     dispatcher: ClassVar[type[Dispatcher]] = Dispatcher
+    copies_replies: ClassVar[bool] = False  # whether a caller on the same node gets copies too
 
     # These change only while the actor stops.
     is_overdue = False  # it did not stop in time, and has dropped its queued messages
@@ -470,6 +471,9 @@ class Process:
         """Return the coroutine that runs ``work`` outside the turns. An actor by key follows its changes."""
         return work
 
+    async def commit_task(self) -> None:
+        """Return when a caller may learn that the running task has finished. An actor by key saves its changes."""
+
     def signal(self, info: object, wanted: Callable[[], bool] | None = None) -> None:
         """Put a runtime message into the mailbox. If ``wanted()`` is false when it is dequeued, it is skipped."""
         request = Request(SIGNAL, type(info).__name__, (info,), None, self.kernel.id)
@@ -531,6 +535,8 @@ class Process:
     def stop(self, reason: object, *, drain: bool = True) -> None:
         """Accept no new messages, and stop after the current handler; with ``drain`` after all queued messages."""
         self.control.stop(reason, drain=drain)
+        if self._side is not None:
+            self._side.end_streams(drain=drain)
 
     def stop_draining(self) -> None:
         """Make an actor that was asked to stop drop its queued messages."""
@@ -597,6 +603,7 @@ class Process:
 
     async def _end_tasks(self) -> None:
         if self._side is not None:
+            self._side.end_streams(drain=False)
             await self._side.tasks.aclose()
 
     def _stop_timers(self) -> None:

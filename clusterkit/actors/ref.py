@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
 from functools import partial
 from types import EllipsisType
 from typing import (
@@ -20,7 +20,18 @@ from typing import (
     overload,
 )
 
-from clusterkit.actors.handlers import RESERVED, Handler, Kind, Target, check_timeout, mark_of, why_not_exported
+from clusterkit.actors.handlers import (
+    RESERVED,
+    Handler,
+    Kind,
+    Target,
+    check_timeout,
+    how_to_stream,
+    mark_of,
+    why_not_exported,
+)
+from clusterkit.actors.stream_ends import seen_from as seen_from  # noqa: PLC0414
+from clusterkit.actors.stream_reader import ReplyStream
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
@@ -220,6 +231,27 @@ class Ref(Reference, Generic[A_co]):
             return self._send("cast", kernel.cast, name, args, kwargs, timeout, signature)
         return kernel.cast(address, name, args, kwargs, timeout, signature)
 
+    @overload
+    def stream(
+        self, method: Callable[Concatenate[A_co, P], AsyncIterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ReplyStream[R]: ...
+    @overload
+    def stream(self, name: str, /, *args: Any, **kwargs: Any) -> ReplyStream[Any]: ...
+    def stream(self, method: Any, /, *args: Any, **kwargs: Any) -> ReplyStream[Any]:
+        """Read the items of an async generator with `clusterkit.call`: ``async with ref.stream(Model.answer, "hi")``.
+
+        Entering the block raises as `call` does, and only that step is retried. The timeout covers each wait for an
+        item, and a surrounding `clusterkit.deadline` covers all of them.
+        """
+        if isinstance(method, str) and method in self._cls.__handlers__:
+            method = getattr(self._cls, self._cls.__handlers__[method].attribute)
+        name, timeout, signature = self._target(method, "stream")
+        send = partial(send_with_retries, self._retry, self._kernel.call) if self._retry else self._kernel.call
+        work = Work("call", name, self._cls.__name__, self.name or "")
+        kernel = getattr(self._kernel, "real", self._kernel)  # a test's router only finds the actor
+        target = name, self._timeout or timeout, signature
+        return ReplyStream(kernel, partial(send, self._address), work, target, args, kwargs)
+
     async def send(self, info: Any, /) -> None:
         """Send a value to the ``handle_info`` of the actor. Returns and raises as `cast` does."""
         await self._kernel.info(self._address, info, self._timeout or self._kernel.config.call_timeout)
@@ -244,6 +276,10 @@ class Ref(Reference, Generic[A_co]):
         if handler is None or handler.attribute != name:
             why = why_not_exported(self._cls, str(name)) or "pass an exported method or the name of an event"
             raise ArgumentError(f"{method!r} is not a handler of {self._cls.__name__}: {why}")
+        if handler.kind == "stream" != kind:
+            raise UsageError(how_to_stream(self._cls, handler.attribute))
+        if kind == "stream" != handler.kind:
+            raise UsageError(f"{self._cls.__name__}.{name} is not an async generator, so it has no items to stream")
         if handler.kind not in (kind, "on"):
             raise UsageError(
                 f"{self._cls.__name__}.{name} is a @{handler.kind}: send it with {handler.kind}, not {kind}"
@@ -278,15 +314,6 @@ async def send_with_retries(  # noqa: PLR0913, PLR0917 - the arguments of `Kerne
         await asyncio.sleep(delay)
 
 
-def seen_from(kernel: Kernel, address: Address) -> Address:
-    """Return an address that names its node as ``kernel`` uses it: a local one, if the actor is its own."""
-    node = address.node
-    assert node is not None
-    if node.name == kernel.id.name and (not address.pinned or node.incarnation in kernel.incarnations):
-        return Address(None, address.to)
-    return address
-
-
 def check_ref(ref: Any) -> Ref[Any]:
     """Return ``ref``. Raises `UsageError` if it is not a reference."""
     if not isinstance(ref, Ref):
@@ -317,6 +344,8 @@ class _Proxy:
             )
             why = why_not_exported(self._ref._cls, name) or f"its @call and @cast methods are {exported}"  # noqa: SLF001 - of this module
             raise AttributeError(f"{self._ref!r} has no exported method {name!r}: {why}")
+        if handler.kind == "stream":
+            raise AttributeError(how_to_stream(self._ref._cls, name))  # noqa: SLF001 - of this module
         send = self._ref.call if handler.kind == "call" else self._ref.cast
 
         def method(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:

@@ -11,7 +11,8 @@ from dataclasses import astuple, dataclass
 from typing import Any, NoReturn
 
 from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.ref import Ref, seen_from
+from clusterkit.actors.ref import Ref
+from clusterkit.actors.stream_ends import seen_from
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.kernel.address import Address

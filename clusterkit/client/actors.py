@@ -1,20 +1,24 @@
 """Messages from a client to actors, by name and by key. They are packed here, and the member passes them on."""
 
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.stream_ends import PULL
 from clusterkit.client.connection import new_identity
 from clusterkit.client.connector import Connector
 from clusterkit.client.target import Target
 from clusterkit.config import Config
-from clusterkit.errors import ConfigError, RemoteError, UsageError
+from clusterkit.errors import ClusterError, ConfigError, RemoteError, UsageError
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.actors import Actors, proxy_class
 from clusterkit.keyed.classes import check_class_name
 from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.runtime import Tasks
 from clusterkit.store.stores import StoreFactory
 from clusterkit.transport.base import Network
 from clusterkit.wire.payload import PayloadError, decode, encode
@@ -31,6 +35,7 @@ class RelayKernel(Kernel):
     def __init__(self, target: Target, network: Network, config: Config) -> None:
         super().__init__(*new_identity(), (), network, config)
         self.connector = Connector(target, self, network)
+        self._releases = Tasks("streams")  # each ends within a timeout, and at once when the client closes
 
     async def call(self, address: Address, *message: Any, **options: Any) -> Any:
         """Call an actor."""
@@ -43,6 +48,27 @@ class RelayKernel(Kernel):
     async def info(self, address: Address, value: Any, timeout: float) -> None:
         """Send a value to ``handle_info``, and return when the member has taken it."""
         await self.connector.request(*_route("info", address), encode(value, "info"), timeout=timeout)
+
+    async def borrow_end(self, timeout: float) -> tuple[str, Callable[[], object]]:
+        """Let the member keep the reader's end of a stream. Return it, and the function that releases it.
+
+        The member also releases it when this client's connection ends.
+        """
+        number = self.new_number()
+
+        async def release() -> None:
+            with suppress(ClusterError):
+                await self.connector.request("stream.release", number, urgent=True)
+
+        def release_soon() -> None:
+            if not self.closed:
+                self._releases.spawn(release(), "close")
+
+        try:
+            return await self.connector.request("stream.reader", number, timeout=timeout), release_soon
+        except BaseException:
+            release_soon()
+            raise
 
     async def relay(  # noqa: PLR0913, PLR0917 - the arguments of `call`, and the operation
         self,
@@ -58,7 +84,10 @@ class RelayKernel(Kernel):
     ) -> Any:
         """Send a call or a cast. ``where`` and ``to`` are a node and a name, or a class and a key."""
         packed = encode(args, "args", signature.arguments), encode(kwargs, "kwargs", signature.named)
-        reply = await self.connector.request(operation, where, to, handler, *packed, timeout=timeout, headers=headers)
+        is_pull = handler == PULL  # it may wait for hours, so it must not take the place of another request
+        reply = await self.connector.request(
+            operation, where, to, handler, *packed, timeout=timeout, headers=headers, urgent=is_pull
+        )
         try:
             return None if reply is None else decode(reply, "reply", signature.result, self)
         except PayloadError as error:
@@ -89,7 +118,9 @@ class ClientActors:
             name = next((name for known, name in self._known if known is cls), cls.__name__)
         if (actors := self._known.get((cls, check_class_name(name)))) is None:
             relay, timeout = self._kernel.relay, self._kernel.config.call_timeout
-            proxy = proxy_class(cls, name, partial(relay, "key.call", name), partial(relay, "key.cast", name), timeout)
+            proxy = proxy_class(
+                cls, name, partial(relay, "key.call", name), partial(relay, "key.cast", name), self._kernel
+            )
             actors = self._known[cls, name] = Actors(proxy, self, SnapshotStore(self._stores, name, timeout))
         return actors
 

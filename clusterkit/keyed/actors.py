@@ -1,18 +1,20 @@
 """`Actors`: the actors of one class by key, as callers see them."""
 
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine
 from functools import partial
 from types import EllipsisType
-from typing import Any, Generic, NoReturn, Protocol, TypeVar
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.handlers import check_timeout, why_not_exported
+from clusterkit.actors.handlers import check_timeout, how_to_stream, why_not_exported
 from clusterkit.actors.ref import send_with_retries
 from clusterkit.actors.signals import AlarmInfo
+from clusterkit.actors.stream_reader import ReplyStream
 from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import StateUnreadable
+from clusterkit.errors import ArgumentError, StateUnreadable
 from clusterkit.hooks import SENDING, Work, send_message
+from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.alarms import describe_alarms
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.storage import SnapshotStore
@@ -21,6 +23,8 @@ from clusterkit.wire.annotations import written_annotations
 from clusterkit.wire.signatures import Signature
 
 A = TypeVar("A", bound=GenServer)
+P = ParamSpec("P")
+R = TypeVar("R")
 Send = Callable[..., Coroutine[Any, Any, Any]]
 
 
@@ -55,6 +59,19 @@ class KeyProxy:
 
         return method
 
+    @staticmethod
+    def _streamer(kernel: Kernel, call: Send, cls: type[GenServer]) -> Callable[..., ReplyStream[Any]]:
+        def stream(self: "KeyProxy", method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ReplyStream[Any]:
+            handler = cls.__handlers__.get(getattr(method, "__name__", ""))
+            if handler is None or handler.kind != "stream":
+                raise ArgumentError(f"{method!r:.80} is not an async generator of {cls.__name__} with @call")
+            send = partial(send_with_retries, self._retry, call) if self._retry else call
+            work = Work("call", handler.attribute, cls.__name__, self._key)
+            target = handler.attribute, self._timeout or handler.timeout, handler.signature
+            return ReplyStream(kernel, partial(send, self._key), work, target, args, kwargs)
+
+        return stream
+
 
 class _NotExported:
     """Stands in a proxy for something that its actor has but does not export, in order to say so."""
@@ -66,15 +83,18 @@ class _NotExported:
         raise AttributeError(self._why)
 
 
-def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, timeout: float) -> type[KeyProxy]:
+def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, kernel: Kernel) -> type[KeyProxy]:
     """Create the proxy class for ``cls``. Real methods cost a fifth as much as ``__getattr__``."""
-    methods: dict[str, Any] = {"__slots__": ()}
+    methods: dict[str, Any] = {"__slots__": (), "_clusterkit_stream": KeyProxy._streamer(kernel, call, cls)}  # noqa: SLF001
     for attribute in (other for base in cls.__mro__ for other in [*vars(base), *written_annotations(base)]):
         if why := why_not_exported(cls, attribute):
             methods[attribute] = _NotExported(why)
     for event, handler in cls.__handlers__.items():
+        if handler.kind == "stream":
+            methods[handler.attribute] = _NotExported(how_to_stream(cls, event))
+            continue
         send, kind = (cast, "cast") if handler.kind == "cast" else (call, "call")
-        seconds = handler.timeout or timeout
+        seconds = handler.timeout or kernel.config.call_timeout
         methods[handler.attribute] = KeyProxy._method(send, kind, cls.__name__, event, seconds, handler.signature)  # noqa: SLF001 - of this module
     return type(f"{name} proxy", (KeyProxy,), methods)
 
@@ -116,6 +136,18 @@ class Actors(Generic[A]):
         """
         actor: A = self._proxy(check_key(key), self._timeout, self._retry)
         return actor
+
+    def stream(
+        self, key: str, method: Callable[Concatenate[A, P], AsyncIterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ReplyStream[R]:
+        """Read the items of a key's async generator, as `Ref.stream` does: ``carts.stream("ada", Cart.lines)``.
+
+        Its changes are saved like those of a task, and the stream ends normally only when they are saved as the
+        ``save`` option says. If the key moves, the stream ends with `ServerDown`.
+        """
+        proxy = self._proxy(check_key(key), self._timeout, self._retry)
+        items: ReplyStream[R] = proxy._clusterkit_stream(method, args, kwargs)  # noqa: SLF001 - of this module
+        return items
 
     def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Actors[A]":
         """Return the same actors with a different timeout (in seconds) or number of retries, as `Ref.with_` does.

@@ -89,6 +89,8 @@ class TaskSaves:
 class SavingProcess(Process):
     """A process with saved state. Its subclass sets the annotated attributes that have no value here."""
 
+    copies_replies = True
+
     state: ActorState
     _save: Save
     _shown: str
@@ -320,6 +322,15 @@ class SavingProcess(Process):
         self.state.when_saved(partial(_resolve, saved))
         if (failure := await saved) is not None:
             raise copy(failure)
+
+    async def commit_task(self) -> None:
+        """Treat the changes of the running task as a reply would: save them, or with ``save="after"`` capture them."""
+        if self._save == "after":
+            await self._wait_for_turn_to_end()
+            if not self._is_spoiled and self.commit():
+                return
+        if self._save != "never":
+            await self.save_state()
 
     def _save_whole(self) -> None:
         """Start saving the state, with the changes of an unfinished turn."""

@@ -1,18 +1,20 @@
 """Messages to actors from synchronous code. The actors themselves are ordinary ones, and run on an event loop."""
 
-from collections.abc import Callable, Coroutine, Iterator
+import os
+from collections import deque
+from collections.abc import AsyncIterable, Callable, Coroutine, Iterator
 from types import EllipsisType
-from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
-from clusterkit.actors import ref
+from clusterkit.actors import ref, stream_reader
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import why_not_exported
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ArgumentError, ConfigError
+from clusterkit.errors import ArgumentError, ConfigError, UsageError
 from clusterkit.keyed import actors
 from clusterkit.store.limits import check_key
-from clusterkit.sync.source import Cluster, Source, Wrapper, blocking
+from clusterkit.sync.source import Block, Cluster, Source, Wrapper, blocking
 
 A = TypeVar("A", bound=GenServer)
 P = ParamSpec("P")
@@ -48,6 +50,41 @@ def check_class(cls: type[A]) -> type[A]:
     if not isinstance(cls, type) or not issubclass(cls, GenServer):
         raise ConfigError(f"{cls!r:.80} is not a class that is derived from GenServer")
     return cls
+
+
+class ReplyStream(Block[stream_reader.ReplyStream[R]]):
+    """A `clusterkit.ReplyStream` for one thread: ``with ref.stream(Model.answer, "hi") as words: for word in words``."""
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self._items: deque[R] = deque()  # a whole batch crosses between the threads
+        return self
+
+    def __repr__(self) -> str:
+        return "<sync.ReplyStream>"
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> R:
+        stream = self._current
+        if self._pid != os.getpid():
+            raise UsageError(f"{self!r} belongs to the process that forked this one: open a new one here")
+        if not self._items:
+            self._wait(self._fetch(stream))
+        if not self._items:
+            raise StopIteration
+        return self._items.popleft()
+
+    async def _fetch(self, stream: stream_reader.ReplyStream[R]) -> None:
+        try:
+            async for item in stream:
+                self._items.append(item)
+                if not stream._items:  # noqa: SLF001 - the next would wait
+                    return
+        except Exception:
+            if not self._items:  # otherwise the next read raises it again
+                raise
 
 
 class Ref(Wrapper[ref.Ref[A]]):
@@ -95,6 +132,12 @@ class Ref(Wrapper[ref.Ref[A]]):
         """Send a message to a handler of the actor, without waiting for the handler to run."""
         self._run(lambda target: target.cast(method, *args, **kwargs))
 
+    def stream(
+        self, method: Callable[Concatenate[A, P], AsyncIterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ReplyStream[R]:
+        """Read the items of an async generator in a ``with`` block, as `clusterkit.Ref.stream` does."""
+        return ReplyStream(self._source, lambda cluster: self._make(cluster).stream(method, *args, **kwargs))
+
     send = blocking(ref.Ref[Any].send)
 
 
@@ -128,6 +171,12 @@ class Actors(Wrapper[actors.Actors[A]]):
             raise ArgumentError(f"{method!r:.80} is not an exported method of {self._cls.__name__}")
         result: R = getattr(self[key], name)(*args, **kwargs)
         return result
+
+    def stream(
+        self, key: str, method: Callable[Concatenate[A, P], AsyncIterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ReplyStream[R]:
+        """Read the items of a key's async generator in a ``with`` block, as `clusterkit.Actors.stream` does."""
+        return ReplyStream(self._source, lambda cluster: self._make(cluster).stream(key, method, *args, **kwargs))
 
     def with_(self, *, timeout: Duration | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Actors[A]":
         """Return the same actors with another timeout or with retries, as `clusterkit.Actors.with_` does."""

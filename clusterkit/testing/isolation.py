@@ -196,7 +196,7 @@ class KeyRouter:
 
     def __init__(self, kernel: Kernel, parts: ClassParts, key: str) -> None:
         self.id, self.config = kernel.id, kernel.config
-        self._kernel = kernel
+        self._kernel = self.real = kernel
         self._parts = parts
         self._key = key
 

@@ -8,7 +8,7 @@ import inspect
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, get_args
 
 from clusterkit.wire.annotations import codec_of, codecs_in, hints_of, names_in, unresolved_in
 from clusterkit.wire.codec import PLAIN, Codec, all_parts
@@ -175,7 +175,17 @@ def _unresolved(function: Any, names: dict[str, Any], first: int, path: str) -> 
 
 
 def _codecs(function: Any, names: dict[str, Any], codec: Callable[[Any], Codec]) -> dict[str, Codec]:
-    return {name: codec(hint) for name, hint in hints_of(function, names | _names_of(function)).items()}
+    hints = hints_of(function, names | _names_of(function))
+    if "return" in hints and is_streaming(function):  # its results are the items
+        hints["return"] = next(iter(get_args(hints["return"])), Any)
+    return {name: codec(hint) for name, hint in hints.items()}
+
+
+def is_streaming(function: Any) -> bool:
+    """Return whether a function is an async generator, or a plain ``def`` that wraps one."""
+    if inspect.iscoroutinefunction(function):
+        return False
+    return inspect.isasyncgenfunction(function) or inspect.isasyncgenfunction(inspect.unwrap(function))
 
 
 def _names_of(function: Any) -> dict[str, Any]:

@@ -5,7 +5,7 @@ itself an error, and test_typing.py also checks the file without the ignores.
 """
 
 # pyright: strict, reportUnnecessaryTypeIgnoreComment=true, reportUnusedFunction=false, reportUnusedClass=false
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -35,6 +35,7 @@ from clusterkit import (
     deadline,
     message,
     on,
+    sync,
 )
 from clusterkit.testing import isolated
 
@@ -294,6 +295,38 @@ class Expiring(GenServer):
     @alarm
     async def expire(self) -> None:
         self.set_alarm(self.expire, delay=timedelta(minutes=1))
+
+
+class Speaker(GenServer):
+    @call
+    async def words(self, prompt: str) -> AsyncIterator[str]:
+        yield prompt
+
+    @call(timeout=60)
+    async def listeners(self) -> AsyncGenerator[Ref[Account], None]:
+        yield await self.node.start(Account(0))
+
+    @call
+    async def introduce(self, account: Ref[Account]) -> Ref[Account]:
+        assert_type(await account.proxy.withdraw(1), int)
+        return account
+
+
+async def streams_and_references(node: Node, speaker: Ref[Speaker], account: Ref[Account]) -> None:
+    async with speaker.stream(Speaker.words, "hello") as words:
+        assert_type([word async for word in words], list[str])
+    async with node.actors(Speaker).stream("ada", Speaker.listeners) as listeners:
+        assert_type(await anext(listeners), Ref[Account])
+    assert_type(await speaker.call(Speaker.introduce, account), Ref[Account])
+    await speaker.proxy.introduce(speaker)  # type: ignore[arg-type]  # pyright: ignore  # a reference to another class
+    speaker.stream(Speaker.words, 1)  # type: ignore[call-overload]  # pyright: ignore  # wrong argument to a stream
+
+
+def blocking_streams(node: sync.Node, speaker: sync.Ref[Speaker]) -> None:
+    with speaker.stream(Speaker.words, "hello") as words:
+        assert_type(next(words), str)
+    with node.actors(Speaker).stream("ada", Speaker.listeners) as listeners:
+        assert_type(node.wrap(next(listeners)), sync.Ref[Account])
 
 
 async def durations(node: Node) -> None:

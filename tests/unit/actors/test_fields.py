@@ -72,6 +72,8 @@ GENERATORS = pytest.mark.parametrize(("method", "text"), [(streams, "an async ge
 @GENERATORS
 @pytest.mark.parametrize("decorator", [call, call(thread=True), cast, on("event"), alarm])
 def test_a_generator_cannot_be_a_handler(decorator, method, text):
+    if decorator is call and method is streams:
+        decorator = call(thread=True)  # without a thread it streams its items
     with pytest.raises(TypeError, match=f"{method.__name__} is {text}"):
         decorator(method)
 

@@ -1,0 +1,72 @@
+"""What the two ends of a streamed reply share. docs/contributing/wire.md, "Streamed replies", has the messages.
+
+Each end is an inbox without an actor. The reader opens the stream with one call to the actor, and then pulls batches
+with calls to the source's inbox. The source monitors the reader's inbox, so it learns of the reader's death as of any
+actor's, and never has to guess from silence.
+"""
+
+from functools import cache
+from typing import Final, NamedTuple
+
+from clusterkit.actors.handlers import RESERVED
+from clusterkit.core.identity import NodeId
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.mailbox import Inbox, Mailbox
+
+OPEN: Final = f"{RESERVED}stream."
+"""Before a method's name, in the call that opens its stream. An older version of that method must not run."""
+READER: Final = f"{RESERVED}reader"
+"""The keyword argument of that call which names the reader's inbox."""
+PULL: Final = f"{RESERVED}pull"
+CLOSE: Final = f"{RESERVED}close"
+REFUSAL: Final = "cannot open the stream: "
+"""Before the text of a refusal. A node of 0.4.0 refuses without it."""
+
+_MAILBOX = Mailbox()
+
+
+class Batch(NamedTuple):
+    """The reply to a pull. If it has no items and is not the last, the source has given up on the reader."""
+
+    items: list[object]
+    is_packed: bool
+    is_last: bool
+
+
+def open_end(kernel: Kernel) -> tuple[Inbox, str]:
+    """Create an end. Return its inbox, and the text from which `address_of` finds it on any node."""
+    _warm_allocator()
+    inbox = kernel.register(None, _MAILBOX)
+    return inbox, f"{kernel.id.name}#{kernel.id.incarnation}#{inbox.serial}"
+
+
+@cache
+def _warm_allocator() -> None:
+    """Allocate and free one large block, which is never touched.
+
+    glibc returns the buffers of each batch to the system until it has seen a larger block freed, and the page faults
+    then double the processor time for items of 64 KiB. With other allocators this does nothing.
+    """
+    bytes(4 << 20)
+
+
+def close_end(kernel: Kernel, inbox: Inbox) -> None:
+    """Remove an end, and notify its monitor."""
+    kernel.unregister(inbox)
+    kernel.monitors.ended(inbox, "normal")
+
+
+def address_of(kernel: Kernel, end: str) -> Address:
+    """Return the address of an end. Raises `ValueError`."""
+    name, incarnation, serial = end.split("#")
+    return seen_from(kernel, Address(NodeId(name, "?", 0, int(incarnation)), int(serial), pinned=True))
+
+
+def seen_from(kernel: Kernel, address: Address) -> Address:
+    """Return an address that names its node as ``kernel`` uses it: a local one, if the inbox is its own."""
+    node = address.node
+    assert node is not None
+    if node.name == kernel.id.name and (not address.pinned or node.incarnation in kernel.incarnations):
+        return Address(None, address.to)
+    return address

@@ -1,0 +1,192 @@
+"""`ReplyStream`: the caller's end of a streamed reply.
+
+Rules:
+
+- Pulls are always under way, so the next batch arrives while the program reads this one. They are never cancelled,
+  because the source answers them all when the reader's end closes.
+- Only the call that opens the stream may be retried. Every later error has ``executed == "maybe"``.
+- The iteration ends normally only after the source has said that the generator did.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+from contextvars import copy_context
+from types import TracebackType
+from typing import Any, Generic, Self, TypeVar
+
+from clusterkit.actors.handlers import Target
+from clusterkit.actors.stream_ends import CLOSE, OPEN, PULL, READER, REFUSAL, Batch, address_of, close_end, open_end
+from clusterkit.errors import CallTimeout, ClusterError, NoSuchMethod, NoSuchServer, RemoteError, ServerDown, UsageError
+from clusterkit.hooks import Headers, Work, sending
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.exceptions import mark_maybe_executed
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.turns import AMBIENT, inherited
+from clusterkit.runtime import Tasks, now
+from clusterkit.wire.payload import PayloadError, decode
+
+T_co = TypeVar("T_co", covariant=True)
+
+_ROOM = 400 << 10  # bytes of a batch
+_FOREVER = 1e9  # seconds for a pull: the reader times its own waits
+_CLOSING = 2.0  # seconds for which leaving the block waits for the generator's ``finally``
+
+
+class ReplyStream(Generic[T_co]):
+    """The items that a handler yields: ``async with ref.stream(Model.answer, "hello") as words``.
+
+    Iterating raises the handler's exception, or a `CallError` if the stream is cut off, after the items that have
+    arrived. It raises `CallTimeout` if the next item takes longer than the timeout, after which you may read on.
+    Leaving the block closes the generator.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        send: Callable[..., Awaitable[Any]],
+        work: Work,
+        target: Target,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
+        self._kernel = kernel
+        self._send = send  # as `Kernel.call`, without the address
+        self._work = work
+        _, timeout, self._signature = target
+        self._timeout = timeout or kernel.config.call_timeout
+        self._arguments = args, kwargs
+        self._is_used = False
+        self._items: deque[Any] = deque()
+        self._is_packed = False
+        self._pulls: deque[asyncio.Task[Batch | Exception]] = deque()
+        self._outcome: Exception | None = UsageError(f"{self!r} must be read inside its `async with` block")
+        self._timed_out: CallTimeout | None = None  # in the last wait
+        self._release: Callable[[], object] = lambda: None
+
+    def __repr__(self) -> str:
+        return f"<ReplyStream of {self._work.owner}.{self._work.name}>"
+
+    async def __aenter__(self) -> Self:
+        if self._is_used:
+            raise UsageError(f"{self!r} has been used: call stream() again for each `async with` block")
+        self._kernel.home.check()
+        self._is_used = True
+        self._context = copy_context()  # what the hooks set must not reach the block, which another task may leave
+        self._hooks: AbstractContextManager[Headers] = sending(self._work)
+        headers = self._context.run(self._hooks.__enter__)
+        try:
+            self._source = await self._open(headers)
+        except BaseException as error:
+            self._leave(error)
+            raise
+        self._tasks = Tasks("stream", logged=False)
+        self._tasks.context.run(AMBIENT.set, None)
+        self._outcome = None
+        self._start_pull()
+        if self._source.node is not None and not hasattr(self._kernel, "borrow_end"):  # a client may reorder requests
+            self._start_pull()  # so that both nodes work at the same time
+        return self
+
+    async def _open(self, headers: Headers) -> Address:
+        kernel, name, began = self._kernel, self._work.name, now()
+        if (borrow := getattr(kernel, "borrow_end", None)) is not None:  # a client cannot be monitored
+            end, self._release = await borrow(self._timeout)
+        else:
+            inbox, end = open_end(kernel)
+            self._release = lambda: close_end(kernel, inbox)
+        (args, kwargs), self._arguments = self._arguments, ((), {})
+        kwargs = {**kwargs, READER: f"{end}#{min(_ROOM, kernel.config.message_limit // 2)}"}
+        left = max(self._timeout - (now() - began), 0.001)
+        try:
+            return address_of(kernel, await self._send(OPEN + name, args, kwargs, left, self._signature, headers))
+        except TypeError as error:
+            if type(error) is not TypeError or vars(error).get("executed") != "no" or str(error).startswith(REFUSAL):
+                raise
+        text = f"cannot stream {self._work.owner}.{name}: its node runs a release before 0.5.0, which has no streams"
+        raise NoSuchMethod(text, target=f"{self._work.id}.{name}")
+
+    def _start_pull(self) -> None:
+        self._pulls.append(self._tasks.spawn(self._next_batch(), self._work.name))
+
+    async def _next_batch(self) -> Batch | Exception:
+        if self._outcome is not None:
+            return self._outcome
+        try:
+            batch = Batch(*await self._kernel.call(self._source, PULL, (), {}, _FOREVER))
+        except Exception as error:  # noqa: BLE001 - the reader raises it
+            if not (type(error) is NoSuchServer and error.target == f"{self._source.to}.{PULL}"):
+                mark_maybe_executed(error)
+                return error
+        else:
+            if batch.items or batch.is_last:
+                return batch
+        return ServerDown(f"{self!r} was cut off, because the actor's node has lost its reader", executed="maybe")
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T_co:
+        if not self._items or AMBIENT.get() is not None:
+            await self._wait()
+        item: Any = self._items.popleft()
+        try:
+            if self._is_packed:
+                item = decode(item, "item", self._signature.result, self._kernel)
+        except PayloadError as error:
+            self._end(failure := RemoteError("PayloadError", f"an item of {self!r} cannot be read: {error}"))
+            raise failure from error
+        return item  # type: ignore[no-any-return]
+
+    async def _wait(self) -> None:
+        """Return when there is an item and no deadline has passed, or raise the outcome."""
+        until, self._timed_out = inherited(now() + self._timeout)[0], None
+        while self._items or self._outcome is None:
+            if (left := until - now()) <= 0:
+                text = f"no item came in time from {self._work.owner}.{self._work.name}"
+                self._timed_out = CallTimeout(text, node=self._source.node or self._kernel.id, executed="maybe")
+                raise self._timed_out
+            if self._items:
+                return
+            pull = self._pulls[0]
+            if not pull.done():
+                await asyncio.wait([pull], timeout=left)
+            if pull.done() and self._outcome is None and pull is self._pulls[0]:  # another task may read too
+                self._take(self._pulls.popleft().result())
+                if self._items:
+                    return
+        raise self._outcome.with_traceback(None) if type(self._outcome) is StopAsyncIteration else self._outcome
+
+    def _take(self, batch: Batch | Exception) -> None:
+        if isinstance(batch, Exception):
+            self._outcome = batch
+            return
+        self._items.extend(batch.items)
+        self._is_packed = batch.is_packed
+        if batch.is_last:
+            self._outcome = StopAsyncIteration()
+        else:
+            self._start_pull()
+
+    def _end(self, outcome: Exception) -> None:
+        self._items.clear()
+        self._outcome = outcome
+        self._pulls.clear()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        failure = self._timed_out if isinstance(self._outcome, StopAsyncIteration | None) else self._outcome
+        is_open = self._outcome is None
+        self._end(UsageError(f"{self!r} must be read inside its `async with` block"))
+        try:
+            if is_open and failure is None and not isinstance(error, asyncio.CancelledError):
+                with suppress(ClusterError):  # the source's monitor ends the generator anyway
+                    await self._kernel.call(self._source, CLOSE, (), {}, min(self._timeout, _CLOSING))
+        finally:
+            self._leave(failure)
+
+    def _leave(self, error: BaseException | None) -> None:
+        self._release()
+        self._context.run(self._hooks.__exit__, None if error is None else type(error), error, None)

@@ -1,0 +1,249 @@
+"""The actor's end of a streamed reply: runs the generator as a task of the actor, and answers the reader's pulls.
+
+Rules:
+
+- The generator runs at most one batch ahead of the pulls. A pull never waits for a batch to fill.
+- The reader gets the items in order, and then exactly one outcome: the normal end, or an error.
+- Pulls bypass the actor's mailbox, and the source outlives the actor, so what was yielded can still be read.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from clusterkit.actors.ending import ENDS_ALL, log_fields
+from clusterkit.actors.gen_server import Stop
+from clusterkit.actors.stream_ends import CLOSE, address_of, close_end, open_end
+from clusterkit.core.foreign_errors import printable
+from clusterkit.errors import ClusterError, RemoteError, ServerDown
+from clusterkit.kernel.request import CALL, Request
+from clusterkit.kernel.turns import AMBIENT
+from clusterkit.wire.messages import Code
+from clusterkit.wire.payload import encode
+from clusterkit.wire.signatures import UNTYPED, LazyCodec
+
+if TYPE_CHECKING:
+    from clusterkit.actors.process import Process
+
+logger = logging.getLogger("clusterkit.actors")
+
+_MAX_ITEMS = 64  # in a batch
+_MAX_UNPACKED = 16  # in a batch that is passed by reference, whose bytes are not known
+_RECHECK = 0.005  # seconds between two looks at a crowded outbox
+_SLICE = 0.002  # seconds for which a generator that never awaits may keep the event loop
+
+
+class StreamSource:
+    """One stream, for the reader at the end ``reader``, whose batches may have ``room`` bytes.
+
+    Items are packed with ``codec`` when they are yielded. Without one they are passed by reference.
+    """
+
+    def __init__(
+        self, process: "Process", opening: Request, method: str, reader: str, room: int, codec: LazyCodec | None
+    ) -> None:
+        kernel = self._kernel = process.kernel
+        self._process = process
+        self._codec = codec
+        self._room = min(room, kernel.config.message_limit // 2)
+        # What the generator sees as its caller. It inherits neither the deadline nor the chain of the opening call.
+        self._request = Request(CALL, method, None, None, opening.peer)
+        self._request.expects_reply, self._request.holder = False, process
+        self._request.headers = getattr(opening, "headers", {})
+        self._items: list[Any] = []
+        self._size = 0
+        self._has_room = asyncio.Event()
+        self._pulls: deque[Request] = deque()  # wait for items
+        self._close: Request | None = None  # waits for the generator to finish
+        self._is_over = False  # no more items will be added
+        self._error: BaseException | None = None  # follows the items, once it is over
+        self._is_closed = False  # the reader is gone, or is sent nothing more
+        self._is_generating = True  # the task may still be cancelled
+        self._recheck: asyncio.TimerHandle | None = None
+        self._monitor = kernel.monitors.watch(address_of(kernel, reader), lambda _: self._drop_reader())
+        self._inbox, self.end = open_end(kernel)
+        self._listen()
+
+    def start(self, generate: Callable[[], Any]) -> None:
+        """Run the generator that a function returns."""
+        work: Any = self._run(generate)
+        work.__name__ = self._request.handler  # names the task
+        self._task = self._process.create_task(work)
+        self._task.add_done_callback(self._task_done)
+        self._process.side.on_stop[self] = self._stop
+
+    # -- the generator
+
+    async def _run(self, generate: Callable[[], Any]) -> None:
+        process, error = self._process, None
+        AMBIENT.set(self._request)
+        try:
+            await process.handlers.run("call", self._request, self._pump, (generate,))
+        except (Stop, *ENDS_ALL):
+            raise
+        except BaseException as raised:
+            if raised is self._error:
+                return
+            self._kernel.telemetry.failed_calls += 1
+            if issubclass(type(raised), type(process.actor).crash_on):
+                self._finish(raised)
+                raise
+            error = raised
+        self._is_generating = False
+        AMBIENT.set(None)
+        if not self._is_over:
+            try:
+                await process.commit_task()
+            except ClusterError as unsaved:
+                error = unsaved
+        if error is not None and self._is_over:
+            text = "the stream %s.%s failed after it had been closed"
+            names = process.mailbox.shown, self._request.handler
+            logger.error(text, *names, exc_info=printable(error), extra=log_fields(process))
+        self._finish(error)
+
+    async def _pump(self, generate: Callable[[], Any]) -> None:
+        """Move the generator's items into the batch. To the hooks, a reader that leaves early is no error."""
+        items = generate()
+        try:
+            try:
+                await self._take_all(items)
+            finally:
+                self._is_generating = False
+                if hasattr(items, "aclose"):
+                    await items.aclose()
+        except asyncio.CancelledError as error:
+            if not self._is_over and self._process.handlers.is_interrupted(error):
+                raise
+            if not self._is_over:
+                raise RemoteError("asyncio.CancelledError", "the stream awaited something that was cancelled") from None
+        if self._error is not None:
+            raise self._error
+
+    async def _take_all(self, items: Any) -> None:
+        codec, now = self._codec, self._kernel.now
+        limit = _MAX_UNPACKED if codec is None else _MAX_ITEMS
+        pause_at = now() + _SLICE
+        async for value in items:
+            item = value if codec is None else encode(value, "item", codec)
+            size = len(item) if type(item) is bytes or type(item) is str else 0
+            while not self._is_over and (len(self._items) >= limit or 0 < self._size > self._room - size):
+                self._has_room.clear()
+                self._answer()
+                await self._has_room.wait()
+            if self._is_over:  # the generator has caught its cancellation
+                return
+            self._items.append(item)
+            self._size += size
+            if len(self._items) == 1 and self._pulls:
+                self._kernel.loop.call_soon(self._answer)
+            if now() >= pause_at:
+                self._answer()
+                await asyncio.sleep(0)
+                pause_at = now() + _SLICE
+
+    def _task_done(self, _: object) -> None:
+        self._is_generating, self._request.holder = False, None
+        self._process.side.on_stop.pop(self, None)
+        self._finish(self._cut_off("has stopped, or has cancelled the generator"))
+        if not self._monitor.is_live:
+            self._remove()
+
+    def _finish(self, error: BaseException | None) -> None:
+        """Set the outcome, unless there is one."""
+        if not self._is_over:
+            self._is_over, self._error = True, error
+            self._answer()
+
+    def _cut_off(self, what: str) -> ServerDown:
+        shown, method = self._process.mailbox.shown, self._request.handler
+        text = f"the stream {method!r} was cut off, because {shown} {what}"
+        return ServerDown(text, node=self._kernel.id, target=f"{shown}.{method}", executed="maybe")
+
+    def _cancel(self) -> None:
+        """Cancel the generator, but only once, so that its ``finally`` may await."""
+        if self._is_generating:
+            self._is_generating = False
+            self._task.cancel()
+
+    def _stop(self, drain: bool) -> None:
+        """End the stream because the actor is stopping. One that drains waits for the generator's ``finally``."""
+        if self._is_generating:
+            self._finish(self._cut_off("is stopping or moving"))
+        if drain:  # otherwise the task is cancelled with all others
+            del self._process.side.on_stop[self]
+            self._process.side.hold(self._request, self._task, cancellable=False)
+            self._cancel()
+
+    # -- the reader
+
+    def _listen(self) -> None:
+        self._inbox.arrival.is_done = False
+        self._inbox.arrival.add_done_callback(self._arrived)
+
+    def _arrived(self, _: object) -> None:
+        while (request := self._inbox.take()) is not None:
+            request.result = UNTYPED.result
+            if request.handler == CLOSE:
+                self._close = request
+                self._drop_reader()
+            else:
+                self._pulls.append(request)
+                self._answer()
+        self._listen()
+
+    def _answer(self) -> None:
+        """Answer the waiting pulls, as far as there are items or an outcome."""
+        while self._pulls and (self._items or self._is_over):
+            link = self._pulls[0].link
+            if self._items and link is not None and link.session.size > self._kernel.config.outbox_size // 2:
+                # A full outbox would drop the reply, and many streams must leave room for other messages.
+                self._recheck = self._recheck or self._kernel.loop.call_later(_RECHECK, self._answer_again)
+                return
+            self._send(self._pulls.popleft())
+
+    def _send(self, pull: Request) -> None:
+        items, self._items, self._size = self._items, [], 0
+        self._has_room.set()
+        error = None if items or self._is_closed else self._error
+        is_last = self._is_over and self._error is None and not self._is_closed
+        if error is None:
+            try:
+                self._kernel.reply(pull, [items, self._codec is not None, is_last])
+            except ClusterError as too_large:
+                error = too_large
+        if error is not None:
+            self._kernel.fail(pull, Code.RAISED, error, maybe=True)
+            self._is_closed = self._is_over = True
+            self._cancel()
+
+    def _answer_again(self) -> None:
+        self._recheck = None
+        self._answer()
+
+    def _drop_reader(self) -> None:
+        self._is_closed = self._is_over = True
+        self._items.clear()
+        self._kernel.monitors.unwatch(self._monitor)
+        self._answer()
+        self._cancel()
+        if self._task.done():
+            self._remove()
+
+    def _remove(self) -> None:
+        if self._close is not None:
+            self._kernel.reply(self._close, None)
+        close_end(self._kernel, self._inbox)
+
+
+def open_stream(process: "Process", request: Request, method: str, reader: Any, generate: partial[Any]) -> str:
+    """Start a stream for an opening call, and return the text of its end. Raises `ValueError` for an invalid reader."""
+    end, _, room = str(reader).rpartition("#")
+    is_packed = request.packed or process.copies_replies
+    codec = type(process.actor).__handlers__[method].signature.result if is_packed else None
+    source = StreamSource(process, request, method, end, int(room), codec)
+    source.start(generate)
+    return source.end
