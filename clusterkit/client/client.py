@@ -181,9 +181,11 @@ class ClusterClient:
         """Refer to the actor with a name ``on`` a member; by default on whichever member this client is connected to."""
         return named_ref(self._parts.kernel, cls, name, on)
 
-    def lock(self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
+    def lock(
+        self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None, shared: bool = False
+    ) -> Lock:
         """Hold a lock while a block runs, as `Node.lock` does. If the client dies, it expires after `Config.lock_lease`."""
-        return self._parts.locks.lock(name, timeout=timeout, wait=wait)
+        return self._parts.locks.lock(name, timeout=timeout, wait=wait, shared=shared)
 
     def semaphore(self, name: str, size: int, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
         """Hold one of ``size`` places while a block runs, as `Node.semaphore` does."""

@@ -76,13 +76,20 @@ class _PollingLockClient(LockClient):
         self._waiters: Counter[str] = Counter()
 
     async def enter(
-        self, key: str, size: int, deadline: float, *, once: bool = False, is_election: bool = False
+        self,
+        key: str,
+        size: int,
+        deadline: float,
+        *,
+        once: bool = False,
+        is_election: bool = False,
+        shared: bool = False,
     ) -> Ticket | None:
         if key not in self._polls:
             self._polls[key] = self._poll_tasks.spawn(self._poll(key), "poll")
         self._waiters[key] += 1
         try:
-            return await super().enter(key, size, deadline, once=once, is_election=is_election)
+            return await super().enter(key, size, deadline, once=once, is_election=is_election, shared=shared)
         finally:
             self._waiters[key] -= 1
             if not self._waiters[key]:

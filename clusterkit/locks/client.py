@@ -1,6 +1,6 @@
 """`LockClient`: how one node acquires locks, waits for them and releases them.
 
-A request is appended to the lock's `LockRecord`, and holds the lock as soon as it is among the first ``size``. Rules:
+A request is appended to the lock's `LockRecord`, and holds the lock as soon as it is among its holders. Rules:
 
 - **Every holder has a valid session.** A node removes another node's requests only after it has ended that node's
   session, and it ends a session only after a whole lease without a renewal; see `clusterkit.locks.lease`.
@@ -30,7 +30,7 @@ from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.errors import LockTimeout, NoQuorum, StateError, UsageError
 from clusterkit.locks.audit import Audit, compare
 from clusterkit.locks.lease import RENEW, Observer
-from clusterkit.locks.record import LockRecord, LockRequest, node_of
+from clusterkit.locks.record import MAX_ENTRIES, SHARED, LockRecord, LockRequest, node_of
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import FAILURES, LockSession, Ticket, lease_of, register_of, timeout_as_no_quorum, within
 from clusterkit.runtime import Tasks, now, until, wall_time
@@ -38,7 +38,9 @@ from clusterkit.runtime import Tasks, now, until, wall_time
 T = TypeVar("T")
 _POLL = 0.05  # the fraction of a lease between two reads of a lock that a request waits for
 _RETRY = 0.02  # the fraction of a lease to wait after a failure
-_MAX_PAUSE = 0.5  # seconds, for both
+_SWEEP = 0.55  # the fraction of a lease between two sweeps of a lock; every second one can end a silent session
+_MAX_PAUSE = 0.5  # seconds, for polls and retries
+_SWEEP_ATTEMPTS = 10  # other requests may change the record first
 _END = 1.0  # seconds that `aclose` waits for the holders
 _MAX_FREE = 1_000  # free locks whose version is remembered
 _SILENT = 5.0  # seconds before a warning that the backend cannot be reached
@@ -83,6 +85,8 @@ class LockClient:
         self._tickets: dict[str, dict[int, Ticket]] = {}  # by key and number
         self._watched: dict[str, asyncio.Task[None]] = {}
         self._free: OrderedDict[str, Versioned] = OrderedDict()  # locks that were free when they were last read
+        self._swept: set[str] = set()  # locks that need no sweep until `_swept_until`
+        self._swept_until = -inf
         self._observer = Observer()
         self._audit = Audit(registers, self._tickets, self._read, self._change)
         self._session: LockSession | None = None
@@ -94,7 +98,14 @@ class LockClient:
     # -- one lock
 
     async def enter(
-        self, key: str, size: int, deadline: float, *, once: bool = False, is_election: bool = False
+        self,
+        key: str,
+        size: int,
+        deadline: float,
+        *,
+        once: bool = False,
+        is_election: bool = False,
+        shared: bool = False,
     ) -> Ticket | None:
         """Wait until a new request holds a lock that allows ``size`` holders. Call `leave` afterwards.
 
@@ -107,7 +118,7 @@ class LockClient:
             async with asyncio.timeout(None) as closing:
                 self._entering[closing] = None
                 try:
-                    return await self._enter(key, size, deadline, once=once, is_election=is_election)
+                    return await self._enter(key, size, deadline, once=once, is_election=is_election, shared=shared)
                 finally:
                     del self._entering[closing]
         except TimeoutError:
@@ -121,9 +132,12 @@ class LockClient:
                 raise NoQuorum(f"{closed}, and the lock backend did not answer") from None
             raise UsageError(closed) from None
 
-    async def _enter(self, key: str, size: int, deadline: float, *, once: bool, is_election: bool) -> Ticket | None:
+    async def _enter(
+        self, key: str, size: int, deadline: float, *, once: bool, is_election: bool, shared: bool
+    ) -> Ticket | None:
         while True:
-            ticket = self._new_ticket(key, await self._repeat(self._begin_session, deadline), is_election=is_election)
+            session = await self._repeat(self._begin_session, deadline)
+            ticket = self._new_ticket(key, session, is_election=is_election, shared=shared)
             try:
                 outcome = await self._repeat(partial(self._wait, ticket, size, deadline, once=once), deadline)
                 self._warn_at = None
@@ -140,10 +154,10 @@ class LockClient:
             if outcome is _Outcome.DONE:
                 return None
 
-    def _new_ticket(self, key: str, session: LockSession, *, is_election: bool) -> Ticket:
+    def _new_ticket(self, key: str, session: LockSession, *, is_election: bool, shared: bool) -> Ticket:
         same = self._tickets.setdefault(key, {})
         number = -next(self._numbers) if is_election else next(self._numbers)  # see `LockRequest`
-        ticket = Ticket(key, number, session, next(iter(same.values()), None))
+        ticket = Ticket(key, number + SHARED if shared else number, session, next(iter(same.values()), None))
         same[ticket.number] = ticket
         session.use()
         return ticket
@@ -199,6 +213,7 @@ class LockClient:
 
     async def _join(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> bool:
         """Add a request to its record, unless its session ends first. Return False if its job is done."""
+        shared = ticket.number > SHARED
         ticket.look(self._free.pop(ticket.key, ticket.seen))
         # never refuse because of a stale state
         may_refuse = once or (ticket.seen.value is not None and now() >= deadline)
@@ -211,7 +226,9 @@ class LockClient:
                 break
             if once and record.done is not None:
                 return False
-            if len(record.entries) >= size and now() >= deadline:
+            if shared or len(record.entries) >= MAX_ENTRIES:
+                self._sweep_soon(ticket, record)
+            if now() >= deadline and not record.admits(size, shared=shared):
                 if not await self._clear(ticket):
                     raise _timeout(record, ticket)
                 continue  # other nodes may have changed the record too, so the job may be done by now
@@ -232,7 +249,7 @@ class LockClient:
             place = record.place(ticket.session.id, ticket.number)
             if place is None:
                 break
-            if place < record.size:
+            if place < len(record.holders):
                 return _Outcome.HELD
             if now() >= deadline:
                 raise _timeout(record, ticket)
@@ -261,6 +278,26 @@ class LockClient:
                     await asyncio.sleep(min(self._lease * _RETRY, _MAX_PAUSE))
         finally:
             del self._watched[key]
+
+    def _sweep_soon(self, ticket: Ticket, record: LockRecord) -> None:
+        """Look for the requests of dead nodes in the background, if the record has old ones.
+
+        Waiting requests do that too. But readers do not wait for each other, and a full record lets no request wait.
+        """
+        if now() >= self._swept_until:
+            self._swept.clear()
+            self._swept_until = now() + self._lease * _SWEEP
+        old = wall_time() - self._lease
+        if ticket.key not in self._swept and any(entry.since < old for entry in record.entries):
+            self._swept.add(ticket.key)
+            self._tasks.spawn(self._sweep(ticket), "sweep")
+
+    async def _sweep(self, ticket: Ticket) -> None:
+        with suppress(*FAILURES):  # a later request tries again
+            for _ in range(_SWEEP_ATTEMPTS):
+                if not await self._clear(ticket):
+                    return
+                ticket.look(await self._read(ticket.key))
 
     async def _clear(self, ticket: Ticket) -> bool:
         """Remove the requests of ended sessions from a record. Return whether there were any."""
@@ -466,6 +503,7 @@ def _new_holders(before: LockRecord, after: LockRecord) -> tuple[LockRequest, ..
 
 
 def _timeout(record: LockRecord, ticket: Ticket) -> LockTimeout:
-    holders = ", ".join(f"{entry.node} (token {entry.token})" for entry in record.holders) or "no node"
+    names = (f"{entry.node} ({'reading' if entry.is_shared else f'token {entry.token}'})" for entry in record.holders)
+    holders = ", ".join(dict.fromkeys(names)) or "no node"
     others = len(record.queue) - (record.place(ticket.session.id, ticket.number) is not None)
     return LockTimeout(f"it was not free in time: held by {holders}, with {others} other requests waiting")

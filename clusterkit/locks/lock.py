@@ -24,12 +24,22 @@ class Lock:
     While the block runs, no other node runs a block with this name. If this node can no longer prove that, because its
     process was suspended, its event loop was blocked or it was cut off, the block is cancelled and raises `LockLost`.
     Code without an ``await`` cannot be cancelled, so protect its writes with `token`; see `Fence`.
+
+    The block of a ``shared`` lock may run together with other such blocks, and has no token.
     """
 
     def __init__(
-        self, locks: "LockFactory", name: str, size: int = 1, wait: float | None = None, *, is_election: bool = False
+        self,
+        locks: "LockFactory",
+        name: str,
+        size: int = 1,
+        wait: float | None = None,
+        *,
+        is_election: bool = False,
+        shared: bool = False,
     ) -> None:
         self.name = name
+        self._shared = shared
         self._is_election = is_election
         self._locks = locks
         self._size = size
@@ -43,12 +53,23 @@ class Lock:
         self._keeper: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
-        state = "not held" if self._ticket is None else f"token {self.token}"
+        state = "not held" if self._ticket is None else self._describe(self._ticket)
         return f"<Lock {self.name!r} {state}>"
+
+    def _describe(self, ticket: Ticket) -> str:
+        return "shared" if self._shared else f"token {ticket.token}"
 
     @property
     def token(self) -> int:
-        """The fencing token: a number that is higher than the token of every earlier holder."""
+        """The fencing token: a number that is higher than the token of every earlier holder.
+
+        Raises `UsageError` for a shared lock.
+        """
+        if self._shared:
+            raise UsageError(
+                f"lock {self.name!r} is shared, and only writers have a fencing token: to write, take it without"
+                " shared=True"
+            )
         return self._held().token
 
     def check(self) -> None:
@@ -64,7 +85,7 @@ class Lock:
 
     def _loss(self, ticket: Ticket) -> LockLost:
         reason = ticket.lost or ticket.session.lost or "its lease has expired"
-        return LockLost(f"lock {self.name!r} (token {ticket.token}) was lost: {reason}")
+        return LockLost(f"lock {self.name!r} ({self._describe(ticket)}) was lost: {reason}")
 
     async def __aenter__(self) -> Self:
         await self.enter()
@@ -86,8 +107,9 @@ class Lock:
         try:
             deadline = inf if self._wait is None else now() + self._wait
             self._client = await self._locks.client()
+            key = self._locks.key(self.name)
             ticket = await self._client.enter(
-                self._locks.key(self.name), self._size, deadline, once=once, is_election=self._is_election
+                key, self._size, deadline, once=once, is_election=self._is_election, shared=self._shared
             )
         except (LockTimeout, ConfigError, UsageError) as error:
             raise type(error)(f"lock {self.name!r}: {error}") from error.__cause__

@@ -20,7 +20,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
-from clusterkit.core.checks import Duration, check_seconds
+from clusterkit.core.checks import Duration, check_seconds, check_type
 from clusterkit.core.text import is_visible
 from clusterkit.errors import ClusterError, ConfigError, StateError, UsageError
 from clusterkit.kernel.address import Address
@@ -141,7 +141,9 @@ class LockFactory(ABC):
         self.counters: Counter[str] = Counter(entered=0, lost=0)
         """How many blocks have held a lock here, and how many have lost it."""
 
-    def lock(self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
+    def lock(
+        self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None, shared: bool = False
+    ) -> Lock:
         """Hold a lock while a block runs: ``async with node.lock("invoice:7", timeout=10) as lock``.
 
         Only one block in the cluster holds a name at a time, and requests are served in order of arrival. Use
@@ -149,10 +151,14 @@ class LockFactory(ABC):
         backend does not answer. ``timeout=0`` tries once, and None waits until the lock is free. ``wait`` is the former
         name of ``timeout``.
 
+        With ``shared=True`` the block is a reader: it runs together with other readers, but never with a writer, and it
+        has no token. A reader that arrives after a waiting writer waits for that writer.
+
         If the lock is lost, the block is cancelled and `LockLost` is raised. Raises `ConfigError` if this cluster has
         no safe lock backend, and `UsageError` if the same task already holds the name or the node closes first.
         """
-        return Lock(self, _check_name(name), 1, _check_timeout(timeout, wait))
+        check_type("shared", shared, bool, "True or False")
+        return Lock(self, _check_name(name), 1, _check_timeout(timeout, wait), shared=shared)
 
     def semaphore(self, name: str, size: int, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
         """Like `lock`, but up to ``size`` blocks may hold the name: ``async with node.semaphore("gpu", 4)``."""

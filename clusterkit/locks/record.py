@@ -2,7 +2,8 @@
 
 Rules:
 
-- The first ``size`` entries hold the lock. Removing an entry therefore hands the lock over, with no further step.
+- The first ``size`` entries hold the lock, or all the readers before the first writer. Removing an entry therefore
+  hands the lock over, with no further step.
 - An entry's token is higher than the version of the register that it was added to. Versions only grow, so each holder
   has a higher token than all earlier holders.
 - Importing a backup may add an ``offset`` to the tokens. It only grows, and a record that has one is never removed.
@@ -10,9 +11,12 @@ Rules:
 
 Format 1 is ``[1, size, entries, done]`` in msgpack. Format 2 appends the offset, and is written only for a record that
 has one. Earlier releases, which would issue tokens that are too low, therefore refuse only those locks.
+
+A reader needs no format of its own: it is an entry of a lock of size 1 whose number is above `SHARED`. Earlier releases
+take it for a writer, so their requests wait until all readers before them have left.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import NamedTuple, NotRequired, Self, TypedDict
@@ -23,6 +27,8 @@ from clusterkit.errors import ConfigError, LockQueueFull, StateError
 
 MAX_ENTRIES = 1_000
 """The maximum number of requests that hold one lock or wait for it."""
+SHARED = 1 << 62
+"""The amount that a reader adds to the number of its request."""
 _FORMAT = 2
 
 
@@ -48,6 +54,11 @@ class LockRequest(NamedTuple):
         """Whether it is meant to be held for as long as its node runs."""
         return self.number < 0
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether it is a reader."""
+        return self.number > SHARED
+
 
 class RequestInfo(TypedDict):
     """A request of a node that holds a lock, or waits for it, ``since`` a Unix time."""
@@ -56,6 +67,7 @@ class RequestInfo(TypedDict):
     since: float
     token: int
     elected: NotRequired[bool]
+    shared: NotRequired[bool]
 
 
 class LockInfo(TypedDict):
@@ -126,12 +138,16 @@ class LockRecord:
     @property
     def holders(self) -> tuple[LockRequest, ...]:
         """The requests that hold the lock."""
-        return self.entries[: self.size]
+        return self.entries[: _count_holders(self.entries, self.size)]
 
     @property
     def queue(self) -> tuple[LockRequest, ...]:
         """The requests that are waiting, in order."""
-        return self.entries[self.size :]
+        return self.entries[_count_holders(self.entries, self.size) :]
+
+    def admits(self, size: int, *, shared: bool) -> bool:
+        """Return whether a new request would hold the lock immediately."""
+        return all(entry.is_shared for entry in self.entries) if shared else len(self.entries) < size
 
     def place(self, session: str, number: int) -> int | None:
         """Return the position of a request, or None if it is not in the record."""
@@ -167,9 +183,9 @@ class LockRecord:
         return replace(self, entries=(), done=now)
 
     def _keep(self, kept: list[LockRequest], now: float) -> Self:
-        before = self.holders
-        holders = [entry if entry in before else entry._replace(since=now) for entry in kept[: self.size]]
-        return type(self)(self.size, (*holders, *kept[self.size :]), self.done, self.offset)
+        before, held = set(self.holders), _count_holders(kept, self.size)
+        holders = [entry if entry in before else entry._replace(since=now) for entry in kept[:held]]
+        return type(self)(self.size, (*holders, *kept[held:]), self.done, self.offset)
 
     def describe(self, name: str) -> LockInfo:
         """Return the state as plain data, for display."""
@@ -177,4 +193,17 @@ class LockRecord:
         for row, entry in zip(rows, self.entries, strict=True):
             if entry.is_election:
                 row["elected"] = True
-        return LockInfo(name=name, size=self.size, holders=rows[: self.size], queue=rows[self.size :], done=self.done)
+            if entry.is_shared:
+                row["shared"] = True
+        held = len(self.holders)
+        return LockInfo(name=name, size=self.size, holders=rows[:held], queue=rows[held:], done=self.done)
+
+
+def _count_holders(entries: Sequence[LockRequest], size: int) -> int:
+    """Return how many of the first entries may hold the lock."""
+    readers = 0
+    for entry in entries:
+        if not entry.is_shared:
+            break
+        readers += 1
+    return readers or size

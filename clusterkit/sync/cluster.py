@@ -115,12 +115,15 @@ class _Features(Wrapper[C]):
         """Return a reference with blocking methods for one that came in a reply, a message or a stored value."""
         return Ref(self._source, lambda _: received, check_ref(received)._cls)  # noqa: SLF001
 
-    def lock(self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
+    def lock(
+        self, name: str, *, timeout: Duration | None = None, wait: Duration | None = None, shared: bool = False
+    ) -> Lock:
         """Hold a lock while a block runs: ``with node.lock("invoice:7", wait=10) as lock``. See `Lock`.
 
-        Raises `LockTimeout` after ``wait`` seconds; 0 tries once, and None waits until the lock is free.
+        Raises `LockTimeout` after ``wait`` seconds; 0 tries once, and None waits until the lock is free. With
+        ``shared=True`` the block is a reader, which runs together with other readers but never with a writer.
         """
-        return Lock(self._source, name, lambda cluster: cluster.lock(name, timeout=timeout, wait=wait))
+        return Lock(self._source, name, lambda cluster: cluster.lock(name, timeout=timeout, wait=wait, shared=shared))
 
     def semaphore(self, name: str, size: int, *, timeout: Duration | None = None, wait: Duration | None = None) -> Lock:
         """Hold one of ``size`` places while a block runs. Otherwise as `lock`."""

@@ -45,7 +45,7 @@ class Lock(Block[lock.Lock]):
 
     @property
     def token(self) -> int:
-        """The fencing token: a number above the tokens of all earlier holders."""
+        """The fencing token: a number above the tokens of all earlier holders. A reader has none."""
         return self._current.token
 
     def check(self) -> None:

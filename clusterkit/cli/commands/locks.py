@@ -69,6 +69,7 @@ def _rows(lock: "LockInfo", at: float) -> Iterator[tuple[object, ...]]:
     queue = ", ".join(waiter["node"] for waiter in lock["queue"]) or "-"
     for holder in lock["holders"]:
         who = f"{holder['node']} (leader)" if holder.get("elected") else holder["node"]
-        yield lock["name"], who, span(max(0.0, at - holder["since"])), holder["token"], queue
+        token = "(reader)" if holder.get("shared") else holder["token"]
+        yield lock["name"], who, span(max(0.0, at - holder["since"])), token, queue
     if lock["done"] is not None:
         yield lock["name"], "(done)", span(max(0.0, at - lock["done"])), "-", "-"

@@ -1,11 +1,12 @@
 """The record of a lock: who holds it, who waits, and what is refused."""
 
+import random
 from dataclasses import replace
 
 import pytest
 
 from clusterkit.errors import ConfigError, LockQueueFull, StateError
-from clusterkit.locks.record import MAX_ENTRIES, LockRecord, LockRequest
+from clusterkit.locks.record import MAX_ENTRIES, SHARED, LockRecord, LockRequest
 
 
 def record(*sessions: str, size: int = 1) -> LockRecord:
@@ -115,3 +116,35 @@ def test_a_description_marks_only_the_requests_of_an_election() -> None:
     described = found.describe("leader")
     assert described["holders"][0]["elected"] is True
     assert "elected" not in described["queue"][0]
+
+
+def test_a_stored_record_with_readers_has_format_1_and_size_1() -> None:
+    stored = bytes.fromhex(
+        "94 01 01 93"
+        "94 07 a4612f3566 cf4000000000000002 cb3ff0000000000000"
+        "94 08 a4622f3037 cf4000000000000001 cb3ff0000000000000"
+        "94 09 a4632f3131 01 cb3ff0000000000000 c0"
+    )
+    found = LockRecord.unpack(stored)
+    assert (nodes(found.holders), nodes(found.queue)) == (["a", "b"], ["c"])
+    assert found.entries[0] == LockRequest(7, "a/5f", SHARED + 2, 1.0)
+    assert found.pack() == stored
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_request_holds_the_lock_unless_an_earlier_one_conflicts_with_it(seed: int) -> None:
+    chance, found, readers, held = random.Random(seed), LockRecord(), {}, set()
+    for token in range(1, 300):
+        if readers and chance.random() < 0.5:
+            del readers[(leaver := chance.choice(found.entries)).token]
+            found = found.leave(leaver.session, leaver.number, token)
+        else:
+            shared = readers[token] = chance.random() < 0.7
+            is_admitted = found.admits(1, shared=shared)
+            found = found.join(LockRequest(token, "a/1", token + SHARED * shared, token), 1)
+            assert is_admitted == (not found.queue)
+        expected = [one for one in readers if all(readers[one] and readers[other] for other in readers if other < one)]
+        assert [entry.token for entry in found.holders] == expected
+        assert found.holders + found.queue == found.entries
+        assert all(entry.since == token for entry in found.holders if entry.token not in held)
+        held = set(expected)

@@ -7,9 +7,12 @@ import { card, empty, muted, name, rowPager, table, tally } from "../widgets.js"
 
 const nodes = (requests) => names([...new Set(requests.map((request) => request.node))]);
 
+const hasToken = (lock) => lock.held && !lock.holders[0].shared;
+
 function kindOf(lock) {
   if (!lock.held) return "run-once job";
   if (lock.holders[0].elected) return "leader election";
+  if (lock.holders[0].shared) return lock.held > 1 ? `${lock.held} readers` : "1 reader";
   return lock.size > 1 && `${lock.held} of ${lock.size} permits`;
 }
 
@@ -27,7 +30,7 @@ export const locks = {
         "number",
       ],
       ["Waiting", (lock) => [tally(lock.waiting), lock.waiting > 0 && h("small", nodes(lock.queue))], "number wide"],
-      ["Fencing token", (lock) => (lock.held ? h("code", lock.holders[0].token) : muted(NONE)), "number wide"],
+      ["Fencing token", (lock) => (hasToken(lock) ? h("code", lock.holders[0].token) : muted(NONE)), "number wide"],
       answer.may_change && ["", (lock) => lock.held > 0 && changeButton("free", lock.name), "number"],
     ];
     return card(
