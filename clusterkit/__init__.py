@@ -187,6 +187,9 @@ if TYPE_CHECKING:
     from clusterkit.sync.in_job import current_job as current_job
     from clusterkit.topics.delivery import Sent as Sent
     from clusterkit.topics.interest import Subscriber as Subscriber
+    from clusterkit.topics.presence import Joined as Joined
+    from clusterkit.topics.presence import Left as Left
+    from clusterkit.topics.presence import Presence as Presence
     from clusterkit.topics.subscription import Subscription as Subscription
     from clusterkit.topics.subscription import TopicMessage as TopicMessage
     from clusterkit.topics.topic import Topic as Topic

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from clusterkit.client.connection import Connection
 from clusterkit.client.connector import PAUSE, SLACK, Connector
 from clusterkit.client.protocol import POLL
-from clusterkit.errors import CallError, ClusterError, MessageTooLarge, NodeDown, NoQuorum
+from clusterkit.errors import CallError, ClusterError, MessageTooLarge, NodeDown, NoQuorum, NoSuchMethod
 from clusterkit.runtime import now
 
 logger = logging.getLogger("clusterkit.client")
@@ -114,4 +114,4 @@ class StreamPoller:
 
 
 def _may_pass(error: Exception | None) -> bool:
-    return isinstance(error, CallError | NoQuorum) and not isinstance(error, MessageTooLarge)
+    return isinstance(error, CallError | NoQuorum) and not isinstance(error, MessageTooLarge | NoSuchMethod)

@@ -23,7 +23,7 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.ref import seen_from
 from clusterkit.admin.backups import BackupCommands
 from clusterkit.client.protocol import STATUS, Hello
-from clusterkit.client.streams import BudgetedQueue, Streams, messages_of, updates_of
+from clusterkit.client.streams import BudgetedQueue, Streams, messages_of, presence_of, updates_of
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, LinkFull, MessageTooLarge, ProtocolError
 from clusterkit.hooks import Headers
@@ -47,6 +47,7 @@ from clusterkit.store.sql.backend import SqlBackend
 from clusterkit.store.stores import Stores
 from clusterkit.topics.history import check_history
 from clusterkit.topics.names import check_subscriber
+from clusterkit.topics.presence import check_meta
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack_reply
@@ -263,11 +264,23 @@ class Operations:
 
     @_operation("topic.subscribe")
     async def _subscribe(self, stream: int, topic: str, keep: int, name: str | None, history: int) -> None:
+        await self._subscribe_with_meta(stream, topic, keep, name, history, None)
+
+    @_operation("topic.subscribe_with_meta")
+    async def _subscribe_with_meta(
+        self, stream: int, topic: str, keep: int, name: str | None, history: int, meta: bytes | None
+    ) -> None:
         check_subscriber(name)
         topics, queue = self._node.topic, BudgetedQueue(self.streams.budget)
         subscription = topics.subscription(topics(topic, history=keep).name, name, queue, check_history(history))
         subscription.keeps_packed = True
+        subscription.packed_meta = check_meta(meta) if meta else None
         await self.streams.open(stream, messages_of(subscription, queue), subscription)
+
+    @_operation("topic.presence")
+    async def _presence(self, stream: int, topic: str) -> None:
+        topics = self._node.topic
+        await self.streams.open(stream, presence_of(topics.watchers, topics(topic).name))
 
     @_operation("stream.poll")
     async def _poll(self, stream: int) -> list[Any] | None:

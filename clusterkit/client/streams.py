@@ -16,11 +16,15 @@ from clusterkit.errors import UsageError
 from clusterkit.runtime import Tasks
 from clusterkit.store.backend import Backend
 from clusterkit.store.client.pages import Scope
+from clusterkit.topics.presence import PresenceFeed
+from clusterkit.topics.presence_queue import PresenceChange
 from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
+from clusterkit.topics.watchers import Watchers
 
 _MAX_BATCH = 48 << 10  # bytes of a reply with several items; it fits into the smallest `Config.message_limit`
 _MAX_QUEUED = 16 << 20  # bytes in all subscriptions of one client
+_MAX_CHANGES = 10_000  # of presence that wait for a client before they are merged
 _MESSAGE = 200  # bytes of a message besides its topic and value
 
 
@@ -88,6 +92,30 @@ async def messages_of(subscription: Subscription, queue: BudgetedQueue) -> Items
                 yield _item_of(message)
     finally:
         queue.release()
+
+
+async def presence_of(watchers: Watchers, topic: str) -> Items:
+    """Yield the subscribers of a topic, None at their end, and then each change."""
+    feed = PresenceFeed(topic, _MAX_CHANGES)
+    watchers.add(feed)
+    present = list(iter(feed.queue.take, None))  # before any change can be merged with them
+    try:
+        yield None
+        if feed.has_ended:  # the member is stopping, and its list must not be taken for an empty one
+            return
+        for subscriber in present:
+            yield _item_of_change(subscriber)
+        yield StreamItem(None, _MESSAGE)
+        while (change := await feed.next()) is not None:
+            yield _item_of_change(change)
+    finally:
+        feed.end()
+
+
+def _item_of_change(change: PresenceChange | Lagged) -> StreamItem:
+    if isinstance(change, Lagged):
+        return StreamItem(change.missed, _MESSAGE)
+    return StreamItem(list(change), _MESSAGE + len((change.name or "").encode()) + len(change.meta or b""))
 
 
 async def updates_of(backend: Backend, scope: Scope) -> Items:

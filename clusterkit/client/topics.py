@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, NoReturn, Self
 from clusterkit.actors.handlers import check_timeout
 from clusterkit.client.connector import Connector
 from clusterkit.client.feed import StreamPoller
+from clusterkit.client.presence import RemotePresence
 from clusterkit.core.checks import Duration
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.text import one_line
@@ -17,6 +18,7 @@ from clusterkit.errors import ArgumentError, ClusterError, LinkFull, MessageTooL
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.topics.batch import HEAD
 from clusterkit.topics.delivery import Sent
+from clusterkit.topics.presence import Presence, PresenceFeed
 from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.topic import Topic
@@ -70,7 +72,11 @@ class ClientTopics:
 
     def subscribers(self, topic: str) -> NoReturn:
         """Raise `UsageError`: only members know the subscribers."""
-        raise UsageError(f"a client does not know the subscribers of {topic!r}: ask on a Node, or look at Sent.reached")
+        raise UsageError(f"a client does not know the subscribers of {topic!r}: use presence(), or ask on a Node")
+
+    def presence(self, feed: PresenceFeed) -> Presence:
+        """Return the reader of a feed, which the member fills from the first read on."""
+        return Presence(feed, self._kernel, RemotePresence(self._connector, feed).begin)
 
     # -- publishing
 
@@ -162,7 +168,8 @@ class ClientTopics:
         self._kernel.home.check()
         await self.flush()
         reader = _Subscriber(self._kernel, subscription, queue, self._kept.get(subscription.topic, 0), history)
-        feed = StreamPoller(self._connector, "topic.subscribe", reader)
+        operation = "topic.subscribe" if subscription.packed_meta is None else "topic.subscribe_with_meta"
+        feed = StreamPoller(self._connector, operation, reader)
         await feed.open()
         reader.history = 0  # after a fail-over it would repeat messages
         self._feeds[subscription] = feed
@@ -186,7 +193,8 @@ class _Subscriber:
         self._earlier: list[TopicMessage | Lagged] | None = []  # None once the history is complete
 
     def arguments(self) -> Sequence[Any]:
-        return self._subscription.topic, self._keep, self._subscription.name, self.history
+        arguments = self._subscription.topic, self._keep, self._subscription.name, self.history
+        return arguments if self._subscription.packed_meta is None else (*arguments, self._subscription.packed_meta)
 
     async def deliver(self, items: list[Any]) -> None:
         for fields in items:

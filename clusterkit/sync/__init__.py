@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from clusterkit.sync.locks import Locks as Locks
     from clusterkit.sync.stores import Store as Store
     from clusterkit.sync.stores import Watch as Watch
+    from clusterkit.sync.topics import Presence as Presence
     from clusterkit.sync.topics import Subscription as Subscription
     from clusterkit.sync.topics import Topic as Topic
 else:

@@ -8,7 +8,7 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ArgumentError
 from clusterkit.sync.source import Source, Stream, Wrapper
-from clusterkit.topics import subscription, topic
+from clusterkit.topics import presence, subscription, topic
 from clusterkit.topics.delivery import Sent
 from clusterkit.topics.history import check_history
 from clusterkit.topics.interest import Subscriber
@@ -35,6 +35,13 @@ class Subscription(Stream[subscription.Subscription, subscription.TopicMessage |
     def missed(self) -> int:
         """How many messages are known to be missing, in all its `Lagged`."""
         return self._current.missed
+
+
+class Presence(Stream[presence.Presence, presence.Joined | presence.Left | Lagged]):
+    """The subscribers of a topic, and then their changes: ``with topic.presence() as events: for event in events``."""
+
+    def __repr__(self) -> str:
+        return "<sync.Presence>"
 
 
 def _unwrap(exclude: Subscription | None) -> subscription.Subscription | None:
@@ -69,13 +76,20 @@ class Topic(Wrapper[topic.Topic]):
         limit: int = 1_000,
         overflow: Overflow = "drop_oldest",
         history: int | None = None,
+        meta: Any = None,
     ) -> Subscription:
         """Make a subscription for a ``with`` block. The options are those of `clusterkit.Topic.subscribe`."""
         return Subscription(
             self._source,
-            lambda cluster: self._make(cluster).subscribe(name=name, limit=limit, overflow=overflow, history=history),
+            lambda cluster: self._make(cluster).subscribe(
+                name=name, limit=limit, overflow=overflow, history=history, meta=meta
+            ),
         )
 
     def subscribers(self) -> list[Subscriber]:
         """List the subscribers that this node knows of. A client raises `UsageError`."""
         return self._get(topic.Topic.subscribers)
+
+    def presence(self, *, limit: int = 1_000) -> Presence:
+        """Follow who subscribes, in a ``with`` block. The events are those of `clusterkit.Topic.presence`."""
+        return Presence(self._source, lambda cluster: self._make(cluster).presence(limit=limit))

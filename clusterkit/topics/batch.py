@@ -19,6 +19,8 @@ A batch is one flat MessagePack array::
     topic, count,                               for each of ``lost``
     topic, number, stamp, value                 for each message
 
+``subscribes`` is false, true, or the packed ``meta`` of a new subscriber, which releases up to 0.4 take for true.
+
 ``value`` is packed separately, so that only nodes with a subscriber unpack it. The fields of a message are packed when
 it is published, once for all nodes.
 """

@@ -1,11 +1,13 @@
 """The subscribers of all topics in the cluster, as one node knows them.
 
-A subscriber has a number on its node, and may have a name. It subscribes to a topic or to a pattern.
+A subscriber has a number on its node, and may have a name and a packed ``meta``. It subscribes to a topic or to
+a pattern.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 from clusterkit.topics.names import is_pattern, matches
 
@@ -20,6 +22,17 @@ class Subscriber:
 
     name: str | None
     node: str
+    meta: Any = field(default=None, compare=False, repr=False, kw_only=True)
+    """The ``meta`` with which it has subscribed. Equality, hash and repr leave it out."""
+
+
+class Entry(NamedTuple):
+    """A subscriber as the members exchange it."""
+
+    node: str
+    number: int
+    name: str | None = None
+    meta: bytes | None = None
 
 
 class Interest:
@@ -43,6 +56,9 @@ class Interest:
         self._patterns: defaultdict[str, dict[str, _Names]] = defaultdict(dict)
         self._wanted: defaultdict[str, set[str]] = defaultdict(set)  # topics and patterns, by node
         self._routes: dict[str, tuple[str, ...]] = {}
+        self._metas: defaultdict[str, dict[int, bytes]] = defaultdict(dict)  # by node and number
+        self.on_change: Callable[[str, Entry, bool], object] = lambda _topic, _entry, _subscribes: None
+        """Called by `add` and `remove`, but not by `forget`."""
 
     def _table(self, topic: str) -> defaultdict[str, dict[str, _Names]]:
         return self._patterns if is_pattern(topic) else self._topics
@@ -53,10 +69,13 @@ class Interest:
         else:
             self._routes.pop(topic, None)
 
-    def add(self, node: str, topic: str, number: int, name: str | None) -> bool:
+    def add(self, node: str, topic: str, number: int, name: str | None, meta: bytes | None = None) -> bool:
         """Add a subscriber. Return True if it is its node's first for that topic or pattern."""
         names = self._table(topic)[topic].setdefault(node, {})
         names[number] = name
+        if meta is not None:
+            self._metas[node][number] = meta
+        self.on_change(topic, Entry(node, number, name, meta), True)
         if is_first := len(names) == 1:
             self._wanted[node].add(topic)
             self._changed(topic)
@@ -64,6 +83,8 @@ class Interest:
 
     def remove(self, node: str, topic: str, number: int) -> bool:
         """Remove a subscriber, if it is there. Return True if it was its node's last."""
+        self._metas.get(node, {}).pop(number, None)
+        self.on_change(topic, Entry(node, number), False)
         table = self._table(topic)
         names = table.get(topic, {}).get(node, {})
         if names.pop(number, _ABSENT) is _ABSENT or names:
@@ -81,6 +102,7 @@ class Interest:
 
     def forget(self, node: str) -> None:
         """Remove all subscribers of a node. O(their topics)."""
+        self._metas.pop(node, None)
         for topic in self._wanted.pop(node, ()):
             self._remove_node(node, topic)
 
@@ -99,15 +121,27 @@ class Interest:
         route = self._routes[topic] = tuple(found)
         return route
 
-    def subscribers(self, topic: str) -> Iterator[Subscriber]:
-        """Iterate over the subscribers of a topic. For a pattern, only the subscribers of exactly that pattern."""
+    def subscribers(self, topic: str, unpack: Callable[[bytes | None], Any] = lambda _: None) -> Iterator[Subscriber]:
+        """Iterate over the `entries` of a topic as programs see them. ``unpack`` returns the value of a ``meta``."""
+        for entry in self.entries(topic):
+            yield Subscriber(entry.name, entry.node, meta=unpack(entry.meta))
+
+    def entries(self, topic: str, only: str | None = None) -> Iterator[Entry]:
+        """Iterate over the subscribers of a topic, on all nodes or ``only`` on one.
+
+        For a pattern, these are the subscribers of exactly that pattern.
+        """
         tables = [self._table(topic).get(topic, {})]
         if not is_pattern(topic):
             tables += [nodes for pattern, nodes in self._patterns.items() if matches(pattern, topic)]
         for nodes in tables:
-            for node, names in nodes.items():
-                for name in names.values():
-                    yield Subscriber(name, node)
+            for node in nodes if only is None else nodes.keys() & {only}:
+                for number, name in nodes[node].items():
+                    yield Entry(node, number, name, self.meta_of(node, number))
+
+    def meta_of(self, node: str, number: int) -> bytes | None:
+        """Return the packed ``meta`` of a subscriber."""
+        return self._metas.get(node, {}).get(number)
 
     def names(self, topic: str | None = None) -> Iterator[str]:
         """Iterate over the topics and patterns with subscribers, or only over the ones that match ``topic``.

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-Change = tuple[str, int, str | None, bool]
-"""Topic or pattern, number of the subscriber, its name, whether it subscribes."""
+Change = tuple[str, int, str | None, bool | bytes]
+"""Topic or pattern, number of the subscriber, its name, and whether it subscribes: its ``meta`` stands for True."""
 
 _MESSAGE_COST = 64  # approximate overhead of a message, in bytes
 _CHANGE_COST = 32
@@ -92,7 +92,7 @@ class TopicOutbox:
         self._messages: deque[OutgoingMessage] = deque()
         self._size = 0
         self._lost: Counter[str] = Counter()
-        self._changes: dict[tuple[str, int], tuple[str | None, bool]] = {}
+        self._changes: dict[tuple[str, int], tuple[str | None, bool | bytes]] = {}
         self.changed = 0
         """The total number of changes so far."""
         self.arrived = 0
@@ -129,11 +129,11 @@ class TopicOutbox:
         if message.receipt is not None:
             message.receipt.settle(self._node, None)
 
-    def change(self, topic: str, number: int, name: str | None, *, subscribes: bool) -> None:
+    def change(self, topic: str, number: int, name: str | None, *, subscribes: bool, meta: bytes | None = None) -> None:
         """Add a change. It replaces an unsent change of the same subscriber."""
         _, was_unsent = self._changes.pop((topic, number), (None, False))
         if subscribes or not was_unsent:  # otherwise the peer never needs to learn of this subscriber
-            self._changes[topic, number] = name, subscribes
+            self._changes[topic, number] = name, meta or subscribes
         self.changed += 1
 
     def when_changed(self, callback: Callable[[], object]) -> None:
@@ -173,6 +173,7 @@ class TopicOutbox:
         changes: list[Change] = []
         for (topic, number), (name, subscribes) in self._changes.items():
             room -= _CHANGE_COST + len(topic.encode()) + len((name or "").encode())
+            room -= len(subscribes) if isinstance(subscribes, bytes) else 0
             if changes and (room < 0 or len(changes) == self._max_items):
                 break
             changes.append((topic, number, name, subscribes))

@@ -64,6 +64,9 @@ class TopicPeer:
         self.is_known = False
         """Whether this node knows all its subscribers. Until then it gets every message."""
 
+        self.is_listing = True
+        """Whether it has yet to complete the list of its subscribers, or a list that replaces an earlier one."""
+
         self.late: dict[Subscription, int] = {}
         """This node's subscribers that began without this peer's confirmation.
 
@@ -289,6 +292,8 @@ class Peers:
         self.unknown: dict[str, TopicPeer] = {}
         """The peers whose subscribers are not all known yet. They get every message."""
         self.sender = BatchSender(node.kernel, self._has_no_topics)
+        self.on_change: Callable[[str], object] = lambda _name: None
+        """Called with the name of a peer that has gone, has come back, or has completed the list of its subscribers."""
         self._ring = node.ring
         self._kernel = node.kernel
         self._interest = interest
@@ -316,27 +321,28 @@ class Peers:
                 self._drop(peer)
             return
         if peer is None or peer.node.incarnation != member.node.incarnation:
-            if member.is_out:
-                return
             if peer is not None:
                 self._drop(peer)
+            if member.is_out:
+                return
             backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
             peer = self.by_name[name] = self.unknown[name] = TopicPeer(member.node, self._new_outbox(name), backoff)
         if peer.node is not member.node:
             peer.move(member.node)
-        if member.is_out and not peer.is_down:
-            peer.is_down = True
-            peer.give_up()
-        elif not member.is_out:
-            peer.is_down = False
+        if member.is_out != peer.is_down:
+            peer.is_down = member.is_out
+            if peer.is_down:
+                peer.give_up()
+            self.on_change(name)
         self.sender.send_soon(peer)
 
     def _new_outbox(self, name: str) -> TopicOutbox:
         """Make an outbox that begins with all subscribers of this node."""
         max_batch = min(256 << 10, self._kernel.config.message_limit // 4)
         outbox = TopicOutbox(self.new_number(), name, max_batch=max_batch)
-        for topic, number, subscriber in self._interest.of(self._kernel.id.name):
-            outbox.change(topic, number, subscriber, subscribes=True)
+        me = self._kernel.id.name
+        for topic, number, subscriber in self._interest.of(me):
+            outbox.change(topic, number, subscriber, subscribes=True, meta=self._interest.meta_of(me, number))
         return outbox
 
     def _drop(self, peer: TopicPeer) -> None:
@@ -350,6 +356,7 @@ class Peers:
         peer.is_down = True
         peer.give_up()
         self.sender.stop(peer)
+        self.on_change(peer.name)
 
     def _has_no_topics(self, peer: TopicPeer) -> None:
         """Note that a node uses no topics: nothing is sent there until it sends something itself."""
@@ -371,9 +378,12 @@ class Peers:
     def begin_stream(self, peer: TopicPeer) -> bool:
         """Forget the subscribers of a peer that resends its whole list. Return whether its messages may be missing."""
         self._interest.forget(peer.name)
+        peer.is_listing = True
         return bool(peer.taken[0]) or self._former.pop(peer.name, None) == peer.node.incarnation
 
     def knows_all_of(self, peer: TopicPeer) -> None:
         """Note that this node knows all subscribers of a peer."""
         self.unknown.pop(peer.name, None)
+        peer.is_listing = False
         peer.known()
+        self.on_change(peer.name)

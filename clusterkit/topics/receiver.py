@@ -80,10 +80,11 @@ class BatchReceiver:
         peer.taken, peer.answer = (stream, number), []
         for topic, subscriber, name, subscribes in changes:
             if subscribes:
-                self.interest.add(node.name, topic, subscriber, name)
+                meta = subscribes if isinstance(subscribes, bytes) else None
+                self.interest.add(node.name, topic, subscriber, name, meta)
             else:
                 self.interest.remove(node.name, topic, subscriber)
-        if complete and not peer.is_known:
+        if complete and peer.is_listing:
             self.peers.knows_all_of(peer)
         for topic, missed in lost:
             self.counters["lost"] += missed

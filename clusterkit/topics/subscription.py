@@ -58,6 +58,8 @@ class Subscription(EventStream[TopicMessage]):
         self.name = name
         self.keeps_packed = False
         """Whether values stay packed, to be relayed to a client. Set it before entering. Not part of the public interface."""
+        self.packed_meta: bytes | None = None
+        """The ``meta`` of the subscriber. Set it before entering. Not part of the public interface."""
         self._messages = queue
         self._begin = begin
         self._has_begun = False

@@ -167,10 +167,10 @@ class Subscriptions:
         if is_pattern(topic):
             self._patterns[topic] = None
         self._forget_matching(topic)
-        self._interest.add(self._kernel.id.name, topic, number, subscription.name)
+        self._interest.add(self._kernel.id.name, topic, number, subscription.name, subscription.packed_meta)
         for peer in self._peers.by_name.values():
             if peer.has_topics:
-                peer.outbox.change(topic, number, subscription.name, subscribes=True)
+                peer.outbox.change(topic, number, subscription.name, subscribes=True, meta=subscription.packed_meta)
         try:
             deadline = inherited(self._kernel.loop.time() + self._kernel.config.call_timeout)[0]
             silent = await self._inform(subscription, deadline)

@@ -10,6 +10,7 @@ from clusterkit.topics.delivery import Sent
 from clusterkit.topics.history import check_history
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.names import check_subscriber, check_topic, is_pattern
+from clusterkit.topics.presence import Presence, PresenceFeed, pack_meta
 from clusterkit.topics.queue import MessageQueue, Overflow
 from clusterkit.topics.subscription import Subscription, TopicMessage
 
@@ -40,6 +41,9 @@ class TopicsOfNode(Protocol):
 
     def subscribers(self, topic: str) -> list[Subscriber]:
         """List the subscribers of a topic."""
+
+    def presence(self, feed: PresenceFeed) -> Presence:
+        """Fill a feed with the subscribers of its topic and their changes, and return its reader."""
 
     def keep(self, topic: str, count: int) -> None:
         """Keep the last messages of a topic from now on."""
@@ -108,6 +112,7 @@ class Topic:
         limit: int = 1_000,
         overflow: Overflow = "drop_oldest",
         history: int | None = None,
+        meta: Any = None,
     ) -> Subscription:
         """Create a subscription: ``async with topic.subscribe() as messages: async for message in messages``.
 
@@ -115,15 +120,28 @@ class Topic:
         "drop_newest" replace a message with a `Lagged`, and "disconnect" makes the reader raise `SubscriberTooSlow`.
 
         The subscription begins with up to ``history`` earlier messages, by default as many as this topic keeps. They do
-        not count against ``limit``. ``name`` identifies the subscriber in `subscribers`.
+        not count against ``limit``. ``name`` identifies the subscriber in `subscribers` and `presence`, which also show
+        its ``meta``: a value of up to 1,024 bytes when packed. Another one raises `UnsupportedPayload` or
+        `MessageTooLarge`.
         """
         check_subscriber(name)
         earlier = self._history if history is None else check_history(history)
         if earlier:
             self._check_single("get a history")
         queue = MessageQueue[TopicMessage](limit, overflow, self._topics.counters)
-        return self._topics.subscription(self.name, name, queue, earlier)
+        subscription = self._topics.subscription(self.name, name, queue, earlier)
+        subscription.packed_meta = pack_meta(meta)
+        return subscription
 
     def subscribers(self) -> list[Subscriber]:
         """List the subscribers that this node knows of, sorted by node and name, except on nodes that are down."""
         return self._topics.subscribers(self.name)
+
+    def presence(self, *, limit: int = 1_000) -> Presence:
+        """Follow who subscribes: ``async for event in topic.presence()``. Following does not make you a subscriber.
+
+        It begins with a `Joined` for each current subscriber, and continues without a gap with a `Joined` or `Left` for
+        each change. If more than ``limit`` further events are unread, those that cancel out are dropped: the reader
+        gets a `Lagged` with their number, and then the net changes.
+        """
+        return self._topics.presence(PresenceFeed(self.name, limit))

@@ -4,6 +4,7 @@
 
     publish    publisher -> outbox of each peer -> sender    batches of messages, and of changes of the subscribers
     subscribe  receiver -> subscriptions -> queue of each subscriber
+    presence   receiver -> interest -> watchers -> queue of each reader
 
 The rules of sending each message once and in order are in `clusterkit.topics.outbox`.
 
@@ -13,6 +14,7 @@ without topics exchanges no lists.
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from threading import get_ident
 
 from clusterkit.actors.host import Host
@@ -28,12 +30,14 @@ from clusterkit.topics.history import TopicHistories
 from clusterkit.topics.interest import Interest, Subscriber
 from clusterkit.topics.joining import ask_for_subscribed, wait_for_lists
 from clusterkit.topics.peers import Peers
+from clusterkit.topics.presence import Presence, PresenceFeed, unpack_meta
 from clusterkit.topics.publisher import MessagePublisher
 from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.receiver import BatchReceiver
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.topics.topic import Topic
+from clusterkit.topics.watchers import Watchers
 
 _FLUSH = 0.5  # seconds
 _LEARN = 2.0  # seconds for which a join waits for the subscribers of the other members
@@ -52,6 +56,7 @@ class Topics:
         self._history = TopicHistories()
         clock = HybridClock()
         self.peers = Peers(node, self.interest)
+        self.watchers = Watchers(kernel, self.interest, self.peers)
         self._earlier = EarlierMessages(kernel, self.peers, self._history)
         self.subscriptions = Subscriptions(kernel, self.peers, self.interest, self._history, self._earlier)
         self.publisher = MessagePublisher(
@@ -111,6 +116,11 @@ class Topics:
         """Make a subscription, which begins when it is entered, with up to ``history`` earlier messages."""
         return self.subscriptions.new(topic, name, queue, history, self.publisher.check_open)
 
+    def presence(self, feed: PresenceFeed) -> Presence:
+        """Fill a feed with the subscribers of its topic and their changes, and return its reader."""
+        self._on_loop(self.watchers.add, feed)
+        return Presence(feed, self._kernel)
+
     def keep(self, topic: str, count: int) -> None:
         """Keep the last messages of a topic from now on."""
         self._on_loop(self._history.keep, topic, count)
@@ -119,7 +129,8 @@ class Topics:
 
     def subscribers(self, topic: str) -> list[Subscriber]:
         """List the subscribers of a topic on nodes that are not down."""
-        found = [subscriber for subscriber in self.interest.subscribers(topic) if not self.is_down(subscriber.node)]
+        known = self.interest.subscribers(topic, partial(unpack_meta, kernel=self._kernel))
+        found = [subscriber for subscriber in known if not self.is_down(subscriber.node)]
         return sorted(found, key=lambda each: (each.node, each.name or ""))
 
     @property
@@ -152,6 +163,7 @@ class Topics:
 
     def end_streams(self) -> None:
         """End all subscriptions after their queued messages, including later ones. Publishing still works."""
+        self.watchers.close()
         self.subscriptions.close(spares_back_ends=True)
 
     async def aclose(self) -> None:
@@ -160,6 +172,7 @@ class Topics:
         if not self._unfollow:
             self._kernel.inbound.handlers.pop(SERVER, None)
         self.publisher.close()
+        self.watchers.close()
         self.subscriptions.close()
         if self._unfollow:
             for unfollow in self._unfollow:

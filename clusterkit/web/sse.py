@@ -14,6 +14,7 @@ import logging
 import re
 from base64 import b64encode
 from collections.abc import AsyncGenerator, Callable
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from inspect import iscoroutinefunction
 from math import isfinite
@@ -23,6 +24,7 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import SubscriberTooSlow, UsageError
+from clusterkit.topics.presence import Joined, Left, Presence
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.wire import payload
 
@@ -118,6 +120,7 @@ def event_stream(
     *,
     encode: Callable[[TopicMessage], str] = _to_json,
     heartbeat: Duration | None = 15.0,
+    presence: Presence | None = None,
 ) -> AsyncGenerator[str]:
     """Subscribe, and yield the messages as server-sent events, for a response with `SSE_HEADERS`.
 
@@ -127,11 +130,16 @@ def event_stream(
     An event named "lagged" marks a place where messages may be missing. Its data is their number, or 0 if that is
     unknown. A message that cannot be encoded is logged, and counts as missing.
 
+    With ``presence=topic.presence()``, events named "joined" and "left" say who subscribes. Their data is JSON with
+    ``id``, ``name``, ``node``, ``meta`` and ``connections``. Each connection begins with everyone who is present.
+
     After ``heartbeat`` seconds without a message, a comment is sent to keep the connection open. None turns that off.
     Raises `UsageError` for invalid arguments.
     """
     if not isinstance(subscription, Subscription):
         raise UsageError(f"event_stream takes the result of topic.subscribe(), not {subscription!r}")
+    if not isinstance(presence, Presence | None):
+        raise UsageError(f"presence is {presence!r:.80}: it must be the result of topic.presence()")
     if not callable(encode) or iscoroutinefunction(encode):
         raise UsageError(f"encode is {encode!r}: it must be a plain function that returns a string")
     if isinstance(heartbeat, timedelta):
@@ -140,14 +148,43 @@ def event_stream(
         raise UsageError(f"heartbeat is {heartbeat!r}: it must be a positive number of seconds, or None")
     if isinstance(last_event_id, bytes):  # as the headers of an ASGI scope are
         last_event_id = last_event_id.decode("latin-1")
-    return _events(subscription, Seen(last_event_id), encode, heartbeat)
+    return _events(subscription, Seen(last_event_id), encode, heartbeat, presence)
+
+
+def _format_presence(event: Joined | Left) -> str:
+    who = event.subscriber
+    try:
+        meta = json.loads(to_json(who.meta))
+    except Exception as error:  # one subscriber must not break the streams of all others
+        logger.error("an event stream leaves out the meta of %r: it cannot be encoded", who, exc_info=printable(error))
+        meta = None
+    data = {"id": event.id, "name": who.name, "node": who.node, "meta": meta, "connections": event.connections}
+    return format_event(json.dumps(data), event="joined" if isinstance(event, Joined) else "left")
+
+
+async def _next_message(
+    messages: Subscription, heartbeat: float | None, presence: Presence | None
+) -> TopicMessage | Lagged:
+    """Wait for a message. Raises `TimeoutError` when a heartbeat is due, or earlier if ``presence`` has news."""
+
+    def interrupt() -> None:
+        if not timeout.expired():
+            timeout.reschedule(0)
+
+    async with asyncio.timeout(heartbeat) as timeout:
+        with nullcontext() if presence is None else presence.feed.waking(interrupt):
+            return await anext(messages)
 
 
 async def _events(
-    subscription: Subscription, seen: Seen, encode: Callable[[TopicMessage], str], heartbeat: float | None
+    subscription: Subscription,
+    seen: Seen,
+    encode: Callable[[TopicMessage], str],
+    heartbeat: float | None,
+    presence: Presence | None,
 ) -> AsyncGenerator[str]:
     is_returning = bool(seen)
-    async with subscription as messages:
+    async with presence or nullcontext(), subscription as messages:
         yield f"retry: {_RETRY}\n\n"  # only now, so that a client that has this line gets all later messages
         while True:
             if not messages.has_history:
@@ -155,9 +192,13 @@ async def _events(
                 if is_returning:  # without a history, there is no way to know what the browser has missed
                     is_returning = False
                     yield format_event("0", event="lagged")
+            for change in presence.unread() if presence is not None else ():
+                if not isinstance(change, Lagged):  # the net changes follow, so the browser's list stays right
+                    yield _format_presence(change)
+            if presence is not None and presence.feed.has_ended:
+                return
             try:
-                async with asyncio.timeout(heartbeat):
-                    message = await anext(messages)
+                message = await _next_message(messages, heartbeat, presence)
             except TimeoutError:
                 yield ":\n\n"
                 continue

@@ -1,4 +1,4 @@
-"""A chat with rooms. Its workers form a cluster, so all browsers in a room receive the same messages.
+"""A chat with rooms. Its workers form a cluster, so all browsers in a room get its messages and see who is online.
 
 $ pip install fastapi uvicorn
 $ uvicorn examples.chat.app:app --workers 4
@@ -45,8 +45,10 @@ async def read(
     room: Room,
     name: Annotated[str, Query(min_length=1, max_length=40)],
     last_event_id: Annotated[str | None, Header()] = None,
+    online: bool = False,  # also send who is here, and who joins and leaves
 ) -> StreamingResponse:
-    return StreamingResponse(web.event_stream(room.subscribe(name=name), last_event_id), headers=web.SSE_HEADERS)
+    events = web.event_stream(room.subscribe(name=name), last_event_id, presence=room.presence() if online else None)
+    return StreamingResponse(events, headers=web.SSE_HEADERS)
 
 
 @app.get("/rooms/{room}/people")

@@ -47,6 +47,7 @@ PAIRS = [
     (ClientLocks, sync.Locks, names("client key lock semaphore elected once")),  # the last four are on the node
     (clusterkit.Store, sync.Store, {"ring_key"}),
     (RingWatch, sync.Watch, set()),
+    (clusterkit.Presence, sync.Presence, {"unread"}),  # it is not public
     (clusterkit.Topic, sync.Topic, {"name"}),  # each instance has it
     (
         clusterkit.Subscription,

@@ -16,6 +16,7 @@ from tests.integration.support.web_servers import TIMEOUT, WORKERS, WebServer, i
 ODD = "<script>document.title = 'hurt'</script> \"quoted\" & 'single'\n\\n {\"text\": 1}"
 ADA, BOB = 'Ada "<i>', "Bob</b>"
 SAID = "document.querySelectorAll('#messages > :not(.note)')"
+ONLINE = "[...people.children].map(each => each.firstChild.textContent)"
 
 isolate_group = pytest.fixture(autouse=True)(isolate_group)
 
@@ -39,7 +40,7 @@ async def enter(page: Page, name: str) -> None:
 
 
 async def worker_of(page: Page, name: str, *, refresh: bool = False) -> str:
-    """The worker that a person is connected to, as a page shows it; by itself it looks every two seconds."""
+    """The worker that a person is connected to, as a page shows it."""
     find = (
         f"[...people.children].find(each => each.firstChild.textContent == {json.dumps(name)})?.lastChild.textContent"
     )
@@ -115,6 +116,12 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         await ada.run("messages.replaceChildren()")  # so that the old page is not taken for the new one
         await ada.do("Page.reload")
         assert await said(ada, 4) == texts
+        await enter(ada, ADA)
+        for page in (ada, bob):  # neither the killed worker nor a former name has left a ghost, and names stay text
+            await page.until(f"JSON.stringify({ONLINE}) == JSON.stringify({json.dumps([ADA, name])})")
+            assert await page.run("people.querySelectorAll('li > :not(small)').length") == 0
+        await enter(bob, ADA)  # a second tab
+        await ada.until(f"{ONLINE}.length == 1 && online.size == 2")
         code, log = await server.stop()  # with both browsers connected
         assert (code, "Traceback" in log) == (0, False), log
 
