@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -11,7 +11,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_actor_name
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision_events import ChildSpec, Key, Restart
-from clusterkit.core.checks import OptionalSeconds, convert_timedeltas, optional_seconds
+from clusterkit.core.checks import Duration, OptionalSeconds, check_seconds, convert_timedeltas, optional_seconds
 from clusterkit.errors import ConfigError
 
 A_co = TypeVar("A_co", bound=GenServer, covariant=True)
@@ -40,13 +40,20 @@ class Child(Generic[A_co]):
     """When to restart the actor: always ("permanent"), after a failure ("transient"), or never ("temporary")."""
 
     shutdown: OptionalSeconds = optional_seconds(None)  # noqa: RUF009 - returns None
-    """Seconds the actor may take to stop before it is cancelled; 0 cancels it immediately.
+    """Seconds the actor has to finish its messages and stop; 0 cancels it immediately.
 
     None means 5 seconds or, if the child is a supervisor, as long as its own children may take.
     """
 
     significant: bool = False
     """Whether the supervisor may stop once this child has exited permanently. See `Supervisor.auto_shutdown`."""
+
+    backoff: tuple[Duration, Duration] | None = None
+    """The first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts at once.
+
+    The delay doubles with each failure, less a random part of up to half. It begins again after the child has run for
+    as long as the longest delay. These restarts do not count towards `Supervisor.intensity`.
+    """
 
     def __post_init__(self) -> None:
         if not callable(self.factory):
@@ -56,7 +63,20 @@ class Child(Generic[A_co]):
         convert_timedeltas(self, "shutdown")
         if self.shutdown is not None and not (type(self.shutdown) in (int, float) and 0 <= self.shutdown < _LONGEST):
             raise ConfigError(f"shutdown of child {self.shown!r} is {self.shutdown!r}: it must be a number of seconds")
+        if self.backoff is not None:
+            object.__setattr__(self, "backoff", self._delays())
         ChildSpec(self.shown, self.restart, self.significant)  # validates the remaining fields
+
+    def _delays(self) -> tuple[float, float] | None:
+        """Return `backoff` in seconds. Raises `ConfigError`."""
+        if self.backoff is None:
+            return None
+        what = f"backoff of child {self.shown!r}"
+        if isinstance(self.backoff, tuple | list) and len(self.backoff) == 2:
+            first, longest = (check_seconds(what, delay) for delay in self.backoff)
+            if first <= longest:
+                return first, longest
+        raise ConfigError(f"{what} is {self.backoff!r}: it must be the first and the longest delay, such as (0.1, 30)")
 
     @property
     def shown(self) -> str:
@@ -66,7 +86,7 @@ class Child(Generic[A_co]):
 
     def spec(self, key: Key) -> ChildSpec:
         """Return the description of the child that `Supervision` works with."""
-        return ChildSpec(key, self.restart, self.significant, self)
+        return ChildSpec(key, self.restart, self.significant, self, self._delays())
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +100,11 @@ class ChildInfo:
     state: str
     """The state as a string.
 
-    One of "running", "starting", "stopping", "stopped", "restarting" (a restart failed and will be retried) or
-    "ended" (the child has exited, and the supervisor has not reacted yet).
+    One of "running", "starting", "stopping", "stopped", "restarting" (it waits for its backoff or a sibling's, or a
+    failed restart will be retried) or "ended" (the child has exited, and the supervisor has not reacted yet).
     """
 
     restart: Restart
     significant: bool
+    restart_in: float | None = field(default=None, kw_only=True)
+    """The seconds until the next attempt to start it, while it waits for a backoff. Otherwise None."""

@@ -10,6 +10,8 @@ Rules:
 - A *permanent* child is always restarted. A *transient* child is restarted unless it exited with "normal" or
   "shutdown". A *temporary* child is never restarted, and is removed from the list when it exits.
 - A failed restart counts as one more restart, and is retried.
+- A child with a *backoff* is restarted after a delay, and that does not count as a restart. The children that restart
+  with it wait too. Its exit is reported at once, and other events are handled meanwhile.
 - Children that are stopped because of another child are restarted with it, even if they had already exited
   permanently. Temporary children are the exception.
 - The exit of a run is reported (`Release`) once its successor has the name, or when there will be no successor.
@@ -26,10 +28,11 @@ name would refer to no process until the message was handled.
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from enum import Enum, auto
-from typing import Any
+from typing import Any, NamedTuple
 
 from clusterkit.actors.supervision_events import (
     Answer,
+    BackOff,
     Begun,
     Cause,
     ChildEnded,
@@ -55,6 +58,8 @@ from clusterkit.actors.supervision_events import (
     StopRequested,
     TryAgain,
 )
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.rng import Rng
 from clusterkit.errors import ConfigError
 
 NORMAL = ("normal", "shutdown")
@@ -69,17 +74,24 @@ class ChildState(Enum):
     RUNNING = auto()
     STOPPING = auto()
     ENDED = auto()  # it exited by itself; the event is queued
-    RESTARTING = auto()  # its start failed and will be tried again
+    RESTARTING = auto()  # it will be started after a failed start or a delay
 
 
 _ALIVE = (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
 _UNDER_WAY = (ChildState.STARTING, ChildState.STOPPING)
 
 
+class _Delay(NamedTuple):
+    """The delay of a restart: the event that ends it, and when that is due."""
+
+    ends_with: RetryDue
+    due_at: float
+
+
 class _Child:
     """A child on the list. ``held`` is the run whose exit has not been reported yet."""
 
-    __slots__ = ("held", "reason", "run", "spec", "state")
+    __slots__ = ("backoff", "delay", "held", "reason", "run", "running_since", "spec", "state")
 
     def __init__(self, spec: ChildSpec) -> None:
         self.spec = spec
@@ -87,13 +99,16 @@ class _Child:
         self.run = 0
         self.held: int | None = None
         self.reason = ""
+        self.backoff = Backoff(*spec.backoff) if spec.backoff is not None else None
+        self.delay: _Delay | None = None  # its own or a sibling's; only while it is RESTARTING
+        self.running_since: float | None = None  # None if its last start has not succeeded
 
 
 _Work = Iterable[_Child]  # yields each child whose start or stop it awaits
 
 
 class Supervision:
-    """The state machine of one supervisor. ``children`` are in start order.
+    """The state machine of one supervisor. ``children`` are in start order, and ``rng`` adds jitter to delays.
 
     >>> supervision = Supervision(Policy(intensity=1), [ChildSpec("a"), ChildSpec("b")])
     >>> supervision.step(Begun(), now=0.0)
@@ -115,8 +130,9 @@ class Supervision:
     [Release(key='a', run=3), EndSupervisor(cause='intensity')]
     """
 
-    def __init__(self, policy: Policy, children: Iterable[ChildSpec] = ()) -> None:
+    def __init__(self, policy: Policy, children: Iterable[ChildSpec] = (), rng: Rng | None = None) -> None:
         self._policy = policy
+        self._rng = rng
         self._children: dict[Key, _Child] = {}
         for spec in children:
             self.check(spec)
@@ -151,6 +167,11 @@ class Supervision:
         """Return a child of the list, or None."""
         child = self._children.get(key)
         return None if child is None else child.spec
+
+    def restart_at(self, key: Key) -> float | None:
+        """Return when a child that waits for a delayed restart will be started, or None."""
+        delay = self._children[key].delay
+        return None if delay is None else delay.due_at
 
     def check(self, spec: ChildSpec) -> None:
         """Raise `ConfigError` for a child that this supervisor cannot have."""
@@ -197,17 +218,25 @@ class Supervision:
     def _started(self, event: ChildStarted) -> None:
         child = self._at(event.key, event.run)
         if child is not None and child.state is ChildState.STARTING:
-            child.state = ChildState.RUNNING
+            child.state, child.running_since = ChildState.RUNNING, self._now
 
     def _ended(self, event: ChildEnded) -> None:
         child = self._at(event.key, event.run)
         if child is None or child.state not in _ALIVE:
             return
         child.state, child.held, child.reason = ChildState.ENDED, event.run, event.reason
+        self._note_healthy_run(child)
         if self._closing:
             self._release(child)
         else:
             self._backlog.append(event)
+
+    def _note_healthy_run(self, child: _Child) -> None:
+        """Begin again with the first delay if a run has lasted as long as the longest one."""
+        if child.backoff is None or child.spec.backoff is None or child.running_since is None:
+            return
+        if self._now - child.running_since >= child.spec.backoff[1]:
+            child.backoff.reset()
 
     def _react(self, event: ChildEnded) -> _Work:
         child = self._at(event.key, event.run)
@@ -228,14 +257,21 @@ class Supervision:
         )
 
     def _retry(self, event: RetryDue) -> _Work:
+        waiting = [child for child in self._children.values() if child.delay and child.delay.ends_with == event]
+        if waiting:
+            for sibling in waiting:
+                sibling.state, sibling.delay = ChildState.STOPPED, None
+            return self._start_group(waiting)
         child = self._at(event.key, event.run)
-        return self._restart(child) if child is not None and child.state is ChildState.RESTARTING else ()
+        has_failed = child is not None and child.state is ChildState.RESTARTING and child.delay is None
+        return self._restart(child) if child is not None and has_failed else ()
 
     # -- starting and stopping
 
     def _start(self, child: _Child) -> Generator[_Child, None, bool]:
         self._runs += 1
         child.state, child.run = ChildState.STARTING, self._runs
+        child.running_since = None
         self._effects.append(StartChild(child.spec.key, child.run))
         self._release(child)
         yield child
@@ -247,11 +283,11 @@ class Supervision:
             self._effects.append(StopChild(child.spec.key, child.run))
         if child.state is ChildState.STOPPING:
             yield child
-        child.state = ChildState.STOPPED
+        child.state, child.delay = ChildState.STOPPED, None
 
     def _release(self, child: _Child) -> None:
         if child.held is not None:
-            self._effects.append(Release(child.spec.key, child.held))
+            self._effects.append(Release(child.spec.key, child.held, is_delayed=child.delay is not None))
             child.held = None
 
     def _retire(self, child: _Child) -> None:
@@ -271,18 +307,41 @@ class Supervision:
         self._effects.append(FinishInit())
 
     def _restart(self, child: _Child) -> _Work:
-        if not self._may_restart():
+        if child.backoff is not None:
+            yield from self._restart_later(child)
+        elif self._may_restart():
+            self._effects.append(ReportRestart(child.spec.key, child.reason, len(self._restarts)))
+            group = yield from self._stop_group(child)
+            yield from self._start_group(group)
+        else:
             self._retire(child)
             yield from self._close("intensity")
-            return
-        self._effects.append(ReportRestart(child.spec.key, child.reason, len(self._restarts)))
+
+    def _restart_later(self, child: _Child) -> _Work:
+        assert child.backoff is not None
+        assert child.spec.backoff is not None
+        group = yield from self._stop_group(child)
+        seconds = child.backoff.next()
+        if self._rng is not None:
+            seconds = self._rng.uniform(max(child.spec.backoff[0], seconds / 2), seconds)
+        delay = _Delay(RetryDue(child.spec.key, child.run), self._now + seconds)
+        self._effects.append(BackOff(child.spec.key, child.run, child.reason, seconds))
+        for sibling in group:
+            sibling.state, sibling.delay = ChildState.RESTARTING, delay
+            self._release(sibling)
+
+    def _stop_group(self, child: _Child) -> Generator[_Child, None, list[_Child]]:
+        """Stop the children that restart with a child, and return those that must be started again."""
         group = self._group(child)
         for sibling in reversed(group):
             yield from self._stop(sibling)
             if sibling.spec.restart == "temporary":
                 self._retire(sibling)
+        return [sibling for sibling in group if sibling.spec.restart != "temporary"]
+
+    def _start_group(self, group: Sequence[_Child]) -> _Work:
         for sibling in group:
-            if sibling.spec.restart != "temporary" and not (yield from self._start(sibling)):
+            if not (yield from self._start(sibling)):
                 sibling.state = ChildState.RESTARTING
                 self._effects.append(TryAgain(sibling.spec.key, sibling.run))
                 return

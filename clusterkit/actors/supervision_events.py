@@ -56,6 +56,9 @@ class ChildSpec:
     what: Any = field(default=None, compare=False, repr=False)
     """The `Child` to start; not used for decisions."""
 
+    backoff: tuple[float, float] | None = None
+    """The first and the longest delay before a restart, in seconds."""
+
     def __post_init__(self) -> None:
         _check_word(f"restart of child {self.key!r}", self.restart, Restart)
         if self.significant and self.restart == "permanent":
@@ -91,7 +94,7 @@ class ChildEnded:
 
 @dataclass(frozen=True, slots=True)
 class RetryDue:
-    """It is time to retry a failed restart. Follows `TryAgain`."""
+    """It is time to retry a failed restart, or to make a delayed one. Follows `TryAgain` and `BackOff`."""
 
     key: Key
     run: int
@@ -159,10 +162,14 @@ class StopChild:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Notify monitors that a run has exited. Its successor has the name by now, or there will be no successor."""
+    """Notify monitors that a run has exited. Its successor has the name by now, or there will be no successor.
+
+    With ``is_delayed``, the successor starts after a delay, for which monitors do not wait.
+    """
 
     key: Key
     run: int
+    is_delayed: bool = field(default=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +187,16 @@ class TryAgain:
 
     key: Key
     run: int
+
+
+@dataclass(frozen=True, slots=True)
+class BackOff:
+    """Report that a child will be restarted in ``delay`` seconds, and send `RetryDue` then."""
+
+    key: Key
+    run: int
+    reason: str
+    delay: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,4 +221,4 @@ class EndSupervisor:
     cause: Cause
 
 
-Effect = StartChild | StopChild | Release | ReportRestart | TryAgain | Answer | FinishInit | EndSupervisor
+Effect = StartChild | StopChild | Release | ReportRestart | TryAgain | BackOff | Answer | FinishInit | EndSupervisor

@@ -3,7 +3,8 @@
 Rules:
 
 - A restarted child is a new object from its factory, with a new `Ref`.
-- The child's name refers to the new object before any monitor learns that the old one has exited.
+- The child's name refers to the new object before any monitor learns that the old one has exited, unless the child has
+  a ``backoff``.
 - A supervisor that gives up or is stopped exits with "shutdown". No child outlives it.
 """
 

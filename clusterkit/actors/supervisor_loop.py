@@ -27,6 +27,7 @@ from clusterkit.actors.subclasses import host_of
 from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
+    BackOff,
     Begun,
     ChildEnded,
     ChildRequest,
@@ -52,9 +53,11 @@ from clusterkit.actors.supervision_events import (
     TryAgain,
 )
 from clusterkit.core.foreign_errors import add_note, printable
+from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, NameInUse, NoSuchServer, ServerDown, UsageError
 from clusterkit.kernel.stepper import Stepper
 from clusterkit.kernel.telemetry import ACTOR_RESTART
+from clusterkit.runtime import rng
 
 if TYPE_CHECKING:
     from clusterkit.actors.process import Process
@@ -99,7 +102,8 @@ class SupervisorLoop:
         self._start_timeout = start_timeout
         self._keys = itertools.count(1)
         self._numbers = itertools.count(1)
-        self._machine = Supervision(policy, [self._spec(child) for child in children])
+        specs = [self._spec(child) for child in children]
+        self._machine = Supervision(policy, specs, rng(f"supervisor:{process.kernel.id.name}:{process.mailbox.serial}"))
         self._runs: dict[Key, _Run] = {}  # the latest run of each child
         self._held: dict[int, Process] = {}  # runs that have exited but are not reported yet
         self._failed: _Run | None = None  # the start that failed last
@@ -116,10 +120,12 @@ class SupervisorLoop:
             Release: self._release,
             ReportRestart: self._report,
             TryAgain: self._try_again,
+            BackOff: self._back_off,
             Answer: self._answer,
             FinishInit: self._finish_init,
             EndSupervisor: self._end,
         }
+        self._delays: dict[RetryDue, asyncio.TimerHandle] = {}
         self._kill_timer: asyncio.TimerHandle | None = None
         assert process.task is not None
         process.task.add_done_callback(lambda _: self._abandon())
@@ -228,7 +234,9 @@ class SupervisorLoop:
         assert spec is not None
         is_alive = state in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
         ref = run.process.ref if is_alive and run is not None and run.process is not None else None
-        return ChildInfo(spec.what.name, ref, state.name.lower(), spec.restart, spec.significant)
+        restart_at = self._machine.restart_at(key)
+        restart_in = None if restart_at is None else max(0.0, restart_at - self._loop.time())
+        return ChildInfo(spec.what.name, ref, state.name.lower(), spec.restart, spec.significant, restart_in=restart_in)
 
     # -- the machine
 
@@ -294,6 +302,8 @@ class SupervisorLoop:
         self._held.clear()
         for run in self._runs.values():
             run.clear_timer()
+        for timer in self._delays.values():
+            timer.cancel()
         if self._kill_timer is not None:
             self._kill_timer.cancel()
         for _, answered in self._requests.values():
@@ -304,7 +314,7 @@ class SupervisorLoop:
     def _release(self, effect: Release) -> None:
         if (process := self._held.pop(effect.run, None)) is not None:
             latest = self._runs.get(effect.key)
-            process.release(restarted=latest is not None and latest.number != effect.run)
+            process.release(restarted=effect.is_delayed or (latest is not None and latest.number != effect.run))
         self._forget(effect.key)
 
     def _forget(self, key: Key) -> None:
@@ -369,23 +379,28 @@ class SupervisorLoop:
     def _try_again(self, effect: TryAgain) -> None:
         self._loop.call_soon(self._step, RetryDue(effect.key, effect.run))
 
+    def _back_off(self, effect: BackOff) -> None:
+        due = RetryDue(effect.key, effect.run)
+        self._delays[due] = self._loop.call_later(effect.delay, self._delay_is_over, due)
+        self._count_restart(effect.key, f"in {effect.delay:.1f} s", effect.reason, restarts=0)
+
+    def _delay_is_over(self, due: RetryDue) -> None:
+        self._delays.pop(due, None)
+        self._step(due)
+
     # -- reports and answers
 
     def _report(self, effect: ReportRestart) -> None:
-        shown = self._runs[effect.key].child.shown
+        when = f"({effect.restarts} of at most {self._policy.intensity} in {self._policy.period:g} s)"
+        self._count_restart(effect.key, when, effect.reason, effect.restarts)
+
+    def _count_restart(self, key: Key, when: str, reason: str, restarts: int) -> None:
+        shown = self._runs[key].child.shown
         kernel = self._process.kernel
         kernel.counters["restarts"] += 1
-        logger.warning(
-            "supervisor %s restarts %s (%d of at most %d in %g s): %s",
-            self.shown,
-            shown,
-            effect.restarts,
-            self._policy.intensity,
-            self._policy.period,
-            effect.reason,
-        )
-        meta = {"supervisor": self.shown, "child": shown, "reason": effect.reason}
-        kernel.telemetry.tell(ACTOR_RESTART, {"restarts": effect.restarts}, meta)
+        logger.warning("supervisor %s restarts %s %s: %s", self.shown, shown, when, one_line(reason))
+        meta = {"supervisor": self.shown, "child": shown, "reason": reason}
+        kernel.telemetry.tell(ACTOR_RESTART, {"restarts": restarts}, meta)
 
     def _answer(self, effect: Answer) -> None:
         key, answered = self._requests.pop(effect.request)
