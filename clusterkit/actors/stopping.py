@@ -11,7 +11,7 @@ A closing node stops its actors in these phases:
 import asyncio
 import logging
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
@@ -44,28 +44,30 @@ async def stop_one(process: Process, timeout: float) -> None:
         overtime.cancel()
 
 
-async def stop_all(processes: Mapping[int, Process], deadline: float, limit: str) -> None:
-    """Stop the actors of a node that closes normally. ``processes`` is its live table, in the order of their start."""
-
-    def of_program() -> list[Process]:
-        return [process for process in processes.values() if process.parent is None and not is_own(process)]
-
-    def of_node() -> list[Process]:
-        return [process for process in processes.values() if process.parent is None and is_own(process)]
-
-    await _settle(of_program, now() + min(_SETTLE, (deadline - now()) * _SETTLE_SHARE))
+async def stop_all(
+    of_program: Callable[[], list[Process]], of_node: Callable[[], list[Process]], deadline: float, limit: str
+) -> None:
+    """Stop the actors of a node that closes normally. The functions list those without a parent, the oldest first."""
+    settled_by = now() + min(_SETTLE, (deadline - now()) * _SETTLE_SHARE)
+    await settle(of_program, settled_by, ignored=_first_to_stop(of_program()))
     await _stop_in_order(of_program, max(deadline, now()), limit)
     # The node's own actors are quick. If the overtime is used up, they get the first moments of a new one.
     await _stop_in_order(of_node, max(deadline, now() + IN_ORDER), limit)
 
 
-async def _settle(actors: Callable[[], list[Process]], deadline: float) -> None:
-    """Wait until no actor has work, except for the newest, which is about to drain anyway."""
+async def settle(actors: Callable[[], list[Process]], deadline: float, ignored: Process | None) -> None:
+    """Wait until none of some actors and their descendants has work, except for ``ignored``."""
     while now() < deadline:
-        roots = actors()
-        if not any(process.has_work and process is not roots[-1] for process in with_descendants(roots)):
+        if not any(process.has_work and process is not ignored for process in with_descendants(actors())):
             return
         await asyncio.sleep(min(_POLL, deadline - now()))
+
+
+def _first_to_stop(actors: list[Process]) -> Process | None:
+    first = actors[-1] if actors else None
+    while first is not None and first.has_children:
+        first = next(reversed(first.children))
+    return first
 
 
 async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, limit: str) -> None:

@@ -16,7 +16,7 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
 from clusterkit.actors.stop_deadline import with_descendants
-from clusterkit.actors.stopping import abort_all, is_own, stop_all, stop_one
+from clusterkit.actors.stopping import abort_all, is_own, settle, stop_all, stop_one
 from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.core.contexts import asynccontextmanager, contextmanager
 from clusterkit.errors import ArgumentError, NoSuchServer, UsageError
@@ -29,6 +29,8 @@ from clusterkit.runtime import Shielded, Tasks, now
 logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
+_STRAGGLERS = 0.05  # seconds
+_RECENTLY = 1.0  # seconds
 
 
 class ActorTable:
@@ -226,11 +228,22 @@ class ActorTable:
         """Stop all actors, in the reverse of their start order."""
         if drain:
             limit = f"{self._node.kernel.config.drain_timeout:g} s (Config.drain_timeout)"
-            await stop_all(self.processes, deadline, limit)
+            await stop_all(self._of_program, self._of_node, deadline, limit)
         else:
             await abort_all(self.processes.values(), deadline)
 
-    def was_active_since(self, time: float) -> bool:
-        """Return whether an actor of the program has begun to handle a message since a loop time. O(actors)."""
-        roots = (process for process in self.processes.values() if process.parent is None and not is_own(process))
-        return any(process.handled and process.since >= time for process in with_descendants(roots))
+    def _of_program(self) -> list[Process]:
+        return [process for process in self.processes.values() if process.parent is None and not is_own(process)]
+
+    def _of_node(self) -> list[Process]:
+        return [process for process in self.processes.values() if process.parent is None and is_own(process)]
+
+    async def wait_for_stragglers(self) -> None:
+        """Wait for requests whose senders chose this node just before it withdrew, unless its actors have been idle."""
+        since = now() - _RECENTLY
+        if any(process.handled and process.since >= since for process in with_descendants(self._of_program())):
+            await asyncio.sleep(_STRAGGLERS)
+
+    async def finish_work(self, deadline: float) -> None:
+        """Wait until the program's actors have handled their messages, except for the one that calls this."""
+        await settle(self._of_program, deadline, ignored=self.current)

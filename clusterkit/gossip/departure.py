@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from inspect import isawaitable
-from typing import Any
+from typing import Any, Protocol
 
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ArgumentError, NotConverged
@@ -23,10 +23,21 @@ _NOTICE = 0.5  # seconds that the members have to confirm a withdrawal; one that
 HandOver = Callable[[], Awaitable[object]]
 
 
+class Actors(Protocol):
+    """The actors of a node, which are in a higher layer."""
+
+    async def wait_for_stragglers(self) -> None:
+        """Wait for requests whose senders chose this node just before it withdrew."""
+
+    async def finish_work(self, deadline: float) -> None:
+        """Wait until the accepted messages have been handled."""
+
+
 class Departure:
     """The withdrawal of one node. ``driver`` returns that of its ring, or None outside a ring."""
 
     def __init__(self, name: str, presence: Presence, driver: Callable[[], Driver | None]) -> None:
+        self.actors: Actors | None = None
         self._name = name
         self._presence = presence
         self._driver = driver
@@ -66,6 +77,14 @@ class Departure:
         if self._presence.is_withdrawn and (driver := self._driver()) is not None:
             with suppress(NotConverged):
                 await driver.converged(_NOTICE)
+            if self.actors is not None:
+                await self.actors.wait_for_stragglers()
+
+    async def finish_work(self, timeout: float) -> None:
+        """Let the actors answer the other members before a leave closes the links."""
+        driver = self._driver()
+        if self.actors is not None and driver is not None and len(driver.membership.members) > 1:
+            await self.actors.finish_work(now() + timeout)
 
     async def hand_over(self, timeout: float, setting: str) -> None:
         """Run the program's callbacks concurrently. Their errors are logged, and so is the end of their time."""

@@ -443,6 +443,7 @@ class JoinedRing:
                     await self.departure.hand_over(self._kernel.config.drain_timeout, "Config.drain_timeout")
                 else:
                     await self.departure.hand_over(timeout, "the timeout of ring.leave")
+                await self.departure.finish_work(timeout)
                 await self._leave(timeout)
             finally:
                 self.departure.resume()

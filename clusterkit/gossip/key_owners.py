@@ -96,7 +96,7 @@ class KeyOwners:
         """Return a copy of the hash ring, in which keys have the owners that `find` names."""
         ring = self.hashes.copy()
         if alive:
-            usable = [node for node in ring if self._is_available(node)] or [self._last_resort()]
+            usable = [node for node in ring.nodes if self._is_available(node)] or [self._last_resort()]
             names = {node.name for node in usable if node is not None}
             for name in [name for name in ring.weights if name not in names]:
                 ring.remove(name)

@@ -271,8 +271,9 @@ class GossipRing:
     async def leave(self, timeout: Duration = LEAVE_TIMEOUT) -> None:
         """Leave the ring: run the `before_leave` callbacks, notify the members, send what is queued, close the links.
 
-        Waits up to ``timeout`` seconds for the members' acknowledgements, up to ``timeout`` again for queued messages,
-        and a second for the links to close. The node may `join` again afterwards. Does nothing outside a ring.
+        Waits up to ``timeout`` seconds for each of these: the messages that its actors have accepted, the members'
+        acknowledgements, and its queued messages. The links then have a second to close. The node may `join` again
+        afterwards. Does nothing outside a ring.
         """
         await self._joined.leave(to_seconds("timeout", timeout), is_default=timeout is LEAVE_TIMEOUT)
 

@@ -456,6 +456,10 @@ class ClassHolder(GenServer):
         self._is_closed = True
         self._owners.on_change.remove(self._holders_changed)
         self._handover.close()
+        if self._running:
+            keys = one_line(", ".join(f"{key!r:.80}" for key in islice(self._running, 5)))
+            text = "%d actors of %s did not stop in time, and are cancelled (keys: %s). Raise Config.drain_timeout"
+            logger.warning(text, len(self._running), self._name, keys)
         for activation in self._running.values():
             activation.kill()
         self.alarm_clock.close()

@@ -51,8 +51,6 @@ logger = logging.getLogger("clusterkit.node")
 _WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
 _AFTER_DEADLINE = 2.0  # seconds by which a node is closed after its actors have run out of time
 _TO_LEAVE = 0.1  # seconds that a node has at least to say goodbye
-_STRAGGLERS = 0.05  # seconds for requests whose senders chose this node just before it withdrew
-_RECENTLY = 1.0  # seconds; a node whose actors have been idle for so long does not wait for such requests
 _ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
 
 
@@ -225,6 +223,7 @@ class Lifecycle:
             kernel.links.probes = self.database.probes
             self.database.on_identity(partial(_present_database, kernel))
         ring = self.ring = GossipRing(kernel, self.state_directory)
+        ring.departure.actors = self._actors
         ring.presence.ready = self._settings.ready
         if (limit := kernel.config.watchdog) is not None:
             self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
@@ -334,8 +333,6 @@ class Lifecycle:
         """Keep answering until the members send elsewhere, and let the program hand over. Actors keep their time."""
         if self._drain:
             await ring.departure.inform_members()
-            if ring.presence.is_withdrawn and self._actors.was_active_since(now() - _RECENTLY):
-                await asyncio.sleep(_STRAGGLERS)
             await ring.departure.hand_over(timeout, "Config.drain_timeout")
         if self._drain:
             self.deadline = max(self.deadline, now() + timeout * 3 / 4)

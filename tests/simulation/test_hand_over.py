@@ -1,0 +1,228 @@
+"""A node that leaves or closes stops being chosen, and lets its program hand over. Snapshots of the hash ring."""
+
+import asyncio
+
+import pytest
+
+from clusterkit import EmptyRing, GenServer, NoOffer, RingChanged, UsageError, call, job
+from clusterkit.runtime import now
+from clusterkit.testing import SimCluster
+
+pytestmark = pytest.mark.simulation
+KEYS = [str(number) for number in range(200)]
+DEPARTURES = {
+    "leave": lambda node: node.ring.leave(),
+    "close": lambda node: node.aclose(),
+    "close and stay a member": lambda node: node.aclose(leave=False),
+}
+
+
+class Echo(GenServer):
+    @call
+    async def name(self) -> str:
+        return self.node.id.name
+
+
+async def with_echo(node):
+    await node.start(Echo(), name="echo")
+
+
+def owners(ring):
+    return {ring.find(key, alive=True).name for key in KEYS}
+
+
+@pytest.mark.parametrize("how", DEPARTURES)
+async def test_the_callback_runs_once_when_all_members_name_the_new_owners_and_links_work(how):
+    seen = []
+    async with SimCluster(3, app=with_echo) as sim:
+        a, _, c = nodes = [sim[name] for name in "abc"]
+
+        async def hand_over():
+            c.ring.set_ready(True)  # as a health check does
+            seen.append([owners(node.ring) for node in nodes])
+            seen.append({node.name for node in c.ring.snapshot(alive=True).nodes})
+            await asyncio.sleep(4)
+            seen.append(await c.ref(Echo, "echo", on="a").call(Echo.name))
+            seen.append(await a.ref(Echo, "echo", on="c").call(Echo.name))
+
+        c.ring.before_leave(hand_over)
+        c.ring.before_leave(hand_over)()
+        await sim.run("c", DEPARTURES[how](c))
+        await sim.stop("c")
+    assert seen == [[{"a", "b"}] * 3, {"a", "b"}, "a", "c"]
+
+
+@pytest.mark.parametrize("how", DEPARTURES)
+async def test_a_callback_that_fails_or_hangs_is_logged_and_harms_no_other(how, caplog):
+    done = []
+
+    async def fails():
+        raise OSError("no disk")
+
+    async def hangs():
+        await asyncio.Event().wait()
+
+    async def works():
+        await asyncio.sleep(8)
+        done.append(True)
+
+    async with SimCluster(2) as sim:
+        for callback in (fails, hangs, works):
+            sim["b"].ring.before_leave(callback)
+        began = now()
+        await sim.run("b", DEPARTURES[how](sim["b"]))
+        assert 10 <= now() - began < 11
+    assert done
+    assert "fails of b failed" in caplog.text
+    assert "hangs of b did not finish within 10 s" in caplog.text
+
+
+async def test_a_leave_answers_accepted_calls_and_does_not_wait_for_its_own_caller():
+    class Slow(GenServer):
+        @call
+        async def answer(self) -> int:
+            await asyncio.sleep(1)
+            return 7
+
+        @call
+        async def leave(self) -> float:
+            began = now()
+            await self.node.ring.leave()
+            return now() - began
+
+    async with SimCluster(2) as sim:
+        await sim["b"].start(Slow(), name="slow")
+        answer = asyncio.create_task(sim["a"].ref(Slow, "slow", on="b").call(Slow.answer))
+        await asyncio.sleep(0.1)
+        assert await (await sim["b"].start(Slow())).call(Slow.leave) < 1.5
+        assert await answer == 7
+
+
+async def test_the_timeout_of_a_leave_limits_the_callbacks():
+    async with SimCluster(2) as sim:
+        sim["b"].ring.before_leave(asyncio.Event().wait)
+        began = now()
+        await sim["b"].ring.leave(timeout=1)
+        assert 1 <= now() - began < 2
+
+
+async def test_a_close_without_draining_runs_no_callback_and_a_callback_must_be_callable():
+    seen = []
+    async with SimCluster(2) as sim:
+        with pytest.raises(UsageError, match="before_leave"):
+            sim["b"].ring.before_leave("later")
+        sim["b"].ring.before_leave(lambda: asyncio.sleep(0, seen.append(1)))
+        await sim.run("b", sim["b"].aclose(drain=False))
+    assert not seen
+
+
+async def test_a_node_is_chosen_again_after_a_cancelled_leave_and_after_joining_again():
+    async with SimCluster(2) as sim:
+        a, b = sim["a"].ring, sim["b"].ring
+        remove = b.before_leave(asyncio.Event().wait)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(b.leave(), 1)
+        await b.converged()
+        assert owners(a) == owners(b) == {"a", "b"}
+        remove()
+        await b.leave()
+        assert owners(b) == {"b"}
+        await sim.run("b", b.join("simulation", [sim.address("a")]))
+        await sim.settle()
+        assert owners(a) == owners(b) == {"a", "b"}
+
+
+async def test_the_last_usable_member_stays_the_owner():
+    seen = []
+    async with SimCluster(2) as sim:
+        sim["a"].ring.set_ready(False)
+        await sim.settle()
+        rings = [sim["a"].ring, sim["b"].ring]
+        rings[1].before_leave(lambda: asyncio.sleep(0, seen.extend(map(owners, rings))))
+        await sim.stop("b")
+    assert seen == [{"b"}, {"b"}]
+
+
+async def test_members_that_close_together_each_fall_back_on_themselves():
+    seen = {}
+    async with SimCluster(2) as sim:
+        for node in sim.running:
+
+            async def note(node=node):
+                await asyncio.sleep(0.1)
+                seen[node.id.name] = owners(node.ring), list(node.ring.snapshot(alive=True).weights)
+                await asyncio.sleep(0.1)
+
+            node.ring.before_leave(note)
+        await asyncio.gather(sim.stop("a"), sim.stop("b"))
+    assert seen == {"a": ({"a"}, ["a"]), "b": ({"b"}, ["b"])}
+
+
+async def test_services_stay_usable_for_jobs_handlers_and_members_that_have_no_other():
+    seen = []
+
+    class Late(GenServer):
+        @call
+        async def find(self) -> str:
+            await asyncio.sleep(4)
+            return self.node.services.resolve("rare").peer.name
+
+    @job
+    async def look():
+        await asyncio.sleep(1)
+        seen.extend((owners(node.ring), node.services.resolve("rare").peer.name) for node in (a, b))
+        seen.append({a.services.resolve("common", "ring", key=key).peer.name for key in KEYS})
+
+    async with SimCluster(2, app=with_echo) as sim:
+        a, b = sim["a"], sim["b"]
+        for node, resource in ((a, "common"), (b, "common"), (b, "rare")):
+            await node.services.register("echo", resource)
+        late = await b.start(Late())
+        b.jobs.work(look)
+        await b.jobs.enqueue(look)
+        found = asyncio.create_task(late.call(Late.find))
+        await asyncio.sleep(0.5)
+        await sim.stop("b")
+        assert await found == "b"
+        for node in (a, b):
+            with pytest.raises(NoOffer):
+                node.services.resolve("rare")
+    assert seen == [({"a"}, "b"), ({"a"}, "b"), {"a"}]
+
+
+async def test_a_snapshot_names_the_owners_of_its_moment_and_is_the_callers_own():
+    async with SimCluster(3) as sim:
+        ring = sim["a"].ring
+        await ring.update("b", weight=3)
+        sim["c"].ring.set_ready(False)
+        await sim.settle()
+        snapshots = {alive: ring.snapshot(alive=alive) for alive in (False, True)}
+        expected = {alive: [ring.find(key, alive=alive) for key in KEYS] for alive in snapshots}
+        ring.snapshot().remove("a")
+        assert [ring.find(key) for key in KEYS] == expected[False]
+        await sim.stop("b")
+        ring.set_ready(False)
+        assert {alive: [one.find(key) for key in KEYS] for alive, one in snapshots.items()} == expected
+        with pytest.raises(EmptyRing):
+            ring.snapshot(alive=True).find("key")
+
+
+async def test_each_event_has_the_rings_before_and_after_it():
+    events = []
+    async with SimCluster(2) as sim:
+        ring = sim["a"].ring
+        ring.on(RingChanged, events.append)
+        await sim.start("c")
+        await sim.restart("b")
+        await sim.settle()
+        members = ring.nodes
+        await sim.stop("c")
+        await sim.settle()
+        joined, left = events
+    assert [sorted(one.weights) for one in (joined.before, joined.after, left.after)] == [[*"ab"], [*"abc"], [*"ab"]]
+    assert sorted(left.before.nodes, key=str) == members  # with the new incarnation of b
+    assert left.moved == left.before.diff(left.after).fraction
+    assert left == RingChanged(left.moved)
+    assert hash(left) == hash(RingChanged(left.moved))
+    assert repr(left) == f"RingChanged(moved={left.moved})"
+    assert RingChanged.__match_args__ == ("moved",)
