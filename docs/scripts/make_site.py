@@ -109,7 +109,7 @@ IN_MODULES = {
         ("clusterkit.contrib.socketio", "Manager"),
         ("clusterkit.contrib.socketio", "AsyncManager"),
     ],
-    "hooks": [("clusterkit.hooks", name) for name in ("around", "on_send", "remove", "Work")],
+    "hooks": [("clusterkit.hooks", name) for name in ("around", "mark_tracing", "on_send", "remove", "Work")],
 }
 """The public names that no ``__init__.py`` lists, with the modules that define them."""
 OWN_TOOLS = tuple(
