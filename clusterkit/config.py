@@ -249,7 +249,8 @@ class Config:
     """A PEM file with the private key of ``etcd_cert``, unless that file contains it."""
 
     drain_timeout: Seconds = Seconds(10.0)
-    """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages."""
+    """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages. If that
+    is not enough, the actors get two more seconds for their ``terminate``."""
 
     job_drain_timeout: Seconds = Seconds(20.0)
     """Seconds that a graceful stop first waits for running jobs. The rest are requeued, and that attempt does not count.

@@ -388,7 +388,8 @@ class GenServer:
         """Clean up when the actor stops. Nothing else runs after this.
 
         ``reason`` is "normal", "shutdown", the reason given to `Stop` or ``node.stop``, or the error that stopped the
-        actor. This does not run if the actor was cancelled, for example because it took too long to stop.
+        actor. It also runs if a backlog or a waiting caller has used up the time of a stop, but not if the actor is
+        killed ("How actors stop" in docs/evaluation/guarantees.md).
         """
 
 

@@ -113,8 +113,8 @@ class Node:
       ``node.ring.set_ready(True)``. Use it if starting the actors takes more than a second.
 
     Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
-    ring, all within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and
-    closing takes at most half a second. A closed node cannot be opened again.
+    ring, within `Config.drain_timeout` and two more seconds. After an exception or a cancellation nothing is drained,
+    and closing takes at most half a second. A closed node cannot be opened again.
 
     Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
     """
@@ -260,10 +260,14 @@ class Node:
     async def aclose(self, *, drain: bool = True, leave: bool | None = None) -> None:
         """Stop the actors, leave the ring and close all connections.
 
-        With ``drain``, running handlers, queued messages and unacknowledged messages get a total of
-        `Config.drain_timeout` seconds to finish. Without it they get half a second. Handing over the replicas of a
-        store may take as long again. With ``leave=False`` the node remains a member that is marked down, and if it has
-        a state directory, it rejoins the ring when it restarts. The default is `Config.leave_on_close`.
+        With ``drain``, the node first stops being chosen for keys, and runs the callbacks of ``ring.before_leave``.
+        Running handlers, queued messages and unacknowledged messages get a total of `Config.drain_timeout` seconds to
+        finish. What is left then is logged, and the actors get two more seconds for their ``terminate``. The callbacks,
+        and handing over the replicas of a store, may each take as long as the draining. Without ``drain``, closing
+        takes half a second.
+
+        With ``leave=False`` the node remains a member that is marked down, and if it has a state directory, it rejoins
+        the ring when it restarts. The default is `Config.leave_on_close`.
 
         Closing cannot be interrupted. If the caller is cancelled, draining stops, and the cancellation takes effect
         once the node is closed. Closing a closed node does nothing, and a concurrent second call waits for the first.
@@ -415,8 +419,11 @@ class Node:
         """Stop an actor on this node, given by reference or name, and return when it has stopped.
 
         With ``drain`` the actor first handles its queued messages. Without it their callers get `ServerDown`. New
-        messages, `Down`, `Exit` and timers are no longer handled. After ``timeout`` seconds the actor is cancelled. An
-        actor that stops itself does so when the running handler returns.
+        messages, `Down`, `Exit` and timers are no longer handled. An actor that stops itself does so when the running
+        handler returns.
+
+        After ``timeout`` seconds its handlers are cancelled, the dropped messages are logged, and ``terminate`` gets up
+        to two more seconds. It is skipped if one handler has had the actor to itself for all of that time.
 
         ``reason`` is passed to ``terminate`` and to monitors. A supervisor restarts a permanent child that is stopped
         this way, so use `Supervisor.stop_child` for those. Raises `NoSuchServer` if there is no such actor.
