@@ -59,9 +59,9 @@ class Bursts:
                 self._unaware.add(link)
 
         self._telling.add((link, to))
-        question = Question(self._kernel.loop, Address(link.peer, FULL, pinned=True), "", answered)
-        question.lane, number = Lane.REPLY, self._kernel.new_number()  # ahead of this node's own messages
-        question.send(link, number, pack_call(number, FULL, "", _REPLY_TIMEOUT, encode([to, True]), None))
+        request = Question(self._kernel.loop, Address(link.peer, FULL, pinned=True), "", answered)
+        request.lane, number = Lane.REPLY, self._kernel.new_number()  # ahead of this node's own messages
+        request.send(link, number, pack_call(number, FULL, "", _REPLY_TIMEOUT, encode([to, True]), None))
 
     # -- the sender's side
 

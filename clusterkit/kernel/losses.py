@@ -1,6 +1,6 @@
 """Logs casts and infos that were not delivered, without flooding the log.
 
-The first loss of a kind is logged at once. Further ones are counted, and their number is logged at growing intervals
+The first loss of a kind is logged immediately. Further ones are counted, and their number is logged at growing intervals
 and when the node closes. So the log accounts for every message. The library's own messages are left out, because
 their senders repeat them or raise.
 """

@@ -12,7 +12,7 @@ Rules:
 - Waiting messages enter the mailbox when their name is registered, so no later message can overtake them.
 - They may exceed the limit of a mailbox that would reject them, because they arrive faster than they were sent.
 - A call waits for at most half of its timeout, so that its caller learns that no handler has run.
-- Nothing waits for an actor that has stopped meanwhile, or for one of the library's own.
+- Nothing waits for an actor that has stopped meanwhile, for an actor by key, or for one of the library's own.
 - When the time is up or the node closes, the remaining messages are refused as they would have been on arrival.
 """
 
@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from clusterkit.core.contexts import contextmanager
+from clusterkit.core.identity import NAME
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.transport.link import Link
@@ -40,6 +41,15 @@ Earlier releases ignore it, because no actor has this name.
 SET_UP = 1.5  # seconds: one for the program, and a margin for a busy machine
 GRACE = 5.0  # seconds
 _MAX_SIZE = Mailbox().bytes  # for each peer, unless an outbox holds more
+
+
+def _is_programs(to: str | int) -> bool:
+    """Return whether a program could start an actor with this name.
+
+    >>> _is_programs("log"), _is_programs("Cart['ada']#7"), _is_programs("clusterkit.locks")
+    (True, False, False)
+    """
+    return outlives_restart(to) and NAME.fullmatch(str(to)) is not None
 
 
 @dataclass(slots=True)
@@ -118,7 +128,7 @@ class Starting:
         return self._is_starting and to not in self._stopped
 
     def _may_wait(self, link: Link, to: str | int, request: Request) -> bool:
-        if self._is_closed or self._kernel.links.leaving or link.role is not Role.NODE or not outlives_restart(to):
+        if self._is_closed or self._kernel.links.leaving or link.role is not Role.NODE or not _is_programs(to):
             return False
         has_grace = link in self._peers and self._peers[link].grace is not None
         return self._expects(to) or (has_grace and request.kind != CALL)
@@ -178,7 +188,7 @@ class Starting:
 
     def unregistered(self, name: str) -> None:
         """Record that the actor with a name has stopped."""
-        if self._is_starting:
+        if self._is_starting and _is_programs(name):
             self._stopped.add(name)
 
     def cancel(self, link: Link, to: str | int, numbers: set[int]) -> None:

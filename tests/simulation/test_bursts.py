@@ -113,6 +113,8 @@ async def test_a_limit_of_the_program_is_exact_and_the_log_has_every_loss(
     async with SimCluster(2, config=Config(mailbox=1_000) if where == "config" else Config()) as sim:
         ref = await start(sim, writer := Writer() if where == "config" else LimitedWriter(), suspended=True)
         returned = await send(ref, range(1_500)) + await send(ref, range(600), pause=0.2)
+        returned += await send(ref, range(200))
+        await asyncio.sleep(1)
         await sim.run("b", sim["b"].resume("writer"))
     assert writer.rows == list(range(1_000))
     on_receiver, on_sender = logged(caplog, "writer.write"), logged(caplog, "writer")
