@@ -121,20 +121,24 @@ class Interest:
         route = self._routes[topic] = tuple(found)
         return route
 
-    def subscribers(self, topic: str, unpack: Callable[[bytes | None], Any] = lambda _: None) -> Iterator[Subscriber]:
-        """Iterate over the `entries` of a topic as programs see them. ``unpack`` returns the value of a ``meta``."""
-        for entry in self.entries(topic):
-            yield Subscriber(entry.name, entry.node, meta=unpack(entry.meta))
-
-    def entries(self, topic: str, only: str | None = None) -> Iterator[Entry]:
-        """Iterate over the subscribers of a topic, on all nodes or ``only`` on one.
-
-        For a pattern, these are the subscribers of exactly that pattern.
-        """
+    def _subscribed_to(self, topic: str) -> list[dict[str, _Names]]:
+        """Return the subscribers of a topic and of each pattern that matches it. A pattern has only its own."""
         tables = [self._table(topic).get(topic, {})]
         if not is_pattern(topic):
             tables += [nodes for pattern, nodes in self._patterns.items() if matches(pattern, topic)]
-        for nodes in tables:
+        return tables
+
+    def subscribers(self, topic: str, unpack: Callable[[bytes], Any] = bytes) -> Iterator[Subscriber]:
+        """Iterate over the subscribers of a topic as programs see them. ``unpack`` returns the value of a ``meta``."""
+        for nodes in self._subscribed_to(topic):
+            for node, names in nodes.items():
+                metas = self._metas.get(node, {})
+                for number, name in names.items():
+                    yield Subscriber(name, node, meta=unpack(metas[number]) if number in metas else None)
+
+    def entries(self, topic: str, only: str | None = None) -> Iterator[Entry]:
+        """Iterate over the subscribers of a topic, on all nodes or ``only`` on one."""
+        for nodes in self._subscribed_to(topic):
             for node in nodes if only is None else nodes.keys() & {only}:
                 for number, name in nodes[node].items():
                     yield Entry(node, number, name, self.meta_of(node, number))
