@@ -30,7 +30,7 @@ from clusterkit.actors.handlers import (
     mark_of,
     why_not_exported,
 )
-from clusterkit.actors.stream_ends import seen_from as seen_from  # noqa: PLC0414
+from clusterkit.actors.stream_ends import seen_from
 from clusterkit.actors.stream_reader import ReplyStream
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.checks import Duration, check_retry

@@ -1,4 +1,4 @@
-"""What the two ends of a streamed reply share. docs/contributing/wire.md, "Streamed replies", has the messages.
+"""The two ends of a streamed reply. docs/contributing/wire.md, "Streamed replies", has the messages.
 
 Each end is an inbox without an actor. The reader opens the stream with one call to the actor, and then pulls batches
 with calls to the source's inbox. The source monitors the reader's inbox, so it learns of the reader's death as of any

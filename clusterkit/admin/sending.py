@@ -7,7 +7,7 @@ from typing import Any
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.host import Host
-from clusterkit.actors.ref import plain_result
+from clusterkit.actors.ref import Ref, plain_result
 from clusterkit.admin.arguments import show
 from clusterkit.admin.replies import CallReport
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
@@ -47,10 +47,20 @@ async def call_actor(
     here = node.whereis(server) if ref.address.node is None else None
     try:
         value = await ref.call(event, *args, **kwargs)
-        answer: CallReport = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
+        value = value if here is None else plain_result(here, event, value)
+        answer: CallReport = {"ok": True, "value": _refs_as_text(value)}
     except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
         answer = describe_failure(error)
     return answer | {"seconds": now() - started}
+
+
+def _refs_as_text(value: Any) -> Any:
+    """Replace the references in a plain result, because the command line does not load actors."""
+    if type(value) is list:
+        return list(map(_refs_as_text, value))
+    if type(value) is dict:
+        return {key: _refs_as_text(item) for key, item in value.items()}
+    return repr(value) if isinstance(value, Ref) else value
 
 
 async def cast_to_actor(

@@ -20,8 +20,9 @@ from typing import Any, Protocol, TypeVar, cast, get_origin, get_type_hints
 
 from clusterkit.actors.addressing import peer_id
 from clusterkit.actors.host import Host
-from clusterkit.actors.ref import seen_from
+from clusterkit.actors.stream_ends import close_end, open_end, seen_from
 from clusterkit.admin.backups import BackupCommands
+from clusterkit.admin.polling import Items
 from clusterkit.client.protocol import STATUS, Hello
 from clusterkit.client.streams import BudgetedQueue, Streams, messages_of, presence_of, updates_of
 from clusterkit.core.identity import NodeId
@@ -197,6 +198,27 @@ class Operations:
         packed: Any = Packed(args), Packed(kwargs)
         casts = self._node.actors.routes_to(cls).casts
         await casts.cast(check_key(key), handler, packed[0], packed[1], timeout, UNTYPED, HEADERS.get())
+
+    @_operation("stream.reader")
+    async def _keep_reader(self, _timeout: float, stream: int) -> str:
+        """Keep the reader's end of a streamed reply until the client closes it or is gone. Return that end."""
+        kernel, ends = self._node.kernel, []
+
+        async def keep() -> Items:
+            inbox, end = open_end(kernel)
+            ends.append(end)
+            try:
+                yield None
+                await asyncio.Event().wait()
+            finally:
+                close_end(kernel, inbox)
+
+        await self.streams.open(stream, keep())
+        return ends[0]
+
+    @_operation("stream.release")
+    async def _release_reader(self, _timeout: float, stream: int) -> None:
+        self.streams.close(stream)
 
     # -- stores
 

@@ -38,6 +38,7 @@ from clusterkit.importing.exports import lazy_exports
 if TYPE_CHECKING:
     from clusterkit.sync.actors import Actors as Actors
     from clusterkit.sync.actors import Ref as Ref
+    from clusterkit.sync.actors import ReplyStream as ReplyStream
     from clusterkit.sync.cluster import Client as Client
     from clusterkit.sync.cluster import Node as Node
     from clusterkit.sync.cluster import Stores as Stores

@@ -1,4 +1,4 @@
-"""What the wire needs to know about references to actors, whose class is in a higher layer (`actors/sent_refs.py`).
+"""References to actors on the wire. Their class is in a higher layer (`actors/sent_refs.py`).
 
 A reference is sent like a `message` class, so it needs no annotation. Two things depend on where it goes, and are kept
 in context variables because a reference may be anywhere in a payload:

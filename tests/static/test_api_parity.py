@@ -56,6 +56,7 @@ PAIRS = [
     ),
     (clusterkit.Lock, sync.Lock, names("enter finish keep_until")),
     (clusterkit.Ref, sync.Ref, names("address address_for name node")),
+    (clusterkit.ReplyStream, sync.ReplyStream, set()),
     (clusterkit.Actors, sync.Actors, set()),
     (queue.JobQueue, sync.JobQueue, {"ask_index"}),
     (member.Jobs, sync.Jobs, names("ask_index count_expired declare drain lingering measure")),
