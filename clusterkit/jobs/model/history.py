@@ -146,7 +146,7 @@ def to_forget(steps: Mapping[str, Step], blame: Blame) -> list[str]:
     unseen: dict[str, float] = {}  # the time of each name's last success that this run has not come to
     for key, step in steps.items():
         name, number = split_key(key)
-        if step.has_succeeded and number > blame.calls.get(name, 0):
+        if (step.has_succeeded or step.result) and number > blame.calls.get(name, 0):
             unseen[name] = max(step.at, unseen.get(name, 0.0))
     followed, keys = _followed_by_success(steps), []
     for key, step in steps.items():
@@ -166,9 +166,9 @@ def to_forget_on_request(steps: Mapping[str, Step]) -> list[str]:
 
 
 def _followed_by_success(steps: Mapping[str, Step]) -> set[str]:
-    """Return the keys of the steps after which one of the same name has succeeded."""
+    """Return the keys of the steps after which one of the same name has succeeded, even if it was then cancelled."""
     numbered = {key: split_key(key) for key in steps}
-    last = dict(sorted(numbered[key] for key, step in steps.items() if step.has_succeeded))
+    last = dict(sorted(numbered[key] for key, step in steps.items() if step.has_succeeded or step.result))
     return {key for key, (name, number) in numbered.items() if number < last.get(name, 0)}
 
 

@@ -153,6 +153,11 @@ def test_a_cancelled_step_is_forgotten_like_a_failed_one():
     assert to_forget({"1/s": Step("s", "step", 1.0, cancelled_after=2.0)}, Blame()) == ["1/s"]
 
 
+def test_a_second_try_that_was_cancelled_with_its_result_keeps_the_failure_of_the_first():
+    second = Step("s#2", "step", 2.0, result=b"\x01", cancelled_after=2.0)
+    assert to_forget({"1/s": Step("s", "step", 1.0, error="E"), "2/s": second}, Blame()) == ["2/s"]
+
+
 def test_a_wait_that_has_not_ended_does_not_keep_an_earlier_failure_of_its_name():
     steps = {"1/c": Step("c", "call", 1.0, ended=2.0, error="E"), "2/c": Step("c#2", "call", 3.0)}
     assert to_forget(steps, Blame(["1/c"])) == ["1/c"]
