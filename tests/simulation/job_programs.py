@@ -21,8 +21,8 @@ class DeclinedError(Exception):
         self.label = label
 
 
-def generate(chance):
-    """Return a program."""
+def generate(chance, *, is_basic=False):
+    """Return a program. One that ``is_basic`` is short and has no values or timeouts, which release 0.3.0 lacks."""
     names = (f"n{number}" for number in count())
 
     def short():
@@ -32,7 +32,7 @@ def generate(chance):
         return "step", next(names), short(), chance.random() < failures
 
     def wait(seconds):
-        return chance.choice(["sleep", "call", "ask"]), next(names), seconds, None
+        return chance.choice(["sleep", "call"] if is_basic else ["sleep", "call", "ask"]), next(names), seconds, None
 
     def leaf():
         name, is_late = next(names), chance.random() < 0.4
@@ -48,7 +48,7 @@ def generate(chance):
                 ("map", name, [short() for _ in range(chance.randint(0, 3))]),
                 (chance.choice(["call", "ask"]), name, seconds, timeout),
                 ("values", name, chance.randint(2, 3)),
-            ]
+            ][: -2 if is_basic else None]
         )
 
     def race():
@@ -67,7 +67,7 @@ def generate(chance):
     def block(depth):
         return [statement(depth) for _ in range(chance.randint(1, 2))]
 
-    return [("try", block(2), block(0)) for _ in range(3)] + [wait(0.1)]
+    return [("try", block(2), block(0)) for _ in range(1 if is_basic else 3)] + [wait(0.1)]
 
 
 class World:
@@ -198,7 +198,7 @@ async def _values(run, name, label, number):
 LEAVES = {
     "step": lambda run, name, label, seconds, fails: run.step(name, act, run.id, label, seconds, fails),
     "sleep": lambda run, name, _label, seconds, _timeout: run.sleep(name, seconds),
-    "call": lambda run, name, label, seconds, timeout: run.with_(timeout=timeout).call(
+    "call": lambda run, name, label, seconds, timeout: (run.with_(timeout=timeout) if timeout else run).call(
         name, child, (run.id, label, seconds, False)
     ),
     "failing child": lambda run, name, label: run.call(name, child, (run.id, label, 0.1, True)),

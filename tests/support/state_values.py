@@ -68,6 +68,17 @@ def generate_fields(rng: Random, *, losses: bool = False) -> list[Field]:
     return fields
 
 
+def generate_basic_fields(rng: Random) -> list[Field]:
+    """Return annotated fields of the types that release 0.3.0 could save."""
+    fields = []
+    for number in range(rng.randint(1, 4)):
+        kind = rng.choice(_SCALARS + _TAGGED)
+        for _ in range(rng.randint(0, 2)):
+            kind = rng.choice([_list, _optional, _tuple, _dict_by_name, _dataclass])(rng, kind)
+        fields.append(Field(f"field_{number}", rng.choice(["class", "base"]), *kind, rng.getrandbits(32)))
+    return fields
+
+
 def actor_class(fields: Sequence[Field], bases: tuple[type, ...] = (GenServer,), name: str = "Generated") -> type:
     """Return a class with these fields. ``bases`` may have handlers and further fields."""
 
