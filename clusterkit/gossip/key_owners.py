@@ -6,7 +6,7 @@ that is available.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 from clusterkit.core.identity import NodeId
@@ -96,8 +96,7 @@ class KeyOwners:
         """Return a copy of the hash ring, in which keys have the owners that `find` names."""
         ring = self.hashes.copy()
         if alive:
-            usable = [node for node in ring.nodes if self._is_available(node)] or [self._last_resort()]
-            names = {node.name for node in usable if node is not None}
+            names = {node.name for node in self._usable(ring.nodes)}
             for name in [name for name in ring.weights if name not in names]:
                 ring.remove(name)
         return ring
@@ -116,17 +115,18 @@ class KeyOwners:
         return tuple(islice(self._available(key), n)) if alive else self.hashes.range(key, n)
 
     def _available(self, key: Key) -> Iterator[NodeId]:
+        return self._usable(self.hashes.walk(key))
+
+    def _usable(self, nodes: Iterable[NodeId]) -> Iterator[NodeId]:
+        """Yield those of some nodes that are available, or else the last resort."""
         is_found = False
-        for node in self.hashes.walk(key):
-            if self._is_available(node):
+        for node in nodes:
+            member = self._member(node.name)
+            if member is not None and member.available:
                 is_found = True
                 yield node
         if not is_found and (last := self._last_resort()) is not None:
             yield last
-
-    def _is_available(self, node: NodeId) -> bool:
-        member = self._member(node.name)
-        return member is not None and member.available
 
 
 class KeyMoves:

@@ -90,7 +90,8 @@ class Shard(GenServer):
 
     async def watch_members(self) -> None:
         """With alive=True, owners also change when a member goes down, returns, or becomes ready."""
-        ring, peers = self.node.ring, []
+        ring = self.node.ring
+        peers: list[str] = []
         async for event in ring.events():
             if isinstance(event, MemberRemoved) and event.member.name == self.node.id.name and self.rows:
                 ring.set_ready(False)  # removed while running: come back just to deliver the rows

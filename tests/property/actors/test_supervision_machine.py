@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
+    BackOff,
     Begun,
     ChildEnded,
     ChildRequest,
@@ -79,7 +80,7 @@ class Supervising(RuleBasedStateMachine):
 
     def spec(self, key: str, restart: Any, significant: bool) -> ChildSpec:
         fits = significant and restart != "permanent" and self.policy.auto_shutdown != "never"
-        return ChildSpec(key, restart, fits)
+        return ChildSpec(key, restart, fits, backoff=(0.5, 4.0) if key in "bd" else None)
 
     # -- what the shell does
 
@@ -102,7 +103,11 @@ class Supervising(RuleBasedStateMachine):
                 assert self.held.pop(run) == key
             case TryAgain(key, run):
                 self.retries.append(RetryDue(key, run))
-            case ReportRestart(_, _, restarts):
+            case BackOff(key, run, _, delay):
+                assert 0.5 <= delay <= 4.0
+                self.retries.append(RetryDue(key, run))
+            case ReportRestart(key, _, restarts):
+                assert key not in "bd"
                 self.restarts = [at for at in self.restarts if self.now - at <= self.policy.period] + [self.now]
                 assert restarts == len(self.restarts) <= self.policy.intensity
             case Answer(request, _):
@@ -181,6 +186,11 @@ class Supervising(RuleBasedStateMachine):
         is_busy = bool(self.stopping or set(self.live) - set(self.up))
         assert is_busy or not self.open, "a request waits for nothing"
         assert is_busy or self.retries or not self.held, "an end is held back for nothing"
+
+    @invariant()
+    def every_delay_has_a_timer(self) -> None:
+        is_busy = bool(self.stopping or set(self.live) - set(self.up))
+        assert is_busy or self.retries or ChildState.RESTARTING not in self.machine.states.values()
 
     @invariant()
     def its_list_is_what_runs(self) -> None:
