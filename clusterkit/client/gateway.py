@@ -268,7 +268,7 @@ class Operations:
 
     @_operation("jobs.ask")
     async def _ask_jobs(self, _timeout: float, request: str, arguments: list[Any]) -> Any:
-        return await LazyJobs.of(self._node).get().ask_index(request, *arguments)
+        return await LazyJobs.of(self._node).get()._answer_client(request, arguments)  # noqa: SLF001 - not for programs
 
     # -- topics
 

@@ -63,7 +63,7 @@ from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.obstacles import Obstacles
 from clusterkit.jobs.storage.table import BATCH, RESERVED, JobTable, Stored
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
-from clusterkit.jobs.transactions.collecting import Collector
+from clusterkit.jobs.transactions.collecting import COLLECT, Collector
 from clusterkit.jobs.transactions.sending import Request, Sender, depends, may_depend, send
 from clusterkit.runtime import Tasks, gather_all, wall_time
 from clusterkit.store.limits import MAX_VALUE, pack, unpack
@@ -353,6 +353,12 @@ class JobQueue(ScheduleMethods):
             with suppress(CallError, UsageError):  # the member is of an earlier release, or is closing
                 return await self._ask(query, [*arguments])
         return None
+
+    async def _answer_client(self, query: str, arguments: Sequence[Any]) -> Any:
+        """Answer a query that the queue of a client has given to its ``ask``."""
+        if query == COLLECT:
+            return await self._collector.collect(*arguments)
+        return await self.ask_index(query, *arguments)
 
     async def _page(
         self, job: JobName | None, state: str | None, after: str, verb: Verb | None = None

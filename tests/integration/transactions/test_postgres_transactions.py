@@ -340,7 +340,7 @@ async def test_the_example_of_the_guide(node, url):
     await eventually(lambda: RAN == [7])
 
 
-@pytest.mark.parametrize("is_client", [False])
+@pytest.mark.parametrize("is_client", [False, True])
 async def test_a_committed_job_is_known_by_its_id_without_a_worker(node, url, is_client):
     async with connect("shop", database=url) if is_client else Node("shop", database=url, config=QUICK) as other:
         await commit(node.jobs, url, 1, id="read")
