@@ -22,7 +22,7 @@ from clusterkit.jobs.running.step_failures import chain_of, leaves_of, was_lost_
 
 
 class Work(NamedTuple):
-    """What a call does: a function or the name of a job, and its arguments."""
+    """The function or the job that a call runs, and its arguments."""
 
     target: Any = None
     args: tuple[Any, ...] = ()

@@ -1,4 +1,4 @@
-"""What a stored exception keeps of an object that cannot be stored, such as an HTTP response.
+"""The part that a stored exception keeps of an object that cannot be stored, such as an HTTP response.
 
 That is its public numbers and flags, because its strings may hold secrets. A response also keeps its headers, which
 say when to ask again, except those whose names suggest a credential. The headers of a request are never kept.
