@@ -7,6 +7,7 @@ are copies of one program. For everything else the child is an ordinary client o
 
 import asyncio
 import logging
+import os
 import sys
 import threading
 from collections import Counter
@@ -15,15 +16,17 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from multiprocessing.connection import Connection
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from clusterkit import hooks
 from clusterkit.core.trackers import isolated
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.forked.exporting import Exporting
+from clusterkit.jobs.forked.inheritance import instances
 from clusterkit.jobs.forked.logs import forward
 from clusterkit.jobs.forked.nursery import flush_output, reap_children
 from clusterkit.jobs.forked.packed_errors import PackedError
+from clusterkit.jobs.forked.refusal import refusal
 from clusterkit.jobs.forked.surroundings import Surroundings
 from clusterkit.jobs.model.django_tasks import task_of
 from clusterkit.jobs.model.info import JobProgress
@@ -32,6 +35,8 @@ from clusterkit.jobs.running.cluster_access import ChildClient
 from clusterkit.jobs.running.context import IS_CHILD, RunningJob
 from clusterkit.jobs.running.invocation import Invocation, Outcome, failure
 from clusterkit.jobs.running.soft_limit import uninterrupted
+from clusterkit.locks.locks import LockFactory
+from clusterkit.locks.session import LockSession
 from clusterkit.runtime import in_thread, machine_time, memory
 from clusterkit.system.forks import keep_from_children
 
@@ -45,6 +50,8 @@ class Order(NamedTuple):
     record: JobRecord
     chance: float
     key: bytes
+    may_move: bool = False
+    """Whether the worker has another process for a job that needs a file which this one refuses."""
 
     def __repr__(self) -> str:
         return f"<Order {self.id}>"
@@ -74,6 +81,15 @@ class Result(NamedTuple):
     """Whether the next order has to wait for `Exported`."""
 
 
+class NeedsFile(NamedTuple):
+    """The job was about to use a SQLite file that this child refuses. The child now exits."""
+
+    path: str
+    locks: list[str]
+    """The names of the cluster's locks that it holds or waits for, through these ``sessions``."""
+    sessions: list[str]
+
+
 class Exported(NamedTuple):
     """The child has exported the spans of its last attempt, or has stopped waiting for that."""
 
@@ -96,6 +112,7 @@ class Program(NamedTuple):
         exporting, is_last = Exporting(), False
         while not is_last and (order := channel.next_order()) is not None:
             kind = self.kinds[order.record.name]
+            refusal.prepare(partial(_exit_for_file, channel) if order.may_move else None)
             outcome, was_interrupted = isolated(self.context).run(self._run, kind, order, channel)
             reap_children()  # the orphans that this process has adopted
             flush_output()
@@ -132,6 +149,16 @@ class Program(NamedTuple):
         if outcome.error is not None:
             channel.send((link.inside or copy_context()).run(Surroundings.here))
         return outcome, job._is_late  # noqa: SLF001 - hidden from programs
+
+
+def _exit_for_file(channel: "_Channel", path: str) -> NoReturn:
+    """End this process in the middle of its job. The job could catch an exception, and take it for a real failure."""
+    try:
+        locks = [name for factory in instances(LockFactory) for _, name in list(factory.entered)]
+        channel.send(NeedsFile(path, locks, [session.id for session in instances(LockSession) if not session.lost]))
+        flush_output()
+    finally:
+        os._exit(0)
 
 
 class _Channel:

@@ -2,14 +2,15 @@
 
 The program should be completely set up by then, so the worker waits for its first attempt. But other threads may be in the
 middle of a request at that moment, and nobody can tell beforehand. So each new nursery reports what it has inherited
-(`clusterkit.jobs.forked.inheritance`), and the worker takes the first of these that it has:
+(`clusterkit.jobs.forked.inheritance`), and the worker forks again for a few seconds until one is clean. While a SQLite
+file is in use, Django's new requests are delayed briefly, to bring such a moment about.
 
-1. A clean nursery that was forked at the first attempt, or shortly afterwards.
-2. The reserve, which was forked when the program called ``work``, if it is cleaner. A busy process may offer no later moment.
-3. A nursery that has released the locks that were held, and refuses the SQLite files that were in use. Jobs that need
-   neither are not affected. If it refuses files, later attempts try to replace it.
+Otherwise the worker takes the latest nursery, which has released the locks that were held and refuses the files that
+were in use. If it refuses files:
 
-If only the third would be left and a file is in use, Django's new requests are delayed briefly, to bring a safe moment about.
+- Later attempts try to replace it.
+- A job that is found to need such a file moves to the reserve, a nursery that was forked when the program called
+  ``work``. The reserve lacks what the program has set up since, so other jobs never run there while a fork answers.
 """
 
 import asyncio
@@ -74,6 +75,7 @@ class Forking:
         self._chosen: _Fork | None = None
         self._reserve: _Fork | None = None
         self._reserving: asyncio.Task[None] | None = None
+        self._moved: set[str] = set()  # the names of the jobs that need a file which the chosen nursery refuses
         self._search: asyncio.Task[Exception | None] | None = None
         self._retry_at, self._retry_delay = inf, _FIRST_RETRY
 
@@ -81,6 +83,28 @@ class Forking:
     def nursery(self) -> Nursery | None:
         """The nursery that starts children now, if there is one."""
         return self._chosen.nursery if self._chosen is not None and self._search is None else None
+
+    @property
+    def fallback(self) -> Nursery | None:
+        """The reserve, if it can run the jobs that need a file which `nursery` refuses."""
+        if self._reserve is not None and self._reserve_quality() > _Quality.REFUSES_FILES:
+            return self._reserve.nursery
+        return None
+
+    def nursery_for(self, name: str, usual: Nursery) -> Nursery:
+        """Return the nursery for a job, given the one that `wait` has returned."""
+        return (self.fallback or usual) if name in self._moved else usual
+
+    def move(self, name: str, file: str) -> None:
+        """Run a job in the `fallback` from now on, because it has begun to use a file that `nursery` refuses."""
+        if name not in self._moved:
+            self._moved.add(name)
+            logger.warning(
+                "job %s uses %s, which was busy when the worker forked. It was stopped there and starts again. From"
+                " now on its processes have the program as it was when it called work(), without what it has set up"
+                " since. %s",
+                *(name, file, _ADVICE),
+            )
 
     def reserve(self) -> None:
         """Fork the reserve. Call it when the program has added jobs."""
@@ -136,6 +160,9 @@ class Forking:
         if self._chosen is not None and self._chosen.nursery is nursery:
             self._close(self._chosen)
             self._chosen, self._retry_at, self._retry_delay = None, inf, _FIRST_RETRY
+        elif self._reserve is not None and self._reserve.nursery is nursery:
+            self._close(self._reserve)
+            self._reserve = None
 
     async def _choose(self, fork: _Fork) -> Exception | None:
         try:
@@ -159,35 +186,40 @@ class Forking:
             while (found := await fork.report) != Unfinished():
                 if self._reserve is not None:
                     await asyncio.wait([self._reserve.report])
-                best = max(fork.quality, self._reserve_quality())
-                wait = {_Quality.CLEAN: _WAIT_WITH_RESERVE, _Quality.RELEASED_LOCKS: _WAIT_FOR_LOCKS}.get(best, _WAIT)
-                if now() >= began + wait:
+                if now() >= began + self._wait_after(fork):
                     self._make_do(fork, found)
                     return
                 self._close(fork)
-                if best < _Quality.RELEASED_LOCKS and not is_delaying:
+                if fork.quality < _Quality.RELEASED_LOCKS and not is_delaying:
                     delay.enter_context(delaying_requests(_DELAY_REQUESTS))
                     is_delaying = True
                 await asyncio.sleep(pause)
                 fork, pause = self._fork(), min(1.5 * pause, _LAST_PAUSE)
         self._accept(fork)
 
+    def _wait_after(self, fork: _Fork) -> float:
+        if fork.quality is _Quality.RELEASED_LOCKS:
+            return _WAIT_FOR_LOCKS
+        return _WAIT_WITH_RESERVE if fork.quality is _Quality.REFUSES_FILES and self.fallback else _WAIT
+
     def _make_do(self, fork: _Fork, found: Unfinished | None) -> None:
         problem = f"there was no safe moment to fork for the jobs with process=True: {found or 'a library was in use'}"
         effects, retry_at = [], inf
-        if self._reserve is not None and self._reserve_quality() > max(fork.quality, _Quality.REFUSES_FILES):
+        if found is None:
             self._close(fork)
+            if self._reserve is None or self.fallback is None:
+                raise ClusterError(f"{problem}. {_ADVICE}")
             fork, self._reserve = self._reserve, None
-            found = fork.report.result()
+            found, retry_at = fork.report.result() or Unfinished(), now() + self._retry_delay
             effects.append(
                 "Their processes have the program as it was when it called work(), without what it has set up since"
             )
-        if found is None:
-            self._close(fork)
-            raise ClusterError(f"{problem}. {_ADVICE}")
         if found.files:
-            effects.append("A job that uses such a file fails, because its writes could be lost")
             retry_at = now() + self._retry_delay
+            if self.fallback is None:
+                effects.append("A job that uses such a file fails, because its writes could be lost")
+            else:
+                effects.append("A job that uses such a file starts again, in the program as it was at work()")
         if found.locks:
             effects.append(
                 f"Their processes have released {found.locks[0]}, and what it guards may be incomplete there"
@@ -198,9 +230,11 @@ class Forking:
     def _accept(self, fork: _Fork, retry_at: float = inf) -> None:
         self._close(self._chosen)
         self._chosen, self._retry_at = fork, retry_at
-        if fork.version == self._version():  # otherwise the reserve is for the next one
+        # With another version, the reserve is for the next nursery.
+        if fork.version == self._version() and fork.quality is not _Quality.REFUSES_FILES:
             self._close(self._reserve)
             self._reserve = None
+            self._moved.clear()
             if self._reserving is not None:
                 self._reserving.cancel()
 

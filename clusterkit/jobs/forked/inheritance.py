@@ -18,18 +18,15 @@ import threading
 import weakref
 from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from types import CellType, CoroutineType, FunctionType, GeneratorType
 from typing import Any, NamedTuple
-from urllib.parse import unquote, urlsplit
 
 from clusterkit.disk.inherited import FileId, id_of, is_own, open_files
-from clusterkit.errors import UsageError
+from clusterkit.jobs.forked.refusal import header_of, refusal
 
 _DATABASE = b"SQLite format 3\0"
 _IS_WAL = slice(19, 20), b"\2"  # see "The Database Header" in https://sqlite.org/fileformat.html
-_LOG_OR_INDEX = (b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83", (3_007_000).to_bytes(4, sys.byteorder))  # how they begin
 _STUCK = 3  # seconds after which a library is taken to wait for a thread that does not exist
 _MAX_DEPTH = 6  # containers between a lock and its owner
 _LOCK: type = type(threading.Lock())
@@ -67,7 +64,7 @@ def disinherit() -> Unfinished:
     signal.alarm(0)
     signal.signal(signal.SIGALRM, handler or signal.SIG_DFL)
     if files:
-        _block(files)
+        refusal.begin(files, instances(sqlite3.Connection))
     return Unfinished(tuple(files.values()), tuple(dict.fromkeys(locks)))
 
 
@@ -205,19 +202,12 @@ def _databases_in_use() -> dict[FileId, str]:
     """Find the files of which SQLite believes that it has locked them. In WAL mode, even an idle connection has a lock."""
     found = {}
     for file, descriptor in {file: descriptor for descriptor, file in open_files() if not is_own(file)}.items():
-        header = _header(descriptor)
+        header = header_of(descriptor)
         if header.startswith(_DATABASE) and os.fstat(descriptor).st_nlink:
             path = _path_of(descriptor)
             if header[_IS_WAL[0]] == _IS_WAL[1] or path is None or not _is_unlocked(path):
                 found[file] = str(path or f"with the inode {file[1]}")
     return found
-
-
-def _header(descriptor: int) -> bytes:
-    with suppress(OSError):  # it is only open for writing
-        if os.fstat(descriptor).st_size:  # reading from a file of the kernel could block, or consume something
-            return os.pread(descriptor, 20, 0)
-    return b""
 
 
 def _path_of(descriptor: int) -> Path | None:
@@ -254,29 +244,3 @@ def instances(*classes: type) -> list[Any]:
     for kind in kinds:
         kinds += kind.__subclasses__()
     return [found for found in gc.get_referrers(*kinds) if type(found) in kinds]
-
-
-def _block(files: dict[FileId, str]) -> None:
-    """Make inherited connections to some files fail, and refuse new ones with an explanation.
-
-    Their descriptors become read-only, and those of logs lead to a folder. Neither can be written or locked for writing.
-    A new connection would take its locks through the inherited descriptor of the log's index, so other drivers fail too.
-    """
-    for descriptor, file in list(open_files()):
-        if file in files or _header(descriptor).startswith(_LOG_OR_INDEX):
-            harmless = os.open(files[file] if id_of(Path(files.get(file, "/"))) == file else "/", os.O_RDONLY)
-            os.dup2(harmless, descriptor, inheritable=False)
-            os.close(harmless)
-    sys.addaudithook(partial(_refuse, files))
-
-
-def _refuse(files: Collection[FileId], event: str, arguments: tuple[Any, ...]) -> None:
-    if event == "sqlite3.connect":
-        name = os.fsdecode(arguments[0])
-        path = Path(unquote(urlsplit(name).path) if name.startswith("file:") else name)
-        if id_of(path) in files:
-            raise UsageError(
-                f"this job cannot use {path}, because its process was forked while the worker had a connection to that"
-                ' file, and writes could be lost. Declare it with @job(process="spawn"), or close the connection before'
-                " the worker calls work()"
-            )

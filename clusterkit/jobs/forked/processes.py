@@ -13,24 +13,28 @@ import struct
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from contextvars import Context, copy_context
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from clusterkit import hooks
 from clusterkit.actors.host import Host
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.errors import ClusterError
 from clusterkit.jobs.declaring.definition import JobType
-from clusterkit.jobs.forked.child import Exported, Order, Program, Result, Started, StepRequest
+from clusterkit.jobs.forked.child import Exported, NeedsFile, Order, Program, Result, Started, StepRequest
 from clusterkit.jobs.forked.forking import Forking
 from clusterkit.jobs.forked.logs import Logged, all_handlers, emit, worker_handlers
 from clusterkit.jobs.forked.nursery import Child, Nurseries, Nursery
 from clusterkit.jobs.forked.packed_errors import PackedError
 from clusterkit.jobs.forked.spawning import Spawning, Start
 from clusterkit.jobs.forked.surroundings import Surroundings
+from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.info import JobProgress
+from clusterkit.jobs.model.records import JobRecord
 from clusterkit.jobs.running.cluster_access import ClusterAccess
 from clusterkit.jobs.running.invocation import Invocation, Outcome, failure
-from clusterkit.runtime import Tasks, now, until
+from clusterkit.locks.locks import LockFactory
+from clusterkit.locks.record import LockRecord
+from clusterkit.runtime import Tasks, now, until, wall_time
 
 _SIZE = struct.Struct("!i")  # as `multiprocessing.connection` frames a message
 _EXIT_TIMEOUT = 3.0  # seconds for a child to run its exit functions, and again to disappear when it is killed
@@ -60,6 +64,7 @@ class Processes:
     """Starts a child when none is idle, so there are as many as process jobs have run at the same time."""
 
     def __init__(self, node: Host, access: ClusterAccess, parent: Tasks, max_payload: int) -> None:
+        self._node = node
         self._kernel = node.kernel
         self._access = access
         self._tasks = Tasks(f"job processes/{node.kernel.id.name}", parent)
@@ -106,25 +111,54 @@ class Processes:
         record, job, chance = invocation.record, invocation.job, invocation.chance
         source = self._spawning if record.name in self._spawned else self._forking
         try:
-            process = await self._take(source)
+            process = await self._take(source, record.name)
         except (OSError, RuntimeError, ClusterError) as error:  # such as a refusal to fork, or the interpreter's exit
             return failure(error, chance)
-        order = Order(job.id, record._replace(headers=dict(record.headers)), chance, self._kernel.links.keys[0])
+        may_move = source is self._forking and self._forking.fallback not in (None, process.nursery)
+        key = self._kernel.links.keys[0]
+        order = Order(job.id, record._replace(headers=dict(record.headers)), chance, key, may_move)
         result = await process.run(order, _Listener(begin, report, ask, note, context))
+        if process.need is not None:
+            self._forking.move(record.name, process.need.path)
+            if process.code is not None:
+                await self._free_locks(process.need)
+            return Outcome(_start_again)
         if result is None:
             return failure(process.start_error or ProcessDied(f"the job's process {_describe(process.code)}"), chance)
-        if result.is_last or process.nursery is not source.nursery:
+        if result.is_last or not self._is_in_use(source, process.nursery):
             process.dismiss()
         else:
             self._idle[source].append(process)
         return result.outcome._replace(error=result.error and result.error.unpack())
 
-    async def _take(self, source: Forking | Spawning) -> "_Process":
+    async def _free_locks(self, need: NeedsFile) -> None:
+        """Free the locks of a child that is known to be gone, because its job will ask for them again immediately."""
+        locks: LockFactory = cast("Any", self._node).locks
+        with suppress(ClusterError, TimeoutError):  # their leases expire
+            async with asyncio.timeout(self._kernel.config.lock_lease):
+                for key in map(locks.key, need.locks):
+                    registers, is_freed = (await locks.client()).registers, False
+                    while not is_freed:
+                        seen = await registers.read(key)
+                        left = LockRecord.unpack(seen.value).drop(need.sessions, wall_time())
+                        is_freed, _ = await registers.change(key, seen, left.pack(), durable=False)
+
+    def _is_in_use(self, source: Forking | Spawning, nursery: Nursery) -> bool:
+        return nursery in (source.nursery, self._forking.fallback)
+
+    async def _take(self, source: Forking | Spawning, name: str) -> "_Process":
         nursery, idle, start = await source.wait(), self._idle[source], None
-        while idle:
-            if (process := idle.pop()).is_alive and process.nursery is nursery:
+        if source is self._forking:
+            nursery = self._forking.nursery_for(name, nursery)
+        for process in idle[::-1]:
+            if not (process.is_alive and self._is_in_use(source, process.nursery)):
+                idle.remove(process)
+                process.dismiss()
+            elif process.nursery is nursery:
+                idle.remove(process)
                 return process
-            process.dismiss()
+        if idle:  # it is of the other nursery, and makes room
+            idle.pop(0).dismiss()
         if source is self._spawning:
             client = self._access.child_client(self._kernel)
             start = Start.of(self._spawned.values(), client, self._max_payload, self._tasks.context)
@@ -147,6 +181,11 @@ class Processes:
         await self._tasks.aclose()
 
 
+def _start_again(record: JobRecord, **_: float) -> JobRecord:
+    """Return a job to its place in the queue, without counting the attempt."""
+    return transitions.release(record)._replace(error="it needs a process that can use a SQLite file", traceback="")
+
+
 def _version(kinds: dict[str, JobType]) -> object:
     return kinds, hooks.RUNNING.copy(), hooks.SENDING.copy()
 
@@ -159,6 +198,8 @@ class _Process:
     ) -> None:
         self.nursery = nursery
         self.start_error: BaseException | None = None
+        self.need: NeedsFile | None = None
+        """The refused file for which the child has stopped its job."""
         self._start = start  # until a fresh interpreter has imported the program
         self._is_exporting = False
         self.is_alive = True
@@ -231,10 +272,13 @@ class _Process:
             if isinstance(message, Exported):
                 self._is_exporting = False
                 self._begin()
+            elif isinstance(message, NeedsFile):
+                self.need = message
+                self._end_in(_EXIT_TIMEOUT)
             elif isinstance(message, Logged):
                 context = copy_context() if self._attempt is None else self._attempt[1].context
                 emit(self._handlers[message.handler], message, context)
-            elif self._attempt is not None:
+            elif self._attempt is not None and self.need is None:
                 _, listener, result = self._attempt
                 if isinstance(message, JobProgress):
                     listener.report(message)

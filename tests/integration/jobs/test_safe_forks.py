@@ -7,14 +7,16 @@ import sqlite3
 import threading
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
+from functools import cache
 
 import pytest
+import sqlalchemy
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from clusterkit import JobFailed, job
+from clusterkit import JobFailed, current_job, job
 from clusterkit.jobs.forked import forking
 
 WAIT = 60.0
@@ -145,6 +147,92 @@ async def test_a_busy_process_uses_the_moment_of_work(node, tmp_path, warnings, 
     assert all(word in warning for word in ("work()", 'process="spawn"'))
 
 
+@pytest.fixture
+def no_waits(short_waits, monkeypatch):
+    monkeypatch.setattr(forking, "_WAIT_WITH_RESERVE", 0.0)
+    monkeypatch.setattr(forking, "_FIRST_RETRY", WAIT)
+
+
+@pytest.mark.usefixtures("no_waits")
+@pytest.mark.parametrize("busy", ["file", "lock", "asyncio lock", "semaphore"])
+async def test_a_job_has_what_was_set_up_after_work_although_the_process_stays_busy(node, tmp_path, busy):
+    site, settings = Site(tmp_path / "site.db", "WAL"), {}
+
+    @job(process=True, retries=0)
+    def read() -> str | None:
+        return settings.get("colour")
+
+    node.jobs.work(read, site.save, concurrency=1)
+    settings["colour"] = "blue"
+    site.lock = asyncio.Lock() if busy == "asyncio lock" else threading.Semaphore(busy != "semaphore")
+    if busy == "asyncio lock":
+        await site.lock.acquire()
+    with in_a_request({"file": site.using("idle"), "lock": GLOBAL}.get(busy, nullcontext())):
+        for who in "xy":
+            assert await run(node, read) == "blue"
+            await run(node, site.save, who)
+    site.lock.release()
+    assert site.rows() == ["x", "y"]
+
+
+@pytest.mark.usefixtures("no_waits")
+@pytest.mark.parametrize("way", ["connect", "pool", "kept connection"])
+async def test_a_job_that_needs_a_busy_file_starts_again_once_and_sees_no_error(node, tmp_path, caplog, way):
+    site, trace = Site(tmp_path / "site.db", "WAL"), tmp_path / "trace"
+    engine, kept = sqlalchemy.create_engine(f"sqlite:///{site.path}"), cache(site.connect)
+
+    def count():
+        query = "SELECT count(*) FROM row"
+        if way == "pool":
+            with engine.connect() as db:
+                return db.exec_driver_sql(query).scalar()
+        return (site.connect() if way == "connect" else kept()).execute(query).fetchall()[0][0]
+
+    def note(word):
+        with trace.open("a") as file:
+            print(word, file=file)
+
+    @job(process=True, retries=0)
+    def report() -> list[int]:
+        current = current_job()
+        current.step("mail", note, "step")
+        note("start")
+        with current.sync.lock(current.id, wait=0):
+            try:
+                return [count(), current.attempt]
+            except BaseException:
+                note("error")
+                raise
+
+    node.jobs.work(report, concurrency=1)
+    with closing(site.connect()) as db:
+        for rows in (3, 4):
+            db.execute("INSERT INTO row VALUES ('worker')")
+            assert way == "connect" or count() == rows
+            assert await run(node, report) == [rows, 1]
+    engine.dispose()
+    kept().close()
+    assert trace.read_text().split() == ["step", "start", "start", "step", "start"]
+    assert sum("site.db, which was busy" in record.getMessage() for record in caplog.records) == 1
+
+
+@pytest.mark.usefixtures("no_waits")
+async def test_a_job_returns_to_the_current_set_up_when_its_file_is_free(node, tmp_path):
+    site, settings = Site(tmp_path / "site.db", "WAL"), {}
+
+    @job(process=True, retries=0)
+    def read() -> str | None:
+        site.rows()
+        return settings.get("colour")
+
+    node.jobs.work(read)
+    settings["colour"] = "blue"
+    with in_a_request(site.using("idle")):
+        assert await run(node, read) is None
+    node.jobs._become_worker().runner.processes._forking._retry_at = 0.0
+    assert await run(node, read) == "blue"
+
+
 async def test_a_thread_that_a_library_restarts_after_the_fork_is_no_obstacle(node, warnings):
     provider = TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(BatchSpanProcessor(InMemorySpanExporter()))
@@ -185,6 +273,39 @@ async def test_without_a_safe_moment_only_the_jobs_that_use_the_file_fail(node, 
     await asyncio.sleep(forking._FIRST_RETRY)
     await run(node, site.save, "later")
     assert (site.rows(), len(warnings())) == (["later"], 1)
+
+
+@pytest.mark.usefixtures("no_waits")
+async def test_an_inherited_connection_returns_no_old_data(node, tmp_path):
+    site = Site(tmp_path / "site.db", "WAL")
+
+    @job(process=True, retries=0)
+    def count() -> int:
+        return shared.execute("SELECT count(*) FROM row").fetchall()[0][0]
+
+    with closing(site.connect()) as shared:
+        assert count() == 2
+        node.jobs.work(count, own_pid)
+        await run(node, own_pid)
+    with closing(site.connect()) as db:
+        db.execute("INSERT INTO row VALUES ('later')")
+        with pytest.raises(JobFailed, match="DatabaseError"):
+            await run(node, count)
+
+
+@pytest.mark.usefixtures("no_waits")
+async def test_a_connection_that_was_in_a_call_at_the_fork_holds_up_no_job(node, tmp_path):
+    site, entered, may_end = Site(tmp_path / "site.db", "WAL"), threading.Event(), threading.Event()
+    with closing(sqlite3.connect(site.path, check_same_thread=False)) as db:
+        db.create_function("slow", 0, lambda: entered.set() or may_end.wait(WAIT))
+        node.jobs.work(own_pid)
+        query = asyncio.create_task(asyncio.to_thread(lambda: db.execute("SELECT slow() FROM row").fetchall()))
+        try:
+            await asyncio.to_thread(entered.wait, WAIT)
+            assert await run(node, own_pid) != os.getpid()
+        finally:
+            may_end.set()
+            await query
 
 
 class Pool:
