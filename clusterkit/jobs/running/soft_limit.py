@@ -23,12 +23,22 @@ from clusterkit.runtime import is_simulated, machine_time
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-_AGAIN = 0.01  # seconds until the next signal, if the function could not be interrupted
+_AGAIN = 0.01  # seconds until the next signal, if the handler has declined to interrupt the function
+# Seconds until the next signal if the handler has not run, as when a blocking call began just after the signal. This
+# doubles each time: C code may restart its wait at each signal, and run the handler only when that wait times out.
+_UNANSWERED = 0.25
 _uninterrupted: set[CodeType] = {logging.Handler.handle.__code__}  # a log handler would swallow the exception
 
 
 class SoftCancellation(SoftTimeout, asyncio.CancelledError):
     """The `SoftTimeout` inside an ``async`` function."""
+
+
+class SoftInterrupt(SoftTimeout, KeyboardInterrupt):
+    """The `SoftTimeout` inside a call of psycopg 3, which cancels its query only for a `KeyboardInterrupt`.
+
+    After any other exception the server would continue, with the query's locks, and the connection would be unusable.
+    """
 
 
 def uninterrupted(function: F) -> F:
@@ -54,18 +64,27 @@ class SoftLimit:
         if self._left is None or threading.current_thread() is not threading.main_thread() or is_simulated():
             return function()
         began, thread, has_ended = machine_time(), threading.get_ident(), threading.Event()
-        is_running = False
+        is_running = was_declined = False
 
         def remind(delay: float) -> None:
+            nonlocal was_declined
+            repeat_at, interval = 0.0, _UNANSWERED
             while not has_ended.wait(delay) and self._left is not None:
-                signal.pthread_kill(thread, signal.SIGVTALRM)
+                if was_declined or machine_time() >= repeat_at:
+                    interval = _UNANSWERED if was_declined else 2 * interval
+                    was_declined, repeat_at = False, machine_time() + interval
+                    signal.pthread_kill(thread, signal.SIGVTALRM)
                 delay = _AGAIN
 
         def interrupt(_: int, frame: FrameType | None) -> None:
-            is_due = is_running and self._left is not None
-            if is_due and not any(caller.f_code in _uninterrupted for caller, _ in walk_stack(frame)):
-                self._reach()
-                raise SoftTimeout(self._text)
+            nonlocal was_declined
+            callers = [caller for caller, _ in walk_stack(frame)]
+            if not is_running or self._left is None or any(caller.f_code in _uninterrupted for caller in callers):
+                was_declined = True
+                return
+            self._reach()
+            is_in_query = any(caller.f_globals.get("__name__") == "psycopg.connection" for caller in callers)
+            raise (SoftInterrupt if is_in_query else SoftTimeout)(self._text)
 
         timer = threading.Thread(target=remind, args=[self._left], name="clusterkit/soft_timeout", daemon=True)
         former = signal.signal(signal.SIGVTALRM, interrupt)
@@ -73,6 +92,8 @@ class SoftLimit:
             timer.start()
             is_running = True
             return function()
+        except SoftInterrupt as error:  # outside the function, it must not look like Ctrl-C
+            raise SoftTimeout(self._text).with_traceback(error.__traceback__) from None
         finally:
             is_running = False
             has_ended.set()

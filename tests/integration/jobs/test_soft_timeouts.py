@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
 from functools import wraps
@@ -15,6 +16,8 @@ import pytest
 
 from clusterkit import JobFailed, SoftTimeout, current_job, job, sync
 from clusterkit.testing import IsolatedJobs
+from tests.support import forked
+from tests.support.postgres import run_postgres
 
 WAIT = 60.0
 
@@ -117,3 +120,53 @@ def test_a_test_sees_the_limit_without_a_process():
     with IsolatedJobs(eager=True), sync.Node("shop") as node:
         assert node.jobs.enqueue(export, "compute").result() == os.getpid()
     assert signal.getsignal(signal.SIGVTALRM) == signal.SIG_DFL
+
+
+DJANGO = """
+import sys, django, psycopg.conninfo
+from django.conf import settings
+from django.db import connection, transaction
+from clusterkit import JobFailed, SoftTimeout, current_job, job, sync
+
+options = psycopg.conninfo.conninfo_to_dict(sys.argv[1])
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+settings.configure(DATABASES={"default": database})
+django.setup()
+
+def query(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.description and cursor.fetchone()[0]
+
+def slow():
+    query("UPDATE export SET state = 'running'; SELECT pg_sleep(300)")
+
+@job(process=True, soft_timeout=1, timeout=60, retries=0)
+def export(way: str) -> str:
+    try:
+        {"plain": slow, "atomic": transaction.atomic(slow), "step": lambda: current_job().step("slow", slow)}[way]()
+    except SoftTimeout:
+        return query(f"UPDATE export SET state = '{way}' RETURNING state")  # it needs the lock of the slow query
+
+@job(process=True, soft_timeout=1, timeout=60, retries=0)
+def careless() -> None:
+    slow()
+
+query("CREATE TABLE export AS SELECT 'new' AS state")
+with sync.Node("shop") as node:
+    node.jobs.work(export, careless)
+    print(*[node.jobs.enqueue(export, way).result() for way in ("plain", "atomic", "step")])
+    try:
+        node.jobs.enqueue(careless).result()
+    except JobFailed as error:
+        print(error.error.partition(":")[0], "in slow" in error.traceback, query("SELECT state FROM export FOR UPDATE"))
+"""
+
+
+@pytest.mark.slow
+def test_a_postgresql_query_is_cancelled_and_the_job_cleans_up_through_django(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
+    with run_postgres() as server:
+        command = [sys.executable, "-c", DJANGO, server.new_database()]
+        done = forked.run(command, capture_output=True, text=True, timeout=2 * WAIT)
+    assert done.stdout.split() == ["plain", "atomic", "step", "SoftTimeout", "True", "step"], done.stderr
