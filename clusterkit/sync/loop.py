@@ -26,7 +26,8 @@ from clusterkit.errors import UsageError
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
 from clusterkit.runtime import machine_time
-from clusterkit.sync.servers import before_forks_from_c, check_threads, may_fork_from_c
+from clusterkit.sync.servers import before_forks_from_c, check_threads, may_fork_from_c, runs_in_uwsgi
+from clusterkit.sync.uwsgi_signals import block_stopping_signals
 from clusterkit.system.forks import notice_fork, run_in_children
 
 T = TypeVar("T")
@@ -61,6 +62,8 @@ class _Background:
         done.acquire()
 
     def _serve(self) -> None:
+        if runs_in_uwsgi():
+            block_stopping_signals()
         while True:
             # asyncio lets these two out of the loop when a task raises them. Other threads still need the loop.
             with suppress(SystemExit, KeyboardInterrupt):

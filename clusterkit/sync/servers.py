@@ -27,7 +27,7 @@ _SERVERS = (
 
 def runs_web_server() -> bool:
     """Return whether a well-known web server is running in this process. Importing one does not count."""
-    if _uwsgi() is not None or hasattr(sys.modules.get("mod_wsgi"), "process_group"):
+    if runs_in_uwsgi() or hasattr(sys.modules.get("mod_wsgi"), "process_group"):
         return True
     stacks = sys._current_frames().values()  # noqa: SLF001 - documented, despite its name
     modules = {frame.f_globals.get("__name__") for top in stacks for frame, _ in walk_stack(top)}
@@ -48,6 +48,11 @@ def check_threads() -> None:
             "clusterkit needs a background thread, but this uWSGI runs threads only during a request, so its workers"
             " cannot answer each other. Start uWSGI with --enable-threads, or add `enable-threads = true` to its ini file"
         )
+
+
+def runs_in_uwsgi() -> bool:
+    """Return whether this is a process of uWSGI."""
+    return _uwsgi() is not None
 
 
 def _uwsgi() -> Any:

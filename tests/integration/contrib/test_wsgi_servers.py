@@ -73,3 +73,56 @@ def test_all_workers_share_the_session_and_what_was_cached_at_import(
         assert len(seen) == workers
     assert "Traceback" not in log.read_text()
     assert "the last member" not in log.read_text()
+
+
+STOPPING_SITE = """
+import atexit, multiprocessing, os, pathlib, signal, subprocess, threading, time
+import clusterkit.sync
+from clusterkit import job
+
+node = clusterkit.sync.Node("shop")
+atexit.register(pathlib.Path("exited").touch)
+
+def is_deaf():
+    return signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+@job
+def commands() -> list[int]:
+    was_deaf, fork = is_deaf(), multiprocessing.get_context("fork").Process(target=lambda: os._exit(is_deaf()))
+    fork.start()
+    fork.join()
+    command = subprocess.Popen(["sleep", "300"])
+    command.terminate()
+    return [was_deaf, fork.exitcode, command.wait(30), threading.get_ident()]
+
+node.jobs.work(commands)
+
+def application(environ, start_response):
+    start_response("200 OK", [])
+    *results, thread = node.jobs.enqueue(commands).result()
+    if environ["PATH_INFO"] == "/thread":
+        threading.Timer(0.2, signal.pthread_kill, [thread, signal.SIGTERM]).start()
+    return [repr(results).encode()]
+"""
+
+
+@pytest.mark.parametrize("target", ["processes", "thread"])
+def test_uwsgi_stops_wherever_the_signal_arrives_and_commands_can_be_terminated(target, tmp_path, monkeypatch):
+    isolate_group(tmp_path, monkeypatch)
+    (tmp_path / "chat_site.py").write_text(STOPPING_SITE)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = command_of("uwsgi --master", listener.fileno())
+        server = subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()], start_new_session=True)
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/{target}"
+    try:
+        assert httpx.get(url, trust_env=False, timeout=TIMEOUT).text == "[True, 0, -15]"
+        deadline = time.monotonic() + TIMEOUT
+        while target == "thread" and not (tmp_path / "exited").exists():
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        os.killpg(server.pid, signal.SIGTERM)
+        assert server.wait(30) == 0
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(server.pid, signal.SIGKILL)
+        server.wait()
