@@ -1,5 +1,6 @@
 """The member and the client of this process in each group, and the settings that their users have given."""
 
+import asyncio
 import io
 import logging
 import os
@@ -7,8 +8,10 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol, TypedDict, cast
+from math import inf
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, cast
 from weakref import WeakSet, WeakValueDictionary
 
 from clusterkit.actors.process import Process
@@ -35,6 +38,9 @@ from clusterkit.sync.workplace import Workplace
 from clusterkit.system.forks import run_in_children
 from clusterkit.transport.tls import TLS
 
+if TYPE_CHECKING:
+    from clusterkit.jobs.working.worker import Worker
+
 logger = logging.getLogger("clusterkit.sync")
 
 MAX_STALL = 15
@@ -60,6 +66,7 @@ class User(Protocol):
     """A `clusterkit.sync.shared.SharedNode`, as its group sees it."""
 
     may_block_loop: bool
+    has_opened: bool
 
 
 class Offer:
@@ -73,12 +80,24 @@ class Offer:
 
     def renew(self) -> None:
         """Apply the settings to the group as this process finds it now."""
-        self._site = os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+        self._site = _site()
 
     @property
     def applies(self) -> bool:
         """False in a test that has imported the application, and then chosen another folder for its groups."""
-        return self._site == os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+        return self._site == _site()
+
+
+def _site() -> str:
+    return os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+
+
+@dataclass
+class _Standby:
+    """A node that keeps the data of a lifespan which has ended. It runs no jobs or actors before its first use."""
+
+    site: str
+    waking: asyncio.Task[None] | None = None
 
 
 class SharedGroup:
@@ -99,11 +118,14 @@ class SharedGroup:
         """The settings with which the node on the background loop was opened."""
         self.blocks: WeakSet[object] = WeakSet()
         """The locks, subscriptions and watches that blocking code has entered."""
+        self._finishing: set[Lazy[Node]] = set()  # replaced nodes that still run jobs
+        self._standby: _Standby | None = None
 
     def _new_node(self, settings: Hidden[dict[str, Any]]) -> Node:
         return (self.make or partial(Node, self.name))(**settings.value)
 
     async def _open_node(self) -> Node:
+        self._standby = None  # of the process that has forked this one
         self.opened_with = settings = self._current_settings()
         node = await _unless_refused(self._new_node(settings)).open()
         self.workplace.note_member(node)
@@ -111,6 +133,26 @@ class SharedGroup:
         if may_fork_from_c() and node.database is None and not resolve_settings(self.name, **settings.value).state_dir:
             loop.close_at_exit(partial(self._save_for_workers, node))
         return node
+
+    @property
+    def is_in_standby(self) -> bool:
+        """Whether the node has not been used since `stand_by` opened it."""
+        return self._standby is not None
+
+    async def member(self) -> Node:
+        """Return the node on the background loop, and open it or end its standby if necessary."""
+        if self._standby is not None:
+            await self.leave_former_site()
+        node = await self.node.get()
+        if (standby := self._standby) is not None:
+            standby.waking = standby.waking or loop.spawn(self._wake(standby, node), "set up")
+            await asyncio.shield(standby.waking)
+        return node
+
+    async def _wake(self, standby: "_Standby", node: Node) -> None:
+        await self.set_up(node)
+        if self._standby is standby:
+            self._standby = None
 
     async def set_up(self, node: Node) -> None:
         """Apply what the users have declared to a node that has opened, on its loop."""
@@ -162,7 +204,7 @@ class SharedGroup:
         with groups.lock:
             self._forget_unused(_with_django_settings(self.name, {}) | offer.settings)
             own = _with_django_settings(self.name, self.settings)
-        opened = self.opened_with.value if self.node.is_used else {}
+        opened = self.opened_with.value if self.node.is_used and not self.is_in_standby else {}
         if key := _contradiction(own, offer.settings) or _contradiction(opened, offer.settings):
             _warn_of_second_member(self.name, key)
             return None
@@ -190,23 +232,75 @@ class SharedGroup:
         return node, bool(self.blocks) or any(map(_is_programs, list(node._actors.processes.values())))  # noqa: SLF001
 
     async def retire(self) -> None:
-        """Close the node and the client of the background loop, which a lifespan's member has replaced."""
-        retired: list[Lazy[Any]] = [self.node, self.client, *self._former_clients]
+        """Close the node and the clients of the background loop, which a lifespan's member has replaced.
+
+        A node that is running jobs takes no more, and closes by itself when they have ended.
+        """
+        former, clients = self.node, [self.client, *self._former_clients]
         self.node, self.client, self._former_clients = Lazy(self._open_node), Lazy(self._connect), []
-        for part in reversed(retired):
-            await part.aclose()
+        self._standby = None
+        for client in reversed(clients):
+            await client.aclose()
+        if (node := former.opened) is not None:
+            groups.replaced.add(node)
+            if (worker := worker_of(node)) is not None and not await worker.hold(0.0):
+                self._finishing.add(former)
+                loop.spawn(self._close_when_idle(former, worker), "finish")
+                return
+        await former.aclose()
+
+    async def _close_when_idle(self, former: Lazy[Node], worker: "Worker") -> None:
+        await worker.hold(inf)
+        await former.aclose()
+        self._finishing.discard(former)
+
+    @property
+    def has_replaced_nodes(self) -> bool:
+        """Whether `retire` has left a node to its jobs."""
+        return any(former.is_used for former in list(self._finishing))
+
+    async def close_replaced(self) -> None:
+        """Close the nodes that `retire` has left to their jobs. Those get the usual time to finish."""
+        await asyncio.gather(*(former.aclose() for former in self._finishing))
+
+    async def stand_by(self, settings: Hidden[dict[str, Any]]) -> None:
+        """Open a node to which a lifespan's member with these settings hands its data when it leaves the ring."""
+
+        async def open_once() -> Node:
+            if self._standby is not standby or not loop.is_background(home):  # it has failed, or this is a fork
+                return await self._open_node()
+            self.opened_with = settings
+            try:
+                node = await self._new_node(settings).open()
+            except BaseException:
+                self._standby = None
+                raise
+            node.ring.presence.put(STALL_KEY, MAX_STALL)
+            return node
+
+        if not self.node.is_used:
+            home = asyncio.get_running_loop()
+            self.node = Lazy(open_once)
+            self._standby = standby = _Standby(_site())
+            await self.node.get()
+
+    async def leave_former_site(self) -> None:
+        """Close a node in standby if the process has chosen another folder for its groups, as each test may."""
+        if self._standby is not None and self._standby.site != _site():
+            await self.retire()
 
     # -- for the users
 
     async def drain(self) -> None:
         """Let the running jobs finish, while they can still use the node."""
-        if (node := self.node.opened) is not None:
-            await LazyJobs.of(node).drain()
+        nodes = [part.opened for part in (self.node, *self._finishing)]
+        await asyncio.gather(*(LazyJobs.of(node).drain() for node in nodes if node is not None))
 
     async def aclose(self) -> None:
         """Close the node and the clients of the background loop."""
         async with AsyncExitStack() as steps:
             steps.push_async_callback(self.node.aclose)
+            steps.push_async_callback(self.close_replaced)
             for client in (self.client, *self._former_clients):
                 steps.push_async_callback(client.aclose)
 
@@ -238,6 +332,12 @@ class SharedGroup:
         if added & _CLIENT_SETTINGS and self.client.is_used:  # it may be connected to a ring with another database
             self._former_clients.append(self.client)
             self.client = Lazy(self._connect)
+
+
+def worker_of(node: Node) -> "Worker | None":
+    """Return the part of a node that runs jobs, if it has one."""
+    jobs = LazyJobs.of(node).used
+    return None if jobs is None else jobs._worker  # noqa: SLF001 - hidden from programs
 
 
 def _unless_refused(node: Node) -> Node:
@@ -308,6 +408,8 @@ class _Groups:
         """The settings of the latest lifespan of each group."""
         self.applications: WeakSet[Node] = WeakSet()
         """The nodes of lifespans, whether or not they are shared."""
+        self.replaced: WeakSet[Node] = WeakSet()
+        """The members that close, or have closed, while their users continue with another one."""
         self._hosts: dict[str, tuple[Hosted, Hidden[dict[str, Any]]]] = {}
         self.renew_lock()
 

@@ -1,12 +1,15 @@
 """Background jobs and cron for synchronous code."""
 
 import builtins
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from clusterkit.core.checks import Duration
+from clusterkit.core.contexts import contextmanager
+from clusterkit.errors import UsageError
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
-from clusterkit.jobs.declaring.definition import JobType, job_type
+from clusterkit.jobs.declaring.definition import JobType, check_seconds, job_type
 from clusterkit.jobs.declaring.preparing import (
     SUBMIT_OPTIONS,
     ManyOptions,
@@ -18,14 +21,19 @@ from clusterkit.jobs.declaring.preparing import (
 )
 from clusterkit.jobs.model.info import JobInfo
 from clusterkit.jobs.producing import handle, queue
+from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.jobs.running.django import close_sqlite_connections
 from clusterkit.jobs.transactions.sending import Request, decide, may_depend, send_blocking
+from clusterkit.runtime import machine_time
 from clusterkit.sync import loop
 from clusterkit.sync.direct import enqueue_directly
+from clusterkit.sync.groups import groups
 from clusterkit.sync.shared import SharedNode
-from clusterkit.sync.source import Source, Wrapper, blocking
+from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
 
 R = TypeVar("R")
+
+_PAUSE = 0.02  # seconds
 
 
 class JobHandle(Wrapper[handle.JobHandle[R]]):
@@ -41,11 +49,34 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the job and return its result. Raises `JobFailed`, `JobCancelled`, `JobExpired` and `TimeoutError`."""
-        return self._run(lambda target: target.result(timeout))
+        began, left = machine_time(), timeout
+        while True:
+            with self._until_replaced() as pinned:
+                return pinned._run(lambda target: target.result(left))  # noqa: B023, SLF001 - it is called now
+            if timeout is not None:
+                left = max(_PAUSE, check_seconds(timeout, "timeout") - (machine_time() - began))
 
     def watch(self) -> Iterator[JobInfo]:
         """Yield the state of the job now and after each change, such as progress, until it has ended."""
-        return self._iterate(lambda target: target.watch(), 1)
+        while True:
+            with self._until_replaced() as pinned:
+                yield from pinned._iterate(lambda target: target.watch(), 1)  # noqa: SLF001 - of this class
+                return
+
+    @contextmanager
+    def _until_replaced(self) -> Iterator[Wrapper[handle.JobHandle[R]]]:
+        """Use the present member. The block ends without an error if a lifespan's start or end closes that member."""
+        if self._owner is None or IS_CHILD.is_set():
+            yield self
+            return
+        member = self._owner.member()
+        try:
+            yield Wrapper(Pinned(member, member.kernel.loop), self._make)
+        except (UsageError, RuntimeError):  # the member or its event loop is closed
+            loop.check_may_block()
+            if member not in groups.replaced or not member.why_not_ready:
+                raise
+            threading.Event().wait(_PAUSE)  # the next member may not have taken its place yet
 
     info = blocking(handle.JobHandle[Any].info)
     send = blocking(handle.JobHandle[Any].send)

@@ -7,15 +7,21 @@ Rules:
 
 - The member has the settings of the lifespan and of the group's other users together. If those contradict each other, the
   lifespan keeps a member of its own, with a warning.
-- A member that is open on the background loop already is replaced, and its data stays. It is kept instead if the program
-  has actors, locks or subscriptions on it, which cannot move. If it lacks a setting of the lifespan, that happens as soon as
-  the lifespan is created, because the master of a preloading server never starts it.
+- A member that is open on the background loop already is replaced, and its data stays. It finishes its running jobs
+  meanwhile. It is kept instead if the program has actors, locks or subscriptions on it, which cannot move.
+- If that member lacks a setting of the lifespan, it is replaced as soon as the lifespan is created, because the master
+  of a preloading server never starts it. The settings may lead to another ring, so it closes first. If it is running a
+  long job, it is kept, or only replaced at the start; but where the two would refuse each other, the job is drained.
+- When the lifespan ends, data in memory goes back to the background loop if a `clusterkit.sync.Node` is open. That
+  does not happen after SIGTERM: uvicorn then ends the process without closing anything, so only others can keep it.
 - Only one lifespan of a group is shared at a time. A test may run several applications in one process.
 """
 
+import asyncio
 import io
 import logging
 import os
+import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
@@ -25,17 +31,23 @@ from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.redaction import Hidden
 from clusterkit.errors import ClusterError
 from clusterkit.gossip.detection import STALL_KEY
+from clusterkit.jobs.capability import LazyJobs
 from clusterkit.node import Node
 from clusterkit.runtime import uninterrupted
-from clusterkit.settings.node import is_group_name
+from clusterkit.settings.node import is_group_name, resolve_settings
 from clusterkit.store.ring import RingBackend
 from clusterkit.sync import loop
-from clusterkit.sync.groups import MAX_STALL, Offer, Settings, SharedGroup, groups
+from clusterkit.sync.groups import MAX_STALL, Offer, Settings, SharedGroup, groups, worker_of
 from clusterkit.sync.hosted import Hosted
+from clusterkit.system.signals import also_at_signal
 
 logger = logging.getLogger("clusterkit.sync")
 
 _EARLY = "early data"  # the key of the setup that restores it
+_SHORT_JOB = 1.0  # seconds for which a member that has to close first waits for its jobs
+_SEPARATING = frozenset({"database", "cookie", "tls"})  # members that differ in one of these refuse each other
+_HAS_TIES = "has actors, a lock or a subscription from before the lifespan. Start them in the lifespan instead"
+_HAS_JOB = "is running a job, and was opened without a setting of the lifespan. Create the lifespan before using it"
 
 
 class Lifespan:
@@ -87,6 +99,8 @@ async def settle(node: Node) -> None:
 @asynccontextmanager
 async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
     group = groups.get(name)
+    if group.node.is_used:
+        await loop.arun(group.leave_former_site())
     if (settings := group.settings_with(offer)) is None:
         async with Node(name, **offer.settings) as node:
             groups.applications.add(node)
@@ -100,25 +114,22 @@ async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
 
     node = Node(name, **settings.value)
     hosted = Hosted(node, open_storage_node)
-    former, is_tied = await loop.arun(group.former_member()) if group.node.is_used else (None, False)
-    if former is not None and not is_tied and group.opened_with.value != settings.value:
-        await loop.arun(_retire(group, former))  # first, because the two might refuse each other
+    obstacle = await loop.arun(_make_way(group, settings)) if group.node.is_used else ""
+    terminated = asyncio.Event()
     async with AsyncExitStack() as stack:
         stack.push_async_callback(uninterrupted(hosted.aclose))
         stack.callback(groups.withdraw, name, hosted)
-        if group.may_block_loop and _give_up_replicas(node) and not is_tied:
+        if group.may_block_loop and _give_up_replicas(node) and not obstacle:
             await hosted.open_storage_node()
         groups.applications.add(await stack.enter_async_context(node))
         if (restore := group.setups.get(_EARLY)) is not None:
             await restore(node)
-        if is_tied:
-            logger.warning(
-                "this process stays two members of %r, because clusterkit.sync.Node has started actors, or holds a lock or"
-                " a subscription, from before the lifespan. Start them in the lifespan instead",
-                name,
-            )
+        if obstacle:
+            logger.warning("this process stays two members of %r, because clusterkit.sync.Node %s", name, obstacle)
         elif groups.host(name) is None:
             groups.share(name, hosted, settings)
+            stack.push_async_callback(uninterrupted(_hand_back), name, hosted, settings, terminated)
+            stack.enter_context(also_at_signal(terminated.set, signals=[signal.SIGTERM]))
             if group.node.is_used:
                 await loop.arun(group.retire())
             await group.set_up(node)
@@ -136,15 +147,62 @@ def _give_up_replicas(node: Node) -> bool:
     return True
 
 
+async def _hand_back(name: str, hosted: Hosted, settings: Hidden[dict[str, Any]], terminated: asyncio.Event) -> None:
+    """Prepare the background loop for the end of a lifespan's member."""
+    group = groups.by_name.get(name)
+    if group is None or groups.host(name) is not hosted:
+        return
+    if terminated.is_set():
+        if group.has_replaced_nodes:
+            await asyncio.gather(LazyJobs.of(hosted.node).drain(), loop.arun(group.close_replaced()))
+        return
+    groups.replaced.add(hosted.node)
+    is_in_memory = hosted.node.database is None and not resolve_settings(name, **settings.value).state_dir
+    if is_in_memory and any(user.has_opened for user in list(group.users)):
+        try:
+            await loop.arun(group.stand_by(settings))
+        except ClusterError as error:
+            logger.warning("clusterkit.sync.Node cannot take over the data of the lifespan of %r: %s", name, error)
+
+
 async def _reopen(group: SharedGroup, offer: Offer) -> None:
     """Give the member on the background loop the settings of a new lifespan, if it lacks some."""
     with suppress(ClusterError):  # the start of the lifespan tries again, and raises it
+        await group.leave_former_site()
         settings = None if group.make or groups.host(group.name) else group.settings_with(offer)
-        if settings is not None and settings.value != group.opened_with.value:
-            former, is_tied = await group.former_member()
-            if former is not None and not is_tied:
-                await _retire(group, former)
-                await group.node.get()
+        if settings is not None and group.node.is_used:
+            await _make_way(group, settings)
+            await group.node.get()
+
+
+async def _make_way(group: SharedGroup, settings: Hidden[dict[str, Any]]) -> str:
+    """Close the member on the background loop if it has other settings. Return why it cannot be replaced, if so."""
+    former, is_tied = await group.former_member()
+    if is_tied:
+        return _HAS_TIES
+    if former is None or not (differences := _differences(group, former, settings)):
+        return ""
+    if (worker := worker_of(former)) is not None and not await worker.hold(_SHORT_JOB):
+        if not differences & _SEPARATING:
+            worker.resume()
+            return "" if differences == {"config"} else _HAS_JOB
+        logger.warning("the lifespan of %r has to wait, because clusterkit.sync.Node %s", group.name, _HAS_JOB)
+        await LazyJobs.of(former).drain()
+    try:
+        await _retire(group, former)
+    except ClusterError:
+        if worker is not None:
+            worker.resume()
+        raise
+    return ""
+
+
+def _differences(group: SharedGroup, former: Node, settings: Hidden[dict[str, Any]]) -> set[str]:
+    """Return the names of the settings in which the member on the background loop differs from a lifespan."""
+    keys = group.opened_with.value.keys() | settings.value.keys()
+    if resolve_settings(group.name, **settings.value).database == former._settings.database:  # noqa: SLF001
+        keys.discard("database")  # one of them may have it from a variable
+    return {key for key in keys if group.opened_with.value.get(key) != settings.value.get(key)}
 
 
 async def _retire(group: SharedGroup, former: Node) -> None:
@@ -167,3 +225,4 @@ async def _retire(group: SharedGroup, former: Node) -> None:
 
         group.setups = {_EARLY: restore, **group.setups}
     await group.retire()
+    await group.close_replaced()

@@ -53,6 +53,8 @@ class SharedNode:
             raise ConfigError(f"the group is {group!r:.80}: it must be a name such as 'shop'")
         self.group = group
         self.may_block_loop = may_block_loop
+        self.has_opened = False
+        """Whether the program has made a blocking call with it, after which it counts on the node's data in memory."""
         self._is_closed = False
         with groups.lock:
             self._group = groups.by_name.get(group) or SharedGroup(group)
@@ -84,7 +86,7 @@ class SharedNode:
             return hosted.node
         if hosted is not None or not loop.is_current():
             raise Moved(f"the node of {self.group!r} runs on another event loop")
-        return await self._group.node.get()
+        return await self._group.member()
 
     async def client(self) -> ClusterClient:
         """Return the connected client, which never joins the ring. On the background loop only.
@@ -110,6 +112,13 @@ class SharedNode:
         if self._is_closed:
             return None
         return self._group.node.opened if (hosted := self.hosted) is None else hosted.node
+
+    def member(self) -> Node:
+        """Return the node that this process uses now, and block to open it if necessary."""
+        node = self.opened
+        if node is not None and self.has_opened and not self._group.is_in_standby:
+            return node
+        return self.run(lambda node: asyncio.sleep(0, node))
 
     async def node_or_client(self, may_serve: Callable[[], bool] = lambda: False) -> Node | ClusterClient:
         """Return the node if this process is a member, otherwise the client. If no member is running, become the first one.
@@ -198,6 +207,7 @@ class SharedNode:
 
     def wait(self, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
         """Run a coroutine on the node's loop, and block as `loop.run` does."""
+        self.has_opened = True
         if (hosted := self.hosted) is not None:
             return loop.run_on(hosted.home, work, may_block_loop=may_block_loop)
         return loop.run(work, may_block_loop=may_block_loop)

@@ -27,7 +27,7 @@ _END: Any = object()
 
 
 class Pinned:
-    """The `Source` of a node that runs on the event loop ``home`` instead of the background loop."""
+    """The `Source` of one particular node, which runs on the event loop ``home``."""
 
     def __init__(self, node: Node, home: asyncio.AbstractEventLoop) -> None:
         self.node = node
@@ -56,7 +56,7 @@ class Wrapper(Generic[T]):
     def _wait(self, work: Coroutine[Any, Any, R], *, may_block_loop: bool = False) -> R:
         if self._owner is not None:
             return self._owner.wait(work, may_block_loop=may_block_loop)
-        if isinstance(self._source, Pinned):
+        if isinstance(self._source, Pinned) and not loop.is_background(self._source.home):
             return loop.run_on(self._source.home, work, may_block_loop=may_block_loop)
         return loop.run(work, may_block_loop=may_block_loop)
 

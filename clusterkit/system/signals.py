@@ -7,7 +7,7 @@ installs one. Every command imports it at its start, so it imports asyncio only 
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Any
 
@@ -41,8 +41,8 @@ async def wait_for_signal() -> str:
 
 
 @contextmanager
-def also_at_signal(callback: Callable[[], object]) -> Iterator[None]:
-    """Call ``callback`` on the event loop at each SIGINT and SIGTERM, in addition to the installed handler.
+def also_at_signal(callback: Callable[[], object], *, signals: Iterable[signal.Signals] = _BOTH) -> Iterator[None]:
+    """Call ``callback`` on the event loop at each of these signals, in addition to the installed handler.
 
     A signal without a handler keeps its default action. Only the main thread receives signals, so this does nothing in
     other threads.
@@ -57,7 +57,7 @@ def also_at_signal(callback: Callable[[], object]) -> Iterator[None]:
         former[signal.Signals(number)](number, frame)
 
     if threading.current_thread() is threading.main_thread():
-        former.update((which, handler) for which in _BOTH if callable(handler := signal.getsignal(which)))
+        former.update((which, handler) for which in signals if callable(handler := signal.getsignal(which)))
     for which in former:
         signal.signal(which, caught)
     try:

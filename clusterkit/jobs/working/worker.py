@@ -97,7 +97,7 @@ class Worker:
         self._all_recorded = asyncio.Event()
         self._suspects = 0
         self._numbers = count(1)
-        self._is_started = self._is_closing = self._has_worked = False
+        self._is_started = self._is_held = self._is_closing = self._has_worked = False
         dispatchers.on_change = self._ask_again
 
     def add(
@@ -132,7 +132,7 @@ class Worker:
             pool.task.cancel()
         if self._is_closing:
             pool.slots.turn_away()
-        else:
+        elif not self._is_held:
             pool.task = self._upkeep.spawn(self._fill(pool), "pool")
 
     def _ask_again(self) -> None:
@@ -270,6 +270,20 @@ class Worker:
                 attempt.interrupt(LAPSED)
 
     # -- closing
+
+    async def hold(self, timeout: float) -> bool:
+        """Ask for no jobs until `resume`. Wait up to ``timeout`` seconds, and return whether none is running."""
+        self._is_held = True
+        self._ask_again()
+        if self._unrecorded and timeout > 0:
+            self._all_recorded.clear()
+            await wait_for_event(self._all_recorded, timeout)
+        return not self._unrecorded
+
+    def resume(self) -> None:
+        """Undo `hold`."""
+        self._is_held = False
+        self._ask_again()
 
     async def drain(self, timeout: float, *, hands_back: bool = False) -> None:
         """Take no more jobs, and wait up to ``timeout`` seconds until the outcomes of the running ones are recorded.

@@ -149,7 +149,7 @@ async def test_a_blocking_node_is_the_applications_member(group, settings, block
         await eventually(lambda: len(node.ring.alive) == (2 if limits and not settings else 1), WAIT)
         with pytest.raises(UsageError, match="event loop"):
             blocking.store("carts").get("ada")
-    assert await in_thread(blocking.store("carts").get, "ada") == ("PEAR" if settings else None)
+    assert await in_thread(blocking.store("carts").get, "ada") == "PEAR"
 
 
 @storages("memory", "sqlite")
