@@ -86,7 +86,7 @@ atexit.register(pathlib.Path("exited").touch)
 def is_deaf():
     return signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, ())
 
-@job
+@job(retries=0)
 def commands() -> list[int]:
     was_deaf, fork = is_deaf(), multiprocessing.get_context("fork").Process(target=lambda: os._exit(is_deaf()))
     fork.start()
