@@ -60,6 +60,7 @@ class Settings(TypedDict, total=False):
     state_dir: str | os.PathLike[str] | None
     seeds: Seeds
     database: str | None
+    ready: bool
 
 
 class User(Protocol):

@@ -108,7 +108,7 @@ async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
         return
 
     async def open_storage_node() -> Node:
-        storage = await Node(name, **settings.value).open()
+        storage = await Node(name, **settings.value | {"ready": True}).open()  # the program cannot reach it to say so
         storage.ring.presence.put(STALL_KEY, MAX_STALL)
         return storage
 
