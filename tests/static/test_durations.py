@@ -23,6 +23,7 @@ MADE_BY_THE_PACKAGE = {
     "PortalChanges",
     "PortalItem",
     "Ref",
+    "ReplyStream",
     "Request",
     "RingChanged",
     "Store",
