@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, cast
 from clusterkit.actors.alarms import alarms_of, tag_of
 from clusterkit.actors.handlers import Handler, Target, check_timeout, refuse_generator, table_of, targets_of
 from clusterkit.actors.ref import UNKNOWN, Ref
-from clusterkit.actors.signals import AlarmInfo
+from clusterkit.actors.signals import SHUTDOWN, AlarmInfo
 from clusterkit.actors.timers import Timer
 from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError, UsageError
@@ -350,8 +350,9 @@ class GenServer:
     async def _clusterkit_end(self) -> None:
         """Run before ``terminate``; supervisors stop their children here."""
 
-    def _clusterkit_stop_children(self) -> None:
-        """Run when a stop is overdue; supervisors ask all their remaining children to stop here."""
+    def _clusterkit_stop_child(self, child: Process) -> None:
+        """Ask a child to stop ahead of its turn, because a stop is overdue."""
+        child.stop(SHUTDOWN)
 
     # -- callbacks
 

@@ -511,11 +511,16 @@ class Process:
         return len(self._running) + (self.current is not None and self._turn_task is None)
 
     @property
-    def has_work(self) -> bool:
-        """Whether it is starting, or has messages to finish. Timers and other signals do not count."""
+    def has_backlog(self) -> bool:
+        """Whether it is starting, or has a turn to finish or messages to take. Timers and other signals do not count."""
         if self.current is not None and self.current.kind != SIGNAL:
             return True
-        return bool(self.beside or (self.mailbox.messages and not self.suspended))
+        return bool(self.mailbox.messages) and not self.suspended
+
+    @property
+    def has_work(self) -> bool:
+        """Whether it has a backlog, concurrent handlers or deferred replies."""
+        return self.has_backlog or bool(self.beside)
 
     @property
     def is_current(self) -> bool:
@@ -592,7 +597,7 @@ class Process:
             self.parent.children.pop(self, None)
         if "watching" in vars(self):
             self.watching.close()
-        self.kernel.unregister(self.mailbox)
+        self.kernel.unregister(self.mailbox, logs_losses=not self.is_overdue)  # otherwise they are logged already
         self._reason = reason_text(reason)
         self._error = reason if isinstance(reason, BaseException) else None
         self._ended(self)

@@ -1,16 +1,14 @@
 """What happens to actors that have not stopped by their deadline. A node, a supervisor and ``node.stop`` all use this.
 
-Until the deadline, an actor that was asked to stop handles its accepted messages. Then the *overtime* begins:
+Until the deadline, an actor that was asked to stop handles its accepted messages. Then the *overtime* begins, in which
+each actor goes through these phases:
 
-==========  ==================================================================================================
-seconds     phase
-==========  ==================================================================================================
-0           *Drop.* The actors that were asked to stop take no more messages. What they lose is logged.
-0.15        *Cancel.* Their running handlers are cancelled, so that ``terminate`` can run.
-0.3         *Together.* Until now actors were stopped in their order. All that remain are asked at once.
-0.4, 0.55   *Drop* and *Cancel* for those.
-1.85        *Kill.* Whatever still runs is cancelled, and that is logged.
-==========  ==================================================================================================
+1. *Ask.* Neighbours of one class are now asked together, when those before them have stopped. After `_TOGETHER` all
+   that are left are asked, except for those that others may still need, which wait until `_LAST_CALL`.
+2. *Drop.* The actor takes no more messages, and what it loses is logged. One that others have been sending to during
+   the overtime may first drain until `_LAST_CALL`.
+3. *Cancel.* Its running handlers are cancelled, so that ``terminate`` can run.
+4. *Kill.* At `OVERTIME`, whatever still runs is cancelled, and that is logged.
 
 The overtime gives ``terminate`` the time that it lost by waiting. One that began at once has lost none, and is
 cancelled at the deadline. Likewise, if one turn has lasted from before the stop until the *Cancel* phase, no backlog is
@@ -21,24 +19,29 @@ only a closing node runs ``terminate`` even then.
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from typing import Any
+from itertools import takewhile
 
 from clusterkit.actors.ending import log_fields
+from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
 
 logger = logging.getLogger("clusterkit.actors")
 
-IN_ORDER = 0.3  # seconds of overtime during which actors still stop one after the other
+# Seconds after the deadline:
+_TOGETHER = 0.5
+_LAST_CALL = 1.3
 OVERTIME = 1.85  # a closing node needs the rest of two seconds to leave its ring
-_LAST_MESSAGES = 0.1  # seconds to drain for an actor that is asked to stop together with all others
+
+_LAST_MESSAGES = 0.1  # seconds to drain for an actor that is asked to stop during the overtime
 _LAST_HANDLER = 0.15  # seconds in which a short handler can finish, instead of being cut in half
+_TICK = 0.01  # seconds
 
 
 class StopDeadline:
     """The deadline of some actors and their descendants. The owner asks them to stop, and calls `cancel` when they have.
 
-    ``actors`` returns the actors that are still running. ``limit`` names the time that they had, and the setting that
+    ``actors`` returns those that are still running, the oldest first. ``limit`` names the time that they had, and the setting that
     raises it. ``killed`` is called with each actor that is cancelled for good.
     """
 
@@ -56,58 +59,78 @@ class StopDeadline:
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         self._timers = [self._loop.call_at(deadline, self._begin_overtime)]
+        self._next_tick: asyncio.TimerHandle | None = None
+        self._received: dict[Process, int] = {}  # how many messages each had accepted at the deadline
+        self._drop_at: dict[Process, float] = {}  # for each that has been asked to stop, in loop time
 
     def cancel(self) -> None:
         """Do nothing more."""
-        for timer in self._timers:
+        for timer in filter(None, [*self._timers, self._next_tick]):
             timer.cancel()
 
-    def _after(self, overtime: float, phase: Callable[..., None], *args: Any) -> None:
-        self._timers.append(self._loop.call_at(self._deadline + overtime, phase, *args))
-
     def _begin_overtime(self) -> None:
-        for process in self._running():
+        running = in_stop_order(self._actors())
+        for process in running:
+            self._received[process] = _count_received(process)
+            if process.mailbox.closing:
+                self._drop_at[process] = self._deadline
             if process.terminating_since is not None:
                 lost = max(0.0, process.terminating_since - self._began)
-                self._after(min(lost, OVERTIME), self._kill, process)
-        self._after(_LAST_HANDLER, self._cancel_handlers)
-        self._after(IN_ORDER, self._stop_together)
-        self._after(IN_ORDER + _LAST_MESSAGES, self._drop_messages)
-        self._after(IN_ORDER + _LAST_MESSAGES + _LAST_HANDLER, self._cancel_handlers)
-        self._after(OVERTIME, self._kill_all)
-        self._drop_messages()
+                self._timers.append(self._loop.call_at(self._deadline + min(lost, OVERTIME), self._kill, process))
+        self._timers.append(self._loop.call_at(self._deadline + OVERTIME, self._kill_all))
+        self._tick()
 
-    def _running(self) -> list[Process]:
-        return with_descendants(self._actors())
-
-    def _drop_messages(self) -> None:
-        for process in self._running():
-            if not process.mailbox.closing or process.is_exiting or process.is_overdue:
-                continue
-            log_unfinished(process, self._limit)
-            if process.started.done():
-                process.stop_draining()
+    def _tick(self) -> None:
+        time = max(self._loop.time(), self._deadline)
+        self._next_tick = self._loop.call_later(_TICK, self._tick)
+        running = in_stop_order(self._actors())
+        for process in self._to_ask(running, time - self._deadline):
+            if process.parent is None:
+                process.stop(SHUTDOWN)
             else:
-                self._kill(process)  # ``terminate`` runs only after a complete ``init``
+                process.parent.actor._clusterkit_stop_child(process)  # noqa: SLF001 - the runtime's own callback
+        for process in running:
+            if process.mailbox.closing and not (process.is_exiting or process.is_killed):
+                self._end_draining(process, time)
 
-    def _cancel_handlers(self) -> None:
-        for process in self._running():
-            if not process.is_overdue or process.is_exiting:
-                continue
+    def _to_ask(self, running: list[Process], overtime: float) -> list[Process]:
+        """Return the actors whose turn has come. That of a supervisor comes when its children have stopped."""
+        leaves = [process for process in running if not process.has_children]
+        waiting = [process for process in leaves if not process.mailbox.closing]
+        if overtime >= _LAST_CALL or not waiting:
+            return waiting
+        kind = type(leaves[0].actor)
+        first = takewhile(lambda process: type(process.actor) is kind, leaves)
+        chosen = [process for process in first if not process.mailbox.closing and not self._is_in_use(process)]
+        if overtime >= _TOGETHER:
+            chosen += [process for process in waiting if _has_terminate(process) and not self._is_in_use(process)]
+        return list(dict.fromkeys(chosen)) or ([] if leaves[0].mailbox.closing else leaves[:1])
+
+    def _is_in_use(self, process: Process) -> bool:
+        return _count_received(process) > self._received.get(process, 0)
+
+    def _end_draining(self, process: Process, time: float) -> None:
+        """Take an actor that has been asked to stop through the phases *Drop* and *Cancel*."""
+        if process not in self._drop_at:
+            drains_until = self._deadline + _LAST_CALL if self._is_in_use(process) else time
+            self._drop_at[process] = max(time, drains_until) + _LAST_MESSAGES
+        if time < self._drop_at[process]:
+            return
+        if not process.is_overdue:
+            log_unfinished(process, self._limit)
+            process.stop_draining()
+        if not process.started.done():
+            self._kill(process)  # ``terminate`` runs only after a complete ``init``
+        elif time >= self._drop_at[process] + _LAST_HANDLER:
             is_stuck = process.current is not None and process.since <= self._began
             if is_stuck and not process.kernel.links.leaving:
                 self._kill(process)
             else:
                 process.cancel_handlers()
 
-    def _stop_together(self) -> None:
-        for process in self._actors():
-            if not process.mailbox.closing:
-                process.stop(SHUTDOWN)
-            process.actor._clusterkit_stop_children()  # noqa: SLF001 - the runtime's own callback
-
     def _kill_all(self) -> None:
-        for process in self._running():
+        self.cancel()
+        for process in in_stop_order(self._actors()):
             self._kill(process)
 
     def _kill(self, process: Process) -> None:
@@ -129,12 +152,23 @@ def log_unfinished(process: Process, limit: str) -> None:
         logger.warning(text, *_who(process), limit, queued, running, extra=log_fields(process))
 
 
-def with_descendants(actors: Iterable[Process]) -> list[Process]:
-    """Return some actors, their children, and so on."""
-    found = list(actors)
-    for process in found:
-        found.extend(process.children if process.has_children else ())
+def in_stop_order(actors: Iterable[Process]) -> list[Process]:
+    """Return some actors and their descendants: the newest first, and children before their parent."""
+    found: list[Process] = []
+    for process in reversed(list(actors)):
+        if process.has_children:
+            found += in_stop_order(process.children)
+        if process.task is None or not process.task.done():
+            found.append(process)
     return found
+
+
+def _count_received(process: Process) -> int:
+    return process.handled + len(process.mailbox)
+
+
+def _has_terminate(process: Process) -> bool:
+    return type(process.actor).terminate is not GenServer.terminate
 
 
 def _who(process: Process) -> tuple[str, str, str]:

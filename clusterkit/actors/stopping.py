@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
-from clusterkit.actors.stop_deadline import IN_ORDER, OVERTIME, StopDeadline, log_unfinished, with_descendants
+from clusterkit.actors.stop_deadline import OVERTIME, StopDeadline, in_stop_order, log_unfinished
 from clusterkit.runtime import now
 from clusterkit.system.signals import wait_for_signal
 
@@ -25,6 +25,7 @@ _OWN = "clusterkit."  # the name prefix of the node's own actors
 _KILL_TIMEOUT = 1.0  # seconds an actor has to exit after it is cancelled
 _SETTLE = 2.0  # seconds at most
 _SETTLE_SHARE = 0.25  # of the time until the deadline, if that is less
+_OWN_TIMEOUT = 0.3  # seconds that the node's own actors have at least; they normally need none
 _POLL = 0.02  # seconds between two looks at the actors that are being waited for
 
 
@@ -49,25 +50,21 @@ async def stop_all(
 ) -> None:
     """Stop the actors of a node that closes normally. The functions list those without a parent, the oldest first."""
     settled_by = now() + min(_SETTLE, (deadline - now()) * _SETTLE_SHARE)
-    await settle(of_program, settled_by, ignored=_first_to_stop(of_program()))
+    first = next(iter(in_stop_order(of_program())), None)  # it is about to drain anyway
+    await wait_until_none(of_program, lambda process: process.has_work and process is not first, settled_by)
     await _stop_in_order(of_program, max(deadline, now()), limit)
-    # The node's own actors are quick. If the overtime is used up, they get the first moments of a new one.
-    await _stop_in_order(of_node, max(deadline, now() + IN_ORDER), limit)
+    await _stop_in_order(of_node, max(deadline, now() + _OWN_TIMEOUT), limit)
 
 
-async def settle(actors: Callable[[], list[Process]], deadline: float, ignored: Process | None) -> None:
-    """Wait until none of some actors and their descendants has work, except for ``ignored``."""
-    while now() < deadline:
-        if not any(process.has_work and process is not ignored for process in with_descendants(actors())):
-            return
+async def wait_until_none(
+    actors: Callable[[], list[Process]], is_busy: Callable[[Process], bool], deadline: float
+) -> list[Process]:
+    """Wait until none of some actors and their descendants is busy. Return those that still are at the deadline."""
+    while True:
+        busy = [process for process in in_stop_order(actors()) if is_busy(process)]
+        if not busy or now() >= deadline:
+            return busy
         await asyncio.sleep(min(_POLL, deadline - now()))
-
-
-def _first_to_stop(actors: list[Process]) -> Process | None:
-    first = actors[-1] if actors else None
-    while first is not None and first.has_children:
-        first = next(reversed(first.children))
-    return first
 
 
 async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, limit: str) -> None:
@@ -76,10 +73,10 @@ async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, l
     asked: set[Process] = set()
     waiting = actors()
     try:
-        while waiting and now() < deadline + IN_ORDER:
+        while waiting and now() < deadline + OVERTIME:
             process = waiting.pop()
             asked.add(process)
-            if not process.is_exiting:
+            if not (process.is_exiting or process.is_overdue):
                 process.stop(SHUTDOWN)
             await _wait_for_turn(process, waiting, deadline)
             waiting += process.started_late
@@ -97,7 +94,7 @@ async def _wait_for_turn(process: Process, waiting: list[Process], deadline: flo
     slow ones can both finish.
     """
     handled: int | None = None
-    while not await process.join(min(_POLL, deadline + IN_ORDER - now())) and now() < deadline + IN_ORDER:
+    while not await process.join(min(_POLL, deadline + OVERTIME - now())) and now() < deadline + OVERTIME:
         if process.terminating_since is None:
             continue
         if handled is None:
@@ -107,7 +104,7 @@ async def _wait_for_turn(process: Process, waiting: list[Process], deadline: flo
 
 
 def _count_handled(actors: list[Process]) -> int:
-    return sum(process.handled for process in with_descendants(actors))
+    return sum(process.handled for process in in_stop_order(actors))
 
 
 async def _wait_for_exit(actors: Callable[[], list[Process]], deadline: float) -> None:

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from clusterkit.actors.child import Child, ChildInfo
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call, check_timeout
+from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision_events import AutoShutdown, Policy, Strategy
 from clusterkit.actors.supervisor_loop import SupervisorLoop
@@ -92,10 +93,10 @@ class Supervisor(GenServer):
         if self._clusterkit_supervising is not None:
             await self._clusterkit_supervising.close()
 
-    def _clusterkit_stop_children(self) -> None:
-        """Stop all children at once."""
+    def _clusterkit_stop_child(self, child: Process) -> None:
+        """Begin to shut down, and stop a child ahead of its turn."""
         if self._clusterkit_supervising is not None:
-            self._clusterkit_supervising.stop_together()
+            self._clusterkit_supervising.stop_early(child)
 
     @call(concurrent=True)
     async def start_child(self, child: Child[A]) -> Ref[A]:

@@ -105,6 +105,7 @@ class SupervisorLoop:
         specs = [self._spec(child) for child in children]
         self._machine = Supervision(policy, specs, rng(f"supervisor:{process.kernel.id.name}:{process.mailbox.serial}"))
         self._runs: dict[Key, _Run] = {}  # the latest run of each child
+        self._running: dict[Process, _Run] = {}
         self._held: dict[int, Process] = {}  # runs that have exited but are not reported yet
         self._failed: _Run | None = None  # the start that failed last
         self._crashed = ""  # the child that crashed last, and why
@@ -158,13 +159,11 @@ class SupervisorLoop:
         self._step(ShutdownRequested())
         await self._closed
 
-    def stop_together(self) -> None:
-        """Stop all children and their descendants at once, because there is no time left for their order."""
+    def stop_early(self, child: Process) -> None:
+        """Begin to stop all children in their order, but this one now, because there is no time left to wait."""
         self._step(ShutdownRequested())
-        for run in reversed(list(self._runs.values())):
+        if (run := self._running.get(child)) is not None:
             self._stop_run(run)
-            if (nested := _nested(run.process)) is not None:
-                nested.stop_together()
 
     async def start(self, child: Child[A]) -> Ref[A]:
         """Start another child."""
@@ -259,6 +258,7 @@ class SupervisorLoop:
             self._stepper.step(self._not_started(run))
             return
         run.process = process
+        self._running[process] = run
         run.timer = self._loop.call_later(self._start_timeout, self._start_is_late, run)
         process.started.add_done_callback(lambda _: self._init_is_over(run))
 
@@ -281,6 +281,7 @@ class SupervisorLoop:
     def _ended(self, run: _Run, process: Process, reason: object) -> bool:
         """Handle a child's exit before monitors are notified. Returns True if they must wait for `Release`."""
         run.clear_timer()
+        del self._running[process]
         if self.is_over or run.is_over:
             return False
         run.is_over = True

@@ -15,8 +15,8 @@ from clusterkit.actors.inspection import ActorInfo, ClassInfo, find_handler, ins
 from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
-from clusterkit.actors.stop_deadline import with_descendants
-from clusterkit.actors.stopping import abort_all, is_own, settle, stop_all, stop_one
+from clusterkit.actors.stop_deadline import in_stop_order
+from clusterkit.actors.stopping import abort_all, is_own, stop_all, stop_one, wait_until_none
 from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.core.contexts import asynccontextmanager, contextmanager
 from clusterkit.errors import ArgumentError, NoSuchServer, UsageError
@@ -30,6 +30,7 @@ logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
 _STRAGGLERS = 0.05  # seconds
+_CONCURRENT = 1.0  # seconds that a hand-over waits for concurrent handlers
 _RECENTLY = 1.0  # seconds
 
 
@@ -241,9 +242,19 @@ class ActorTable:
     async def wait_for_stragglers(self) -> None:
         """Wait for requests whose senders chose this node just before it withdrew, unless its actors have been idle."""
         since = now() - _RECENTLY
-        if any(process.handled and process.since >= since for process in with_descendants(self._of_program())):
+        if any(process.handled and process.since >= since for process in in_stop_order(self._of_program())):
             await asyncio.sleep(_STRAGGLERS)
 
+    async def finish_backlog(self, deadline: float) -> None:
+        """Wait until the program's actors have handled their queued messages. A long poll delays this only briefly."""
+        me = self.current
+        late = await wait_until_none(self._of_program, lambda other: other.has_backlog and other is not me, deadline)
+        for process in late:
+            text = "actor %s of %s is still busy, with %d queued messages, but the before_leave callbacks must begin"
+            logger.warning(text, process.mailbox.shown, self._node.kernel.id.name, process.mailbox.messages)
+        await self.finish_work(min(deadline, now() + _CONCURRENT))
+
     async def finish_work(self, deadline: float) -> None:
-        """Wait until the program's actors have handled their messages, except for the one that calls this."""
-        await settle(self._of_program, deadline, ignored=self.current)
+        """Wait until the program's actors have finished all their messages, except for the one that calls this."""
+        me = self.current
+        await wait_until_none(self._of_program, lambda other: other.has_work and other is not me, deadline)

@@ -29,8 +29,11 @@ class Actors(Protocol):
     async def wait_for_stragglers(self) -> None:
         """Wait for requests whose senders chose this node just before it withdrew."""
 
+    async def finish_backlog(self, deadline: float) -> None:
+        """Wait until the queued messages have been handled."""
+
     async def finish_work(self, deadline: float) -> None:
-        """Wait until the accepted messages have been handled."""
+        """Wait until all accepted messages have been handled."""
 
 
 class Departure:
@@ -79,6 +82,11 @@ class Departure:
                 await driver.converged(_NOTICE)
             if self.actors is not None:
                 await self.actors.wait_for_stragglers()
+
+    async def finish_backlog(self, timeout: float) -> None:
+        """Let the actors handle the writes that they have accepted, so that the callbacks hand those over too."""
+        if self.actors is not None and self._callbacks and self._driver() is not None:
+            await self.actors.finish_backlog(now() + timeout)
 
     async def finish_work(self, timeout: float) -> None:
         """Let the actors answer the other members before a leave closes the links."""

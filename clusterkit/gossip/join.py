@@ -439,10 +439,11 @@ class JoinedRing:
                 return
             try:
                 await self.departure.inform_members()
+                limit, setting = timeout, "the timeout of ring.leave"
                 if is_default:  # it suits acknowledgements but not a program's data
-                    await self.departure.hand_over(self._kernel.config.drain_timeout, "Config.drain_timeout")
-                else:
-                    await self.departure.hand_over(timeout, "the timeout of ring.leave")
+                    limit, setting = self._kernel.config.drain_timeout, "Config.drain_timeout"
+                await self.departure.finish_backlog(limit)
+                await self.departure.hand_over(limit, setting)
                 await self.departure.finish_work(timeout)
                 await self._leave(timeout)
             finally:

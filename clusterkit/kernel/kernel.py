@@ -168,15 +168,20 @@ class Kernel:
         """Return the inboxes whose names start with a prefix. O(actors)."""
         return [inbox for name, inbox in self._boxes.items() if isinstance(name, str) and name.startswith(prefix)]
 
-    def unregister(self, inbox: Inbox) -> None:
+    def unregister(self, inbox: Inbox, *, logs_losses: bool = False) -> None:
         """Close an inbox. Queued calls fail, and other messages become dead letters."""
         self._boxes.pop(inbox.serial, None)
         if inbox.name is not None and self._boxes.get(inbox.name) is inbox:
             del self._boxes[inbox.name]
             self.inbound.starting.unregistered(inbox.name)
-        for request in inbox.close():
+        queued = inbox.close()
+        for request in queued:
             text = f"{inbox.shown} stopped before it handled {request.handler!r}"
             self._refuse(inbox, request, Code.SERVER_DOWN, text)
+        if logs_losses:
+            for handler, lost in Counter(request.handler for request in queued if request.kind != CALL).items():
+                reason = f"{inbox.shown} stopped with a backlog"
+                self.losses.add(self.id.name, f"{inbox.shown}.{handler}", Code.SERVER_DOWN, reason, lost)
 
     def _drop(self, inbox: Inbox, request: Request, why: str) -> None:
         """Report a request that a full inbox dropped."""

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("clusterkit.node")
 
 _WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
+_FOR_ACTORS = 0.75  # the share of the drain timeout that no hand-over takes from the actors
 _AFTER_DEADLINE = 2.0  # seconds by which a node is closed after its actors have run out of time
 _TO_LEAVE = 0.1  # seconds that a node has at least to say goodbye
 _ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
@@ -114,6 +115,7 @@ class Lifecycle:
         self._opening: asyncio.Event | None = None
         self._closing: Uninterrupted[None] | None = None
         self._drain = False
+        self._drained_for = 0.0  # seconds for which the actors have drained before a hand-over
         self._step: _Step | None = None
 
     @property
@@ -333,9 +335,16 @@ class Lifecycle:
         """Keep answering until the members send elsewhere, and let the program hand over. Actors keep their time."""
         if self._drain:
             await ring.departure.inform_members()
+            began = now()
+            await ring.departure.finish_backlog(timeout * _FOR_ACTORS)
+            self._drained_for = now() - began
             await ring.departure.hand_over(timeout, "Config.drain_timeout")
+        self._keep_time_for_actors(timeout)
+
+    def _keep_time_for_actors(self, timeout: float) -> None:
+        """Move the deadline after a slow hand-over."""
         if self._drain:
-            self.deadline = max(self.deadline, now() + timeout * 3 / 4)
+            self.deadline = max(self.deadline, now() + max(timeout * _FOR_ACTORS - self._drained_for, timeout / 10))
 
     async def _stop_actors(self) -> None:
         """Stop the actors. If they have used up the time, keep some to send what their ``terminate`` has queued."""
@@ -350,8 +359,7 @@ class Lifecycle:
         """Give the store the whole timeout to hand over, and caches a quarter. Actors keep their own time."""
         if self._drain:
             await ring.presence.hand_over(now() + timeout / 4, now() + timeout)
-        if self._drain:
-            self.deadline = max(self.deadline, now() + timeout * 3 / 4)
+        self._keep_time_for_actors(timeout)
 
     async def _close(self, reason: Reason, timeout: float) -> None:
         """Run all steps; then raise the first error. Later errors are logged."""

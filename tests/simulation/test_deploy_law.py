@@ -35,7 +35,7 @@ FAULTS = {
     "a closing node is still chosen": (Departure, "withdraw", nothing, "failed"),
     "dropped messages are not logged": (stop_deadline, "log_unfinished", nothing, "did not send"),
     "an overdue actor is killed": (Process, "stop_draining", Process.kill, "terminate did not finish"),
-    "the last actors are not asked": (stop_deadline.StopDeadline, "_stop_together", nothing, "terminate did not"),
+    "the last actors are not asked": (stop_deadline.StopDeadline, "_to_ask", lambda *_: [], "terminate did not"),
     "a handler loses its helper": (stopping, "_SETTLE", 0.0, "failed|lost"),
     "a starting node refuses messages": (starting, "SET_UP", 0.0, "failed|lost"),
 }

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit import EmptyRing, GenServer, NoOffer, RingChanged, UsageError, call, job
+from clusterkit import EmptyRing, GenServer, NoOffer, RingChanged, UsageError, call, cast, job
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -75,6 +75,28 @@ async def test_a_callback_that_fails_or_hangs_is_logged_and_harms_no_other(how, 
     assert done
     assert "fails of b failed" in caplog.text
     assert "hangs of b did not finish within 10 s" in caplog.text
+
+
+@pytest.mark.parametrize("how", DEPARTURES)
+@pytest.mark.parametrize("writes", [50, 500])
+async def test_the_callback_follows_the_accepted_writes_or_the_log_says_that_it_could_not(how, writes, caplog):
+    rows, seen = [], []
+
+    class Shard(GenServer):
+        @cast
+        async def put(self) -> None:
+            await asyncio.sleep(0.1)
+            rows.append(1)
+
+    async with SimCluster(2) as sim:
+        shard = await sim["b"].start(Shard(), name="shard")
+        sim["b"].ring.before_leave(lambda: asyncio.sleep(0, seen.append(len(rows))))
+        for _ in range(writes):
+            await shard.cast(Shard.put)
+        began = now()
+        await sim.run("b", DEPARTURES[how](sim["b"]))
+        assert now() - began <= 12.1
+    assert (seen == [writes]) == (writes == 50) == ("actor shard of b is still busy" not in caplog.text)
 
 
 async def test_a_leave_answers_accepted_calls_and_does_not_wait_for_its_own_caller():

@@ -207,6 +207,46 @@ async def test_an_overdue_actor_can_still_save_through_an_earlier_one_and_anothe
         assert sorted(log) == ["b shutdown", "done", "saved here"]
 
 
+class Archive(Worker):
+    @call
+    async def write(self, seconds):
+        await asyncio.sleep(seconds)
+        self.log.append("written")
+
+
+class Session(Worker):
+    async def terminate(self, reason):
+        await asyncio.sleep(self.saving)
+        archive = self.node.ref(Archive, "archive")
+        await (archive.call(Archive.write, 0.001) if self.label == "call" else archive.cast(Worker.work, 0.001))
+
+
+@pytest.mark.parametrize("is_supervised", [False, True])
+@pytest.mark.parametrize(("how", "result"), [("call", "written"), ("cast", "done")])
+@pytest.mark.parametrize("saving", [0.02, 0.3])
+async def test_a_thousand_overdue_actors_save_through_an_earlier_one(is_supervised, how, result, saving, caplog):
+    log = []
+    async with SimCluster(1) as sim:
+        children = [Child(partial(Archive, log, "archive"), name="archive")]
+        children += [Child(partial(Session, log, how, saving))] * 900
+        if is_supervised:
+            await sim["a"].start(Tree(*children))
+        else:
+            for child in children:
+                await sim["a"].start(child.factory(), name=child.name)
+        assert await timed(sim.stop("a")) <= 12
+    assert (log, caplog.text) == ([result] * 900 + ["archive shutdown"], "")
+
+
+async def test_casts_that_a_crash_drops_are_counted_in_the_log(caplog):
+    async with SimCluster(1) as sim:
+        worker = await sim["a"].start(Worker([]), name="w")
+        for sink in ("nobody", "", "", ""):
+            await worker.cast(Worker.work, 0.1, sink)
+        await asyncio.sleep(1)
+    assert "3 messages for w.work on a were not delivered" in caplog.text
+
+
 async def test_two_slow_terminates_overlap_unless_one_uses_the_other():
     log = []
 

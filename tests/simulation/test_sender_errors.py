@@ -255,6 +255,7 @@ async def _(scene: Scene) -> None:
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), seconds=3)
     await scene.beside(scene.sim.stop("b"))
+    await asyncio.sleep(2.1)  # until then all its actors keep running for the busy one
     await scene.ref(name="drops").cast(Server.note)
 
 
