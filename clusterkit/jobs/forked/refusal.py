@@ -64,7 +64,7 @@ class Refusal:
             self._unwatched = []
 
     def _watch_all(self, connections: list[sqlite3.Connection]) -> None:
-        """Watch the inherited connections. One that was in a call at the fork blocks whoever uses it, for ever."""
+        """Watch the inherited connections. One that was in a call at the fork blocks any caller forever."""
         bound: list[sqlite3.Connection] = []  # to one thread, which is not in a call if it is this one
 
         def watch(db: sqlite3.Connection) -> None:
