@@ -49,7 +49,7 @@ class Child(Generic[A_co]):
     """Whether the supervisor may stop once this child has exited permanently. See `Supervisor.auto_shutdown`."""
 
     backoff: tuple[Duration, Duration] | None = None
-    """The first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts at once.
+    """The first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts immediately.
 
     The delay doubles with each failure, less a random part of up to half. It begins again after the child has run for
     as long as the longest delay. These restarts do not count towards `Supervisor.intensity`.

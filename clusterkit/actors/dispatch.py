@@ -187,7 +187,7 @@ class Dispatcher:
         return _OK
 
     def _open_stream(self, request: Request, method: Callable[..., Any], args: Any, kwargs: Any) -> Outcome:
-        """Start a stream, and answer with its end. Refuse a call that does not ask for one, and a method that is none."""
+        """Start a stream, and answer with its end. Refuse it unless both the call and the method are for a stream."""
         process, name, kwargs = self._process, request.handler.removeprefix(OPEN), dict(kwargs)
         reader, shown = kwargs.pop(READER, None), process.mailbox.shown
         if request.handler not in self._table:

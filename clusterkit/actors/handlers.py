@@ -168,8 +168,8 @@ def refuse_generator(function: Any) -> None:
     """Raise `TypeError` for a handler or callback with ``yield``, because calling it would not run its code."""
     if (is_async := inspect.isasyncgenfunction(function)) or inspect.isgeneratorfunction(function):
         raise TypeError(
-            f"{function.__qualname__} is {'an async' if is_async else 'a'} generator, because it contains `yield`, but only"
-            " an `async def` with its own @call can stream its items: add that, or return a list"
+            f"{function.__qualname__} is {'an async' if is_async else 'a'} generator, because it contains `yield`,"
+            " but only an `async def` with its own @call can stream its items: add that, or return a list"
         )
 
 

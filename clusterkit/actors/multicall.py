@@ -1,12 +1,17 @@
 """`Replies`: the results and errors of a message sent to actors on several nodes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Generic, TypeVar
 
+from clusterkit.actors.addressing import peer_id
+from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import mark_of
+from clusterkit.actors.host import Host
 from clusterkit.actors.ref import Ref
+from clusterkit.core.checks import check_type
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ArgumentError
 
@@ -53,3 +58,14 @@ def check_handler(method: Any, kind: str) -> None:
     mark = mark_of(method)
     if not isinstance(method, str) and (mark is None or mark.kind not in (kind, "on")):
         raise ArgumentError(f"{method!r} cannot be reached by {kind}: pass an exported method or the name of an event")
+
+
+def named_on(host: Host, nodes: Iterable[NodeId | str], name: str) -> Iterator[tuple[NodeId, Callable[[], Ref[Any]]]]:
+    """Yield each node, as the ring knows it, with a function that refers to its actor of that name."""
+    check_type("name", name, str, "the name of an actor")
+    check_type("nodes", nodes, Iterable | NodeId, "a list of nodes")
+    if isinstance(nodes, str | NodeId):
+        raise ArgumentError(f"nodes must be a list, for example [{str(nodes)!r}]")
+    for node in nodes:
+        member = peer_id(host.kernel, node) or host.kernel.id
+        yield host.ring.get(member.name) or member, partial(host.ref, GenServer, name, on=node)

@@ -19,6 +19,7 @@ from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from clusterkit.actors.background import BackgroundTasks
+from clusterkit.actors.concurrency import handle_in_tasks
 from clusterkit.actors.control import Control
 from clusterkit.actors.dispatch import Dispatcher, own_cancellation
 from clusterkit.actors.ending import ENDS_ALL, log_crash, log_fields, report_end
@@ -33,7 +34,7 @@ from clusterkit.core.trackers import isolate
 from clusterkit.errors import ServerDown, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
-from clusterkit.kernel.cancellation import TaskBody, settle
+from clusterkit.kernel.cancellation import settle
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Request
@@ -184,7 +185,7 @@ class Process:
                 return
             try:  # inline, because each idle actor would keep an extra coroutine in memory
                 await self._go_on()
-                await (self._in_tasks() if self.handlers.splits else self._in_turn())
+                await (handle_in_tasks(self) if self.handlers.splits else self._in_turn())
             except Stop as stop:
                 reason = stop.reason
             except asyncio.CancelledError:
@@ -289,7 +290,7 @@ class Process:
             request.holder = None
         self.current = None
 
-    # -- sequential requests
+    # -- sequential requests; `clusterkit.actors.concurrency` has the others
 
     async def _in_turn(self) -> None:
         """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
@@ -338,81 +339,6 @@ class Process:
             return
         if not stop.drain or not (self._running or len(self.mailbox)):
             raise Stop(stop.reason)
-
-    # -- concurrent requests
-
-    async def _in_tasks(self) -> None:
-        """Handle each request in its own task. Used for actors with concurrent or cancellable handlers."""
-        inbox = self.mailbox
-        AMBIENT.set(None)
-        while True:
-            if self.continues and self._turn_task is None:
-                self._take_turn(self._go_on(), "handle_continue")
-            request = self._next()
-            if request is None:
-                self._stop_if_done()
-                await inbox.arrival
-            elif request.kind >= STOP:
-                self._take_control(request)
-            else:
-                self._run(request, concurrent=self.handlers.is_concurrent(request))
-
-    def _next(self) -> Request | None:
-        """Take the next request that may run now. While a handler has the turn, only concurrent handlers may start."""
-        inbox = self.mailbox
-        if self._control is not None and (stop := self._control.stop_request) is not None and not stop.drain:
-            return None
-        if self._turn_task is None and len(self._running) < inbox.limit:
-            return inbox.take()
-        request = inbox.next()
-        if request is None or request.kind >= STOP:
-            return inbox.take()
-        if len(self._running) >= inbox.limit:
-            return None
-        if self.handlers.is_concurrent(request):
-            return inbox.take()
-        # A turn gets its name with its first call. Until then no request can come from it, which saves an O(n) search.
-        return inbox.take_reentrant() if self.current is not None and self._turn[0] is self.current else None
-
-    def _take_turn(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
-        task = self._turn_task = self.side.tasks.spawn(TaskBody(work, self.kernel.loop), name)
-        task.add_done_callback(self._turn_over)
-        return task
-
-    def _turn_over(self, task: "asyncio.Task[None]") -> None:
-        self._turn_task = None
-        if self.current is not None:
-            self._end(self.current)
-        self.control.confirm()
-        self.side.note_failure(task)
-
-    def _run(self, request: Request, *, concurrent: bool) -> None:
-        """Run a handler in a task. A cancellable handler is cancelled at its caller's deadline."""
-        request.holder = self
-        if concurrent:
-            self._turns += 1
-            if self.current is None:
-                self.since = self.kernel.now()
-            task = self.side.spawn(self._handle(request, concurrent=True), request.handler)
-        else:
-            task = self._take_turn(self._handle(request), request.handler)
-        self.side.hold(request, task, cancellable=self.handlers.is_cancellable(request))
-
-    async def _handle(self, request: Request, *, concurrent: bool = False) -> None:
-        if concurrent:
-            AMBIENT.set(request)
-        else:
-            self._begin(request)
-        try:
-            if request.kind != CALL:
-                await self.handlers.other(request)
-            elif self.kernel.telemetry.calls:
-                await self.handlers.observed(request)
-            else:
-                await self.handlers.call(request)
-        finally:
-            if not concurrent:
-                self._end(request)
 
     # -- for the kernel (`clusterkit.kernel.request.Holder`)
 
@@ -512,7 +438,7 @@ class Process:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether it is starting, or has a turn to finish or messages to take. Timers and other signals do not count."""
+        """Whether it has a turn to finish or messages to take. Timers and other signals do not count."""
         if self.current is not None and self.current.kind != SIGNAL:
             return True
         return bool(self.mailbox.messages) and not self.suspended

@@ -1,4 +1,4 @@
-"""What happens to actors that have not stopped by their deadline. A node, a supervisor and ``node.stop`` all use this.
+"""The overtime of actors that have not stopped by their deadline. A node, a supervisor and ``node.stop`` all use it.
 
 Until the deadline, an actor that was asked to stop handles its accepted messages. Then the *overtime* begins, in which
 each actor goes through these phases:
@@ -10,7 +10,7 @@ each actor goes through these phases:
 3. *Cancel.* Its running handlers are cancelled, so that ``terminate`` can run.
 4. *Kill.* At `OVERTIME`, whatever still runs is cancelled, and that is logged.
 
-The overtime gives ``terminate`` the time that it lost by waiting. One that began at once has lost none, and is
+The overtime gives ``terminate`` the time that it lost by waiting. One that began immediately has lost none, and is
 cancelled at the deadline. Likewise, if one turn has lasted from before the stop until the *Cancel* phase, no backlog is
 to blame, and the actor is killed without ``terminate``. Programs rely on that for ``node.stop`` and supervisors, so
 only a closing node runs ``terminate`` even then.
@@ -39,10 +39,10 @@ _TICK = 0.01  # seconds
 
 
 class StopDeadline:
-    """The deadline of some actors and their descendants. The owner asks them to stop, and calls `cancel` when they have.
+    """The deadline of some actors and their descendants. The owner asks them to stop, and then calls `cancel`.
 
-    ``actors`` returns those that are still running, the oldest first. ``limit`` names the time that they had, and the setting that
-    raises it. ``killed`` is called with each actor that is cancelled for good.
+    ``actors`` returns those that are still running, the oldest first. ``limit`` names the time that they had, and the
+    setting that raises it. ``killed`` is called with each actor that is killed.
     """
 
     def __init__(

@@ -11,7 +11,7 @@ Rules:
   "shutdown". A *temporary* child is never restarted, and is removed from the list when it exits.
 - A failed restart counts as one more restart, and is retried.
 - A child with a *backoff* is restarted after a delay, and that does not count as a restart. The children that restart
-  with it wait too. Its exit is reported at once, and other events are handled meanwhile.
+  with it wait too. Its exit is reported immediately, and other events are handled meanwhile.
 - Children that are stopped because of another child are restarted with it, even if they had already exited
   permanently. Temporary children are the exception.
 - The exit of a run is reported (`Release`) once its successor has the name, or when there will be no successor.

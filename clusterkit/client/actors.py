@@ -35,7 +35,7 @@ class RelayKernel(Kernel):
     def __init__(self, target: Target, network: Network, config: Config) -> None:
         super().__init__(*new_identity(), (), network, config)
         self.connector = Connector(target, self, network)
-        self._releases = Tasks("streams")  # each ends within a timeout, and at once when the client closes
+        self._releases = Tasks("streams")  # each ends within a timeout, and immediately when the client closes
 
     async def call(self, address: Address, *message: Any, **options: Any) -> Any:
         """Call an actor."""

@@ -37,7 +37,7 @@ class Actors(Protocol):
 
 
 class Departure:
-    """The withdrawal of one node. ``driver`` returns that of its ring, or None outside a ring."""
+    """The withdrawal of one node. ``driver`` returns the driver of its ring, or None outside a ring."""
 
     def __init__(self, name: str, presence: Presence, driver: Callable[[], Driver | None]) -> None:
         self.actors: Actors | None = None

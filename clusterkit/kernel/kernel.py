@@ -28,20 +28,18 @@ from clusterkit.core.identity import NodeId, draw_incarnation
 from clusterkit.errors import (
     CallCycle,
     CallError,
-    CallTimeout,
     Executed,
     MailboxFull,
     NameInUse,
-    NodeDown,
     NoSuchServer,
     RemoteError,
     ServerDown,
-    UnsupportedPayload,
     UsageError,
 )
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.bursts import Bursts
+from clusterkit.kernel.call_errors import for_client, no_link, too_late
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.deadlocks import WAITERS, WAITING, DeadlockDetector
@@ -58,7 +56,7 @@ from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback, send_when_room, wait_for_room
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
-from clusterkit.kernel.turns import AMBIENT, TIME_WAS_UP, cycle_text, inherited
+from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
 from clusterkit.runtime import clock, entropy, task_of, wall_time
 from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
@@ -71,7 +69,6 @@ from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
 from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
 from clusterkit.wire.signatures import UNTYPED, Signature
-from clusterkit.wire.wide import MAX_WIDTH, Wide
 
 logger = logging.getLogger("clusterkit.kernel")
 protect_loggers()
@@ -99,16 +96,6 @@ _COUNTED = (
 def new_incarnation(after: int = 0) -> int:
     """Draw the incarnation for a run that starts now."""
     return draw_incarnation(int(wall_time() * 1000), int.from_bytes(entropy(4), "big"), after)
-
-
-def _for_client(reply: bytes, call: Call) -> bytes:
-    """Return a packed reply that a member passes on. Raises `UnsupportedPayload` for a wide one."""
-    if type(reply) is not Wide:
-        return reply
-    text = f"reply: a list or dict has too many elements; the maximum is {MAX_WIDTH} (only members accept more)"
-    error = UnsupportedPayload(text, path="reply", target=call.target)
-    error.executed = "maybe"
-    raise error
 
 
 class Kernel:
@@ -179,9 +166,7 @@ class Kernel:
             text = f"{inbox.shown} stopped before it handled {request.handler!r}"
             self._refuse(inbox, request, Code.SERVER_DOWN, text)
         if logs_losses:
-            for handler, lost in Counter(request.handler for request in queued if request.kind != CALL).items():
-                reason = f"{inbox.shown} stopped with a backlog"
-                self.losses.add(self.id.name, f"{inbox.shown}.{handler}", Code.SERVER_DOWN, reason, lost)
+            self.losses.add_backlog(self.id.name, inbox.shown, queued)
 
     def _drop(self, inbox: Inbox, request: Request, why: str) -> None:
         """Report a request that a full inbox dropped."""
@@ -228,7 +213,7 @@ class Kernel:
         call = Call(loop, address, handler, chain)
         try:
             if deadline <= now:
-                raise self._too_late(address, handler)
+                raise too_late(self.id, address, handler)
             if address.node is None:
                 request = call.request = Request(CALL, handler, args, kwargs, self.id, deadline, chain)
                 request.call, call.inbox, call.started = call, None, False
@@ -257,15 +242,11 @@ class Kernel:
             del call.request  # break the reference cycle, so that the result is not kept until the next collection
             return value
         if type(args) is _PACKED:
-            return _for_client(value, call)
+            return for_client(value, call)
         try:
             return decode(value, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from error
-
-    def _too_late(self, address: Address, handler: str) -> CallTimeout:
-        text = f"the deadline passed before {handler!r} was sent to {address}: {TIME_WAS_UP}"
-        return CallTimeout(text, node=address.node or self.id, target=f"{address.to}.{handler}", executed="no")
 
     @property
     def closed(self) -> bool:
@@ -383,16 +364,7 @@ class Kernel:
         link = self.links.get(node.name)
         if link is not None and not link.parting and not (address.pinned and node.incarnation != link.peer.incarnation):
             return link
-        target = f"{address.to}.{handler}"
-        if link is not None and link.parting:
-            raise NodeDown(f"the link to {node.name} is being closed", node=node, target=target, reason="leaving")
-        if link is not None or (address.pinned and node.name == self.id.name):
-            text = f"{address} belongs to an earlier incarnation of {node.name}"
-            raise NodeDown(text, node=node, target=target, reason="restarted")
-        known = ", ".join(sorted(other.peer.name for other in self.links if other.role is Role.NODE)) or "none"
-        raise NodeDown(
-            f"no node {node.name!r} is known here (known: {known})", node=node, target=target, reason="unknown"
-        )
+        raise no_link(self.id, self.links, address, node, handler)
 
     # -- casts and infos
 

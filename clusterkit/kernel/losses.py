@@ -1,15 +1,19 @@
 """Logs casts and infos that were not delivered, without flooding the log.
 
-The first loss of a kind is logged immediately. Further ones are counted, and their number is logged at growing intervals
-and when the node closes. So the log accounts for every message. The library's own messages are left out, because
-their senders repeat them or raise.
+The first loss of a kind is logged immediately. Further ones are counted, and their number is logged at growing
+intervals and when the node closes. So the log accounts for every message. The library's own messages are left out,
+because their senders repeat them or raise.
 """
 
 import asyncio
 import logging
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from clusterkit.core.text import one_line
+from clusterkit.kernel.request import CALL, Request
+from clusterkit.wire.messages import Code
 
 logger = logging.getLogger("clusterkit.kernel")
 
@@ -57,6 +61,11 @@ class LossLog:
         text = "%s for %s on %s %s not delivered: %s (DeadLetter and Refused events have the details)"
         amount, verb = ("1 message", "was") if count == 1 else (f"{count} messages", "were")
         logger.warning(text, amount, one_line(target), node, verb, one_line(reason))
+
+    def add_backlog(self, node: str, actor: str, queued: Iterable[Request]) -> None:
+        """Log the messages that an actor has left in its mailbox. A call raises at its caller instead."""
+        for handler, count in Counter(request.handler for request in queued if request.kind != CALL).items():
+            self.add(node, f"{actor}.{handler}", Code.SERVER_DOWN, f"{actor} stopped with a backlog", count)
 
     def close(self) -> None:
         """Log the remaining counts."""

@@ -85,7 +85,8 @@ class _NotExported:
 
 def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, kernel: Kernel) -> type[KeyProxy]:
     """Create the proxy class for ``cls``. Real methods cost a fifth as much as ``__getattr__``."""
-    methods: dict[str, Any] = {"__slots__": (), "_clusterkit_stream": KeyProxy._streamer(kernel, call, cls)}  # noqa: SLF001
+    streamer = KeyProxy._streamer(kernel, call, cls)  # noqa: SLF001
+    methods: dict[str, Any] = {"__slots__": (), "_clusterkit_stream": streamer}
     for attribute in (other for base in cls.__mro__ for other in [*vars(base), *written_annotations(base)]):
         if why := why_not_exported(cls, attribute):
             methods[attribute] = _NotExported(why)

@@ -15,7 +15,7 @@ from clusterkit.actors import gen_server
 from clusterkit.actors.addressing import named_ref, peer_id
 from clusterkit.actors.capability import Capability, Provided, Shortcut
 from clusterkit.actors.inspection import ActorInfo, ClassInfo
-from clusterkit.actors.multicall import Replies, check_handler, to_many
+from clusterkit.actors.multicall import Replies, check_handler, named_on, to_many
 from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import Down
@@ -29,7 +29,7 @@ from clusterkit.core.checks import Duration, check_type, to_seconds
 from clusterkit.core.identity import NodeId, parse_host_port
 from clusterkit.core.redaction import hides_variables
 from clusterkit.core.trackers import detach
-from clusterkit.errors import ArgumentError, NameConflict, ServerDown, UsageError
+from clusterkit.errors import NameConflict, ServerDown, UsageError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
@@ -514,7 +514,7 @@ class Node:
         The error of a call is never raised. Raises `UsageError` if ``method`` cannot be called.
         """
         check_handler(method, "call")
-        return await to_many(self._named(nodes, name), lambda ref: ref.call(method, *args, **kwargs))
+        return await to_many(named_on(self, nodes, name), lambda ref: ref.call(method, *args, **kwargs))
 
     @overload
     async def abcast(
@@ -538,17 +538,7 @@ class Node:
         Returns `Replies` as `multicall` does. ``ok`` holds the nodes for which the message was queued.
         """
         check_handler(method, "cast")
-        return await to_many(self._named(nodes, name), lambda ref: ref.cast(method, *args, **kwargs))
-
-    def _named(self, nodes: Iterable[NodeId | str], name: str) -> Iterator[tuple[NodeId, Callable[[], Ref[Any]]]]:
-        """Yield each node, as the ring knows it, with a function that refers to its actor of that name."""
-        check_type("name", name, str, "the name of an actor")
-        check_type("nodes", nodes, Iterable | NodeId, "a list of nodes")
-        if isinstance(nodes, str | NodeId):
-            raise ArgumentError(f"nodes must be a list, for example [{str(nodes)!r}]")
-        for node in nodes:
-            member = peer_id(self.kernel, node) or self.id
-            yield self.ring.get(member.name) or member, partial(self.ref, GenServer, name, on=node)
+        return await to_many(named_on(self, nodes, name), lambda ref: ref.cast(method, *args, **kwargs))
 
 
 def _limit(timeout: Duration | None) -> float:

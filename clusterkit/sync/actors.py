@@ -53,7 +53,7 @@ def check_class(cls: type[A]) -> type[A]:
 
 
 class ReplyStream(Block[stream_reader.ReplyStream[R]]):
-    """A `clusterkit.ReplyStream` for one thread: ``with ref.stream(Model.answer, "hi") as words: for word in words``."""
+    """A `clusterkit.ReplyStream` for one thread: ``with ref.stream(Model.answer, "hi") as words``."""
 
     def __enter__(self) -> Self:
         super().__enter__()

@@ -298,7 +298,7 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
 
     Objects of classes marked with `message` are checked and built. With the ``codec`` of a handler, values arrive as
     its annotations say. Paths in errors begin with ``root``. References belong to the kernel ``receiver``, by default
-    to that of the context.
+    to the context's kernel.
     """
     try:  # an array has at most as many elements as bytes, so short payloads need no limit
         if type(data) is bytes and len(data) <= MAX_WIDTH:

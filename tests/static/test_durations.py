@@ -18,6 +18,7 @@ NOT_DURATIONS = {"amount", "c", "hot_fraction", "hot_rate", "now", "wall", "at",
 MADE_BY_THE_PACKAGE = {
     "ActorInfo",
     "Actors",
+    "ChildInfo",
     "Item",
     "Lock",
     "PortalChanges",

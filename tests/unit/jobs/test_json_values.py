@@ -16,6 +16,7 @@ from clusterkit import job, message
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
+from clusterkit.jobs.storage.inbox import Inbox
 from clusterkit.wire.payload import decode_plain
 
 ID = UUID(int=7)
@@ -180,3 +181,15 @@ def test_the_stored_form_of_json_arguments_is_plain_msgpack():
     assert job_type("export").pack_arguments(JsonList([str(ID)]), JsonDict(verdict="y")) == stored
     assert [*map(decode_plain, stored)] == [[str(ID)], {"verdict": "y"}]
     assert job_type(export).unpack_arguments(*stored) == ([ID], {"verdict": Verdict.YES})
+
+
+async def test_a_stored_json_value_and_a_stored_shape_of_release_0_5_0_are_read():
+    class OneValue:
+        async def get(self, _key):
+            return [1, "verdict", "id", 7.0, b"\xa1y", True]
+
+    sent = await Inbox(OneValue(), "generation").read("address")
+    assert (sent.name, decode_plain(sent.value), sent.is_json) == ("verdict", "y", True)
+    shape = b"\x92\xa7Verdict\x92\xa6one of\x92\xa1y\xa3YES"
+    assert not json_problem("y", shape)
+    assert "Verdict" in json_problem("maybe", shape)
