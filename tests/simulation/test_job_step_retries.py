@@ -231,3 +231,63 @@ async def test_the_option_changes_nothing_if_it_is_wrong_or_the_job_has_not_fail
         with pytest.raises(ConfigError, match="forget_failures"):
             await jobs.retry_all(forget_failures=["send"])
         assert ((await handle.info()).state, bool((await handle.steps())[0].error)) == ("cancelled", True)
+
+
+class Gateway:
+    """A client without equality, which counts its requests."""
+
+    def __init__(self, provider, customer="charge"):
+        self._provider, self.customer, self.session, self.requests = provider, customer, object(), 0
+
+    async def charge(self, order=None):
+        self.requests += 1
+        if order is not None:
+            order["tries"] += 1
+        return await self._provider(self.customer)
+
+
+TRIES = {
+    "a new client": lambda shared, _: (Gateway(shared._provider).charge,),
+    "a new client as an argument": lambda shared, _: (Gateway.charge, Gateway(shared._provider)),
+    "one client": lambda shared, _: (shared.charge,),
+    "an argument that the step changes": lambda shared, order: (shared.charge, order),
+}
+
+
+@pytest.mark.parametrize("form", TRIES)
+async def test_a_payment_is_not_repeated_whatever_objects_its_tries_use(form):
+    provider = Provider(charge=1)
+
+    @job(retries=2)
+    async def pay() -> None:
+        run, shared, order = current_job(), Gateway(provider), {"tries": 0}
+        raise ExceptionGroup("all", await errors_of([lambda: run.step("pay", *TRIES[form](shared, order))] * 2))
+
+    async with working(pay) as (jobs, _):
+        handle = await failed(jobs, pay)
+        await handle.retry(forget_failures=True)
+        with pytest.raises(JobFailed):
+            await handle.result(1_000)
+    assert provider.calls == Counter(charge=2)
+
+
+@pytest.mark.parametrize("form", ["one dict", "plain objects"])
+async def test_a_loop_that_reuses_a_dict_or_has_plain_objects_is_retried(form):
+    provider = Provider(bob=1)
+
+    async def send(mail):
+        await provider(mail["to"])
+
+    @job(retries=1)
+    async def newsletter() -> None:
+        run, mail, errors = current_job(), {}, []
+        for person in PEOPLE:
+            mail["to"] = person
+            work = (send, mail) if form == "one dict" else (Gateway(provider, person).charge,)
+            errors += await errors_of([partial(run.step, "send", *work)])
+        if errors:
+            raise ExceptionGroup("some", errors)
+
+    async with working(newsletter) as (jobs, _):
+        await outcome(jobs, newsletter)
+    assert provider.calls == Counter([*PEOPLE, "bob"])

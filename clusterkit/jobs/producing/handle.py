@@ -223,4 +223,5 @@ class JobHandle(Generic[R_co]):
     def _unknown(self) -> UnknownJob:
         return UnknownJob(
             f"there is no job {self.id!r}: it was never enqueued, has expired (keep_result), or was purged"
+            ", or its transaction has not been committed"
         )

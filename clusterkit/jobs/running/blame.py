@@ -11,32 +11,12 @@ is followed by a success of its name stays, unless the run shows that this was o
 """
 
 import asyncio
-from collections.abc import Hashable, Iterator, Mapping
-from contextlib import suppress
-from types import FunctionType
-from typing import Any, NamedTuple
+from collections.abc import Hashable, Iterator
 
 from clusterkit.core.foreign_errors import cause_of
 from clusterkit.jobs.model.history import Blame, split_key, step_key
+from clusterkit.jobs.running.same_call import Description, Work
 from clusterkit.jobs.running.step_failures import chain_of, leaves_of, was_lost_from
-
-
-class Work(NamedTuple):
-    """The function or the job that a call runs, and its arguments."""
-
-    target: Any = None
-    args: tuple[Any, ...] = ()
-    kwargs: Mapping[str, Any] = {}
-
-    def values(self) -> list[Any]:
-        """Return what is equal in two calls that do the same. The variables of a closure count as its arguments."""
-        target, values = self.target, [*self.args, *sorted(self.kwargs.items())]
-        if not isinstance(target, FunctionType) or "<" not in target.__qualname__:  # neither a lambda nor local
-            return [target, *values]
-        for cell in target.__closure__ or ():
-            with suppress(ValueError):  # the variable has no value yet
-                values.append(cell.cell_contents)
-        return [target.__qualname__, *values, *(target.__defaults__ or ()), target.__kwdefaults__]
 
 
 class Failures:
@@ -48,29 +28,30 @@ class Failures:
         self._errors: dict[str, BaseException] = {}
         self._calls: dict[str, int] = {}  # the number of calls of each name
         self._calls_before: dict[str, int] = {}  # for each failure, that number when the function got it
-        self._unrepeated: dict[str, dict[Hashable, dict[str, list[Any]]]] = {}  # by name, hash and key
+        self._unrepeated: dict[str, dict[Hashable, list[tuple[str, Description]]]] = {}  # by name and bucket
 
     def __bool__(self) -> bool:
         return bool(self._errors)
 
-    def begin(self, key: str, work: Work) -> None:
-        """Note that a call is made."""
+    def begin(self, key: str, work: Work) -> Description:
+        """Note that a call is made, and return what it looks like now."""
         name, number = split_key(key)
         self._calls[name] = number
-        if name in self._unrepeated:
-            values = work.values()
-            candidates = self._unrepeated[name].get(_hash_of(values), {})
-            for failed, earlier in candidates.copy().items():
-                if _are_equal(earlier, values):
-                    candidates.pop(failed, None)
-                    self.repeated.add(failed)
+        call = work.describe()
+        if candidates := self._unrepeated.get(name, {}).get(call.bucket()):
+            repeated = {failed for failed, earlier in candidates.copy() if earlier.is_same(call)}
+            candidates[:] = [candidate for candidate in candidates if candidate[0] not in repeated]
+            self.repeated |= repeated
+        return call
 
-    def add(self, key: str, work: Work, error: BaseException) -> None:
-        """Note that the function gets an exception from a call."""
-        name, values = split_key(key)[0], work.values()
+    def add(self, key: str, work: Work, begun: Description | None, error: BaseException) -> None:
+        """Note that the function gets an exception from a call. ``begun`` is what `begin` has returned."""
+        name = split_key(key)[0]
         self._errors[key] = error
         self._calls_before[key] = self._calls[name]
-        self._unrepeated.setdefault(name, {}).setdefault(_hash_of(values), {})[key] = values
+        after = work.describe()  # the next try gets the arguments with the step's own changes
+        for call in (begun or after, after):
+            self._unrepeated.setdefault(name, {}).setdefault(call.bucket(), []).append((key, call))
 
     def blame(self, error: BaseException) -> Blame:
         """Describe how the exception of the function relates to the failures."""
@@ -107,18 +88,3 @@ def _raised_by(error: BaseException) -> Iterator[BaseException]:
         yield leaf
         if type(leaf) is TimeoutError and isinstance(cause := cause_of(leaf), asyncio.CancelledError):
             yield cause
-
-
-def _hash_of(values: list[Any]) -> Hashable:
-    """Hash the values that allow it, so that a loop with many failures need not compare each call with all of them."""
-    hashes = []
-    for value in values:
-        with suppress(Exception):
-            hashes.append(hash(value))
-    return tuple(hashes)
-
-
-def _are_equal(first: list[Any], second: list[Any]) -> bool:
-    with suppress(Exception):  # two arrays, for example, cannot say
-        return first == second
-    return False

@@ -28,8 +28,9 @@ from clusterkit.core.foreign_errors import name_of
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
 from clusterkit.jobs.model.history import End, Overview, Step
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
-from clusterkit.jobs.running.blame import Failures, Work
+from clusterkit.jobs.running.blame import Failures
 from clusterkit.jobs.running.branches import Branches
+from clusterkit.jobs.running.same_call import Description, Work
 from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_failure
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
@@ -80,6 +81,7 @@ class Call:
     takes_turns: bool
     pause: float
     work: Work
+    begun: Description | None = None
 
 
 class Run:
@@ -127,8 +129,8 @@ class Run:
     def begin(self, key: str, step: Step, work: Work, *, is_nested: bool) -> Call:
         """Note a call when it is made, since the task that awaits it may start later."""
         pause = 0.0 if self._is_reacting else wall_time() - self._began
-        self._failures.begin(key, work)
-        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work)
+        begun = self._failures.begin(key, work)
+        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun)
 
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
         """Perform a call."""
@@ -220,7 +222,7 @@ class Run:
         return step
 
     def _failure(self, call: Call, error: Exception) -> Exception:
-        self._failures.add(call.key, call.work, error)
+        self._failures.add(call.key, call.work, call.begun, error)
         return error
 
     # -- steps
@@ -243,7 +245,7 @@ class Run:
             await self._turn(call)
         except asyncio.CancelledError as error:
             if task is not None and task.cancelling() > earlier and not self._is_over:
-                self._failures.add(call.key, call.work, error)
+                self._failures.add(call.key, call.work, call.begun, error)
                 if is_new:
                     self._note_cancellation(call)
             raise

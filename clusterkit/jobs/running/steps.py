@@ -24,9 +24,9 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import JobFailed, UsageError
 from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
 from clusterkit.jobs.model.history import Step, step_key
-from clusterkit.jobs.running.blame import Work
 from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.run import Call, Link, Run, Suspended
+from clusterkit.jobs.running.same_call import Work
 from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_once
 from clusterkit.jobs.running.step_sets import has_set, set_warning
 from clusterkit.jobs.running.waits import Children, Sleep, Value
