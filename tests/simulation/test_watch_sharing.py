@@ -55,7 +55,7 @@ async def test_each_watcher_gets_each_change_once_and_may_change_its_value():
 
 
 async def test_a_watcher_that_fails_or_gives_up_waiting_harms_only_itself(monkeypatch):
-    def refuse(_, key):
+    def refuse(_, key, _receiver):
         raise ValueUnreadable("unknown class", key=key)
 
     async def run(store):

@@ -27,7 +27,8 @@ from typing import NamedTuple
 
 from clusterkit.errors import ClusterError
 from clusterkit.jobs.forked.child import Program
-from clusterkit.jobs.forked.inheritance import Unfinished, disinherit, instances
+from clusterkit.jobs.forked.heap import instances
+from clusterkit.jobs.forked.inheritance import Unfinished, disinherit
 from clusterkit.jobs.forked.nursery import Nurseries, Nursery
 from clusterkit.jobs.running.django import delaying_requests, forget_connections
 from clusterkit.runtime import Tasks, now

@@ -23,6 +23,7 @@ from types import CellType, CoroutineType, FunctionType, GeneratorType
 from typing import Any, NamedTuple
 
 from clusterkit.disk.inherited import FileId, id_of, is_own, open_files
+from clusterkit.jobs.forked.heap import instances
 from clusterkit.jobs.forked.refusal import header_of, refusal
 
 _DATABASE = b"SQLite format 3\0"
@@ -236,11 +237,3 @@ def _is_unlocked(path: Path) -> bool:
         else:
             return True
     return False
-
-
-def instances(*classes: type) -> list[Any]:
-    """Return all objects of some classes and their subclasses."""
-    kinds = list(classes)
-    for kind in kinds:
-        kinds += kind.__subclasses__()
-    return [found for found in gc.get_referrers(*kinds) if type(found) in kinds]

@@ -150,7 +150,11 @@ def test_a_damaged_record_is_read_or_refused_as_unreadable(place, other):
         assert isinstance(record.name, str)
 
 
-@given(st.builds(Step, texts, texts, times, texts, st.binary(), times, texts, texts, st.integers(0, 10**6), times))
+FIRST_FIELDS = texts, texts, times, texts, st.binary(), times, texts, texts, st.integers(0, 10**6), times
+LATER_TIMES = dict.fromkeys(("timeout", "ended", "cancelled_after", "position", "pause"), times)
+
+
+@given(st.builds(Step, *FIRST_FIELDS, slot=st.integers(0, 10**6), **LATER_TIMES))
 def test_a_step_survives_a_round_trip(step):
     assert Step.load("k", unpack(pack(step.dump()))) == step
 

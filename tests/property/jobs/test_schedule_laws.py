@@ -38,7 +38,7 @@ def test_occurrences_follow_the_daylight_saving_rule(zone, day):
     start = int(datetime(2026, *day, tzinfo=UTC).timestamp()) - 15 * 3_600
     for minute, hour in ((minute, hour) for minute in MINUTES for hour in HOURS):
         clock = read_the_clock(
-            ZoneInfo(zone), start, start + 86_400, MINUTES[minute], HOURS[hour], is_elapsed=hour == "*"
+            ZoneInfo(zone), start, start + 86_400, MINUTES[minute], HOURS[hour], is_elapsed=len(HOURS[hour]) == 24
         )
         for earlier, later in pairwise([start, *clock]):
             for after in (earlier, (earlier + later) / 2, later - 1):
