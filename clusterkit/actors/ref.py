@@ -331,6 +331,7 @@ class _Proxy:
     """The exported methods of an actor, as `Ref.proxy` returns them."""
 
     __slots__ = ("_handlers", "_ref")
+    _clusterkit_unsendable = "send the Ref itself, and use its proxy at the receiver"
 
     def __init__(self, ref: Ref[Any], handlers: dict[str, Handler]) -> None:
         self._ref = ref

@@ -122,7 +122,10 @@ class ReplyStream(Generic[T_co]):
         else:
             if batch.items or batch.is_last:
                 return batch
-        return ServerDown(f"{self!r} was cut off, because the actor's node has lost its reader", executed="maybe")
+        why = "the actor's node has lost its connection to this node"
+        if hasattr(self._kernel, "borrow_end"):
+            why = "the client's member is stopping, or has lost its connection to the client or to the actor's node"
+        return ServerDown(f"{self!r} was cut off, because {why}", executed="maybe")
 
     def __aiter__(self) -> Self:
         return self

@@ -10,7 +10,7 @@ Rules:
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -55,6 +55,9 @@ class StreamSource:
         self._request.headers = getattr(opening, "headers", {})
         self._items: list[Any] = []
         self._size = 0
+        self._limit = _MAX_UNPACKED if codec is None else _MAX_ITEMS
+        self._spare: list[Any] = []  # at most one item, whose wait for room was cancelled; it begins the next batch
+        self._spare_size = 0
         self._has_room = asyncio.Event()
         self._pulls: deque[Request] = deque()  # wait for items
         self._close: Request | None = None  # waits for the generator to finish
@@ -124,26 +127,51 @@ class StreamSource:
             raise self._error
 
     async def _take_all(self, items: Any) -> None:
-        codec, now = self._codec, self._kernel.now
-        limit = _MAX_UNPACKED if codec is None else _MAX_ITEMS
+        """Take each item, and throw into the generator what a timeout or a lock around its ``yield`` has cancelled.
+
+        That happens immediately if the waiting item can become the spare one, and otherwise after the next pull.
+        """
+        codec, now, take = self._codec, self._kernel.now, aiter(items).__anext__
         pause_at = now() + _SLICE
-        async for value in items:
+        cancelled: asyncio.CancelledError | None = None
+        while True:
+            try:
+                value = await (take() if cancelled is None else items.athrow(cancelled))
+            except StopAsyncIteration:
+                return
             item = value if codec is None else encode(value, "item", codec)
             size = len(item) if type(item) is bytes or type(item) is str else 0
-            while not self._is_over and (len(self._items) >= limit or 0 < self._size > self._room - size):
+            cancelled = None
+            while (is_full := self._is_full(size)) and not self._is_over and (cancelled is None or self._spare):
                 self._has_room.clear()
                 self._answer()
-                await self._has_room.wait()
+                cancelled = await self._pause(self._has_room.wait(), items) or cancelled
             if self._is_over:  # the generator has caught its cancellation
                 return
+            if is_full:
+                self._spare, self._spare_size = [item], size
+                continue
             self._items.append(item)
             self._size += size
             if len(self._items) == 1 and self._pulls:
                 self._kernel.loop.call_soon(self._answer)
-            if now() >= pause_at:
+            if cancelled is None and now() >= pause_at:
                 self._answer()
-                await asyncio.sleep(0)
+                cancelled = await self._pause(asyncio.sleep(0), items)
                 pause_at = now() + _SLICE
+
+    def _is_full(self, size: int) -> bool:
+        return len(self._items) >= self._limit or 0 < self._size > self._room - size or bool(self._spare)
+
+    async def _pause(self, wait: Awaitable[object], items: Any) -> asyncio.CancelledError | None:
+        """Wait while the generator is at a ``yield``. Return a cancellation that is meant for it."""
+        try:
+            await wait
+        except asyncio.CancelledError as error:
+            if self._is_over or not hasattr(items, "athrow"):
+                raise
+            return error
+        return None
 
     def _task_done(self, _: object) -> None:
         self._is_generating, self._request.holder = False, None
@@ -170,7 +198,13 @@ class StreamSource:
             self._task.cancel()
 
     def _stop(self, drain: bool) -> None:
-        """End the stream because the actor is stopping. One that drains waits for the generator's ``finally``."""
+        """End the stream because the actor is stopping. One that drains waits for the generator's ``finally``.
+
+        A generator that stops its own actor may finish, as a handler may, until the actor is asked to stop again.
+        """
+        if drain and asyncio.current_task() is self._task:
+            self._process.side.hold(self._request, self._task, cancellable=False)
+            return
         if self._is_generating:
             self._finish(self._cut_off("is stopping or moving"))
         if drain:  # otherwise the task is cancelled with all others
@@ -206,10 +240,11 @@ class StreamSource:
             self._send(self._pulls.popleft())
 
     def _send(self, pull: Request) -> None:
-        items, self._items, self._size = self._items, [], 0
+        items, self._items, self._size = self._items, self._spare, self._spare_size
+        self._spare, self._spare_size = [], 0
         self._has_room.set()
         error = None if items or self._is_closed else self._error
-        is_last = self._is_over and self._error is None and not self._is_closed
+        is_last = self._is_over and self._error is None and not (self._is_closed or self._items)
         if error is None:
             try:
                 self._kernel.reply(pull, [items, self._codec is not None, is_last])
@@ -227,6 +262,7 @@ class StreamSource:
     def _drop_reader(self) -> None:
         self._is_closed = self._is_over = True
         self._items.clear()
+        self._spare.clear()
         self._kernel.monitors.unwatch(self._monitor)
         self._answer()
         self._cancel()

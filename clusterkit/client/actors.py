@@ -1,5 +1,6 @@
 """Messages from a client to actors, by name and by key. They are packed here, and the member passes them on."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -8,10 +9,10 @@ from typing import Any, NoReturn, TypeVar
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.stream_ends import PULL
 from clusterkit.client.connection import new_identity
-from clusterkit.client.connector import Connector
+from clusterkit.client.connector import PAUSE, Connector
 from clusterkit.client.target import Target
 from clusterkit.config import Config
-from clusterkit.errors import ClusterError, ConfigError, RemoteError, UsageError
+from clusterkit.errors import ClusterError, ConfigError, MailboxFull, NodeDown, RemoteError, UsageError
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
@@ -84,14 +85,30 @@ class RelayKernel(Kernel):
     ) -> Any:
         """Send a call or a cast. ``where`` and ``to`` are a node and a name, or a class and a key."""
         packed = encode(args, "args", signature.arguments), encode(kwargs, "kwargs", signature.named)
-        is_pull = handler == PULL  # it may wait for hours, so it must not take the place of another request
-        reply = await self.connector.request(
-            operation, where, to, handler, *packed, timeout=timeout, headers=headers, urgent=is_pull
-        )
+        if handler == PULL:
+            reply = await self._pull(operation, (where, to, handler, *packed), timeout)
+        else:
+            request = self.connector.request
+            reply = await request(operation, where, to, handler, *packed, timeout=timeout, headers=headers)
         try:
             return None if reply is None else decode(reply, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {to!r} to {handler!r} cannot be read: {error}") from error
+
+    async def _pull(self, operation: str, arguments: tuple[Any, ...], timeout: float) -> Any:
+        """Ask for a batch of a stream. That may take hours, so it does not count among the client's requests.
+
+        It never waits for another member, because the reader's end does not outlive the connection.
+        """
+        self.home.check()
+        while (connection := self.connector.connection) is not None and connection.is_usable:
+            try:
+                reply = await connection.request(operation, (timeout, *arguments), timeout)
+            except MailboxFull:
+                await asyncio.sleep(PAUSE)
+            else:
+                return reply.result()
+        raise NodeDown("the stream was cut off, because the client has lost its member", reason="unreachable")
 
 
 def _route(operation: str, address: Address) -> tuple[str, str | None, str | int]:

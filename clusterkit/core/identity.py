@@ -176,6 +176,10 @@ class NodeId:
     port: int
     incarnation: int = 0
 
+    _clusterkit_unsendable = (
+        "storage takes it only where an annotation names NodeId, as in a field of a @message class; or store its name"
+    )
+
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse ``name@host:port``. Raises an `AddressError` that says what is wrong."""

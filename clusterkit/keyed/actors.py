@@ -39,6 +39,7 @@ class KeyProxy:
     """Represents the actor of one key. `proxy_class` derives a subclass that has the exported methods."""
 
     __slots__ = ("_key", "_retry", "_timeout")
+    _clusterkit_unsendable = "send the key, and use node.actors(Class)[key] at the receiver"
 
     def __init__(self, key: str, timeout: float | None, retry: int) -> None:
         self._key = key

@@ -24,6 +24,8 @@ R = TypeVar("R")
 class Proxy(Wrapper[Any]):
     """The exported methods of an actor, blocking. Type checkers do not know them: ``call`` is the typed way."""
 
+    _clusterkit_unsendable = "send ref.unwrap(), or the key of an actor by key"
+
     def __init__(self, source: Source, make: Callable[[Cluster], Any], cls: type[GenServer]) -> None:
         super().__init__(source, make)
         self._cls = cls

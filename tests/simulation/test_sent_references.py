@@ -305,6 +305,17 @@ async def test_a_reference_by_name_is_stored_and_one_to_a_run_is_refused():
         assert (place, await returned.proxy.where()) == ("a", "a")
 
 
+async def test_a_proxy_and_a_stored_node_id_are_refused_with_advice_that_fits():
+    async with SimCluster(1) as sim:
+        node = sim["a"]
+        ref = await node.start(Worker())
+        with pytest.raises(UnsupportedPayload, match="only where an annotation names NodeId"):
+            await node.store("refs").put("key", node.id)
+        for proxy, advice in ((ref.proxy, "send the Ref itself"), (node.actors(Worker)["a"], "send the key")):
+            with pytest.raises(UnsupportedPayload, match=advice):
+                await ref.proxy.note(proxy)
+
+
 async def test_an_actor_by_key_saves_a_reference_by_name_only():
     async with SimCluster(3) as sim:
         run = await sim["a"].start(Worker(), name="worker")

@@ -16,7 +16,9 @@ from clusterkit import (
     CallTimeout,
     Config,
     GenServer,
+    LockLost,
     MessageTooLarge,
+    NodeDown,
     NoSuchMethod,
     NoSuchServer,
     NotSaved,
@@ -94,6 +96,30 @@ class Model(GenServer):
         yield 1
         with suppress(asyncio.CancelledError):
             await asyncio.sleep(60)
+
+    @call
+    async def timed(self, rounds: int, size: int = 0) -> AsyncIterator[tuple[int, bytes]]:
+        for _ in range(rounds):
+            try:
+                async with asyncio.timeout(1):
+                    while True:
+                        self.made += 1
+                        yield self.made, bytes(size)
+            except TimeoutError:
+                self.log.append("timeout")
+
+    @call
+    async def locked(self) -> AsyncIterator[int]:
+        async with self.node.lock("export"):
+            for self.made in count():
+                yield self.made
+
+    @call
+    async def farewell(self, items: int) -> AsyncIterator[int]:
+        await self.node.stop(self.ref)
+        for number in range(items):
+            await asyncio.sleep(0.1)
+            yield number
 
     @cast
     async def crash(self) -> None:
@@ -353,6 +379,100 @@ async def test_the_stream_ends_while_its_actor_is_still_draining():
         await stopping
 
 
+async def test_a_generator_that_stops_its_own_actor_runs_to_its_end(place):
+    async with Scene(place) as scene, scene.ref.stream(Model.farewell, 3) as items:
+        assert [item async for item in items] == [0, 1, 2]
+        await asyncio.sleep(1)
+        assert scene.model.log == ["terminate"]
+
+
+async def test_a_generator_that_has_stopped_its_own_actor_does_not_hold_up_a_deploy():
+    async with Scene() as scene, scene.ref.stream(Model.farewell, 10_000) as items:
+        await anext(items)
+        began = scene.reader.kernel.now()
+        await scene.sim.stop("a")
+        assert scene.reader.kernel.now() - began < 5
+        assert scene.model.log == ["terminate"]
+        with pytest.raises(CallError):
+            await read_all(items, [])
+
+
+@pytest.mark.parametrize("end", ["stop", "crash", "split"])
+@pytest.mark.parametrize("method", [Model.endless, Model.follow])
+async def test_the_stream_of_a_client_that_has_no_member_left_raises_for_good(end, method):
+    async with SimCluster(1) as sim, client_of(sim, "a") as client:
+        await sim["a"].start(Model(), name="model")
+        async with client.ref(Model, "model").with_(timeout=120).stream(method) as items:
+            await asyncio.sleep(1)
+            match end:
+                case "stop":
+                    await sim.stop("a")
+                case "crash":
+                    sim.crash("a")
+                case "split":
+                    sim.world.partition(["script"], ["a"])
+            for _ in range(2):
+                with pytest.raises((NodeDown, ServerDown)) as caught:
+                    await read_all(items, [])
+                assert caught.value.executed == "maybe"
+
+
+async def test_the_error_names_the_member_of_a_client_if_that_stops():
+    async with Scene("client of another member") as scene, scene.ref.stream(Model.follow) as items:
+        await asyncio.sleep(1)
+        await scene.sim.stop("b")
+        with pytest.raises(CallError, match="the client's member is stopping"):
+            await anext(items)
+
+
+@pytest.mark.parametrize("size", [0, 30_000, 60_000])
+@pytest.mark.parametrize("rounds", [1, 2])
+async def test_a_timeout_around_a_yield_reaches_the_generator_while_the_reader_pauses(place, rounds, size):
+    async with (
+        Scene(place, Config(message_limit=65_536)) as scene,
+        scene.ref.stream(Model.timed, rounds, size) as items,
+    ):
+        await asyncio.sleep(10)
+        assert scene.model.log == ["timeout"]
+        assert [number async for number, _ in items] == list(range(1, scene.model.made + 1))
+        assert scene.model.log == ["timeout"] * rounds
+
+
+async def test_a_small_item_after_a_timeout_does_not_overtake_a_large_one():
+    class Mixed(GenServer):
+        @call
+        async def run(self) -> AsyncIterator[bytes]:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    while True:
+                        yield bytes(300_000)
+            yield b"last"
+
+    async with Scene() as scene:
+        await scene.sim["a"].start(Mixed(), name="mixed")
+        async with scene.reader.ref(Mixed, "mixed", on="a").stream(Mixed.run) as items:
+            await asyncio.sleep(10)
+            assert [len(item) async for item in items][-2:] == [300_000, 4]
+
+
+async def test_repeated_timeouts_do_not_let_a_generator_run_ahead():
+    async with Scene() as scene:
+        async with scene.ref.stream(Model.timed, 1000):
+            await asyncio.sleep(500)
+            assert scene.model.made < 300
+        await scene.check_nothing_is_left()
+
+
+async def test_a_lock_that_is_lost_while_the_reader_pauses_raises_its_own_error():
+    async with Scene() as scene, scene.ref.stream(Model.locked) as items:
+        seen = [await anext(items)]
+        await scene.sim["a"].locks.free("export")
+        await asyncio.sleep(60)
+        with pytest.raises(LockLost):
+            await read_all(items, seen)
+        assert seen == list(range(scene.model.made + 1))
+
+
 async def test_the_timeout_covers_each_wait_and_a_deadline_covers_all(place):
     async with Scene(place) as scene:
         async with scene.ref.with_(timeout=2).stream(Model.endless, pause=3) as items:
@@ -448,6 +568,14 @@ class Meter(GenServer):
             self.total = object()
 
     @call
+    async def export(self, later: int) -> AsyncIterator[int]:
+        yield self.total
+        self.delete_state()
+        for number in range(later):
+            await asyncio.sleep(0.1)
+            yield number
+
+    @call
     async def read(self) -> int:
         return self.total
 
@@ -474,6 +602,34 @@ async def test_the_changes_of_a_stream_are_saved_when_it_ends_normally():
         await asyncio.sleep(30)
         assert await meters.with_(timeout=60)["m"].read() == 5
         assert await meters["m"].stream() == "a method of the program"
+
+
+@pytest.mark.parametrize("later", [0, 3])
+async def test_a_generator_that_deletes_the_state_ends_normally_when_that_is_saved(later):
+    async with SimCluster(3) as sim:
+        meters, owner = await meters_on(sim)
+        async with meters.stream("m", Meter.run, 5) as totals:
+            await read_all(totals, [])
+        async with meters.stream("m", Meter.export, later) as items:
+            assert [item async for item in items] == [5, *range(later)]
+            sim.crash(owner)
+        await asyncio.sleep(30)
+        assert await meters.with_(timeout=60)["m"].read() == 0
+
+
+@pytest.mark.parametrize(("later", "is_split"), [(1, True), (10_000, False)])
+async def test_a_stream_raises_if_its_deletion_is_not_saved_or_it_keeps_the_key_waiting(later, is_split):
+    async with SimCluster(3) as sim:
+        _, owner = await meters_on(sim)
+        meters = sim[owner].actors(Meter).with_(timeout=60)
+        async with meters.stream("m", Meter.run, 5) as totals:
+            await read_all(totals, [])
+        if is_split:
+            sim.partition(owner, [name for name in "abc" if name != owner])
+        with pytest.raises((NotSaved, ServerDown)):
+            async with meters.stream("m", Meter.export, later) as items:
+                await read_all(items, [])
+        sim.heal()
 
 
 @pytest.mark.parametrize(("save", "is_normal"), [("before", False), ("after", True), ("never", True)])
