@@ -108,7 +108,8 @@ async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
         return
 
     async def open_storage_node() -> Node:
-        storage = await Node(name, **settings.value | {"ready": True}).open()  # the program cannot reach it to say so
+        storage = await Node(name, **settings.value).open()
+        storage.ring.set_ready(True)  # the program cannot reach this node to say so
         storage.ring.presence.put(STALL_KEY, MAX_STALL)
         return storage
 
