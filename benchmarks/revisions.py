@@ -24,10 +24,10 @@ from typing import Any
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import rate, take_turns
-from clusterkit import GenServer, Node, call, current_job, job
+from clusterkit import GenServer, Node, Ref, call, cast, current_job, job
 
 TOLERANCE = 0.05
-CALLERS, STEPS, JOBS = 64, 20, 200
+CALLERS, STEPS, JOBS, CASTS = 64, 20, 200, 200
 VALUE = bytes(100)
 
 Load = Callable[[float], Awaitable[float]]
@@ -55,6 +55,17 @@ class Echo(GenServer):
     async def echo(self, data: bytes) -> bytes:
         """Answer in turn."""
         return data
+
+    @cast
+    async def take(self, data: bytes) -> None:
+        """Take a message."""
+
+
+async def cast_and_wait(ref: Ref[Echo], data: bytes) -> None:
+    """Send `CASTS` casts, and wait until they have been handled."""
+    for _ in range(CASTS):
+        await ref.cast(Echo.take, data)
+    await ref.call(Echo.echo, data)
 
 
 class ConcurrentEcho(GenServer):
@@ -150,6 +161,8 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
         "a call, one caller": load_of(partial(remote.call, Echo.echo), repeat(VALUE)),
         f"a call, {CALLERS} callers": load_of(partial(remote.call, Echo.echo), repeat(VALUE), CALLERS),
         "a call, concurrent handler": load_of(remote_at_once, repeat(VALUE), CALLERS),
+        "a local cast": load_of(partial(cast_and_wait, local), repeat(VALUE), size=CASTS),
+        "a cast": load_of(partial(cast_and_wait, remote), repeat(VALUE), size=CASTS),
     }
 
 
