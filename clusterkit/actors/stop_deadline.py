@@ -103,7 +103,7 @@ class StopDeadline:
         first = takewhile(lambda process: type(process.actor) is kind, leaves)
         chosen = [process for process in first if not process.mailbox.closing and not self._is_in_use(process)]
         if overtime >= _TOGETHER:
-            chosen += [process for process in waiting if _has_terminate(process) and not self._is_in_use(process)]
+            chosen += [process for process in waiting if has_terminate(process) and not self._is_in_use(process)]
         return list(dict.fromkeys(chosen)) or ([] if leaves[0].mailbox.closing else leaves[:1])
 
     def _is_in_use(self, process: Process) -> bool:
@@ -167,7 +167,8 @@ def _count_received(process: Process) -> int:
     return process.handled + len(process.mailbox)
 
 
-def _has_terminate(process: Process) -> bool:
+def has_terminate(process: Process) -> bool:
+    """Return whether an actor's class defines ``terminate``."""
     return type(process.actor).terminate is not GenServer.terminate
 
 

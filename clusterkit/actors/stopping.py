@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
-from clusterkit.actors.stop_deadline import OVERTIME, StopDeadline, in_stop_order, log_unfinished
+from clusterkit.actors.stop_deadline import OVERTIME, StopDeadline, has_terminate, in_stop_order, log_unfinished
 from clusterkit.runtime import now
 from clusterkit.system.signals import wait_for_signal
 
@@ -90,17 +90,24 @@ async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, l
 async def _wait_for_turn(process: Process, waiting: list[Process], deadline: float) -> None:
     """Wait until the next actor may stop, which is normally when this one has.
 
-    A ``terminate`` that has used half of its time without sending to the others continues next to theirs, so that two
-    slow ones can both finish.
+    So that two slow actors can both finish, one that has used half of its time without sending to the others continues
+    next to them. That applies to its last activity: its ``terminate``, or a backlog if it has no ``terminate``.
     """
-    handled: int | None = None
+    began, handled_before = now(), process.handled
+    since: float | None = None
+    received = 0
     while not await process.join(min(_POLL, deadline + OVERTIME - now())) and now() < deadline + OVERTIME:
-        if process.terminating_since is None:
-            continue
-        if handled is None:
-            handled = _count_handled(waiting)
-        if (process.terminating_since + deadline) / 2 <= now() < deadline and _count_handled(waiting) == handled:
+        if since is None:
+            has_long_backlog = not has_terminate(process) and process.handled > handled_before + 1
+            since = began if has_long_backlog else process.terminating_since
+            received = _count_handled(waiting) if since is not None else 0
+        elif (since + deadline) / 2 <= now() < deadline and _may_stop_early(waiting, received):
             return
+
+
+def _may_stop_early(actors: list[Process], handled: int) -> bool:
+    """Return whether some actors are not in use, and have a ``terminate`` that would gain from more time."""
+    return _count_handled(actors) == handled and any(map(has_terminate, in_stop_order(actors)))
 
 
 def _count_handled(actors: list[Process]) -> int:

@@ -267,6 +267,22 @@ async def test_two_slow_terminates_overlap_unless_one_uses_the_other():
     assert log[2:] == ["row"] * 8 + ["sink shutdown"]
 
 
+@pytest.mark.parametrize("sink", ["", "archive"])
+async def test_a_long_backlog_overlaps_with_a_slow_terminate_unless_it_uses_that_actor(sink, caplog):
+    log = []
+
+    class Mailer(GenServer):
+        __init__, work = Worker.__init__, Worker.work
+
+    async with SimCluster(1) as sim:
+        await sim["a"].start(Worker(log, "archive", saving=1 if sink else 4.5), name="archive")
+        mailer = await sim["a"].start(Mailer(log))
+        for _ in range(90):
+            await mailer.cast(Mailer.work, 0.1, sink)
+        await sim.stop("a")
+    assert (log.count("done"), log[-1], caplog.text) == (90, "archive shutdown", "")
+
+
 async def test_an_actor_that_a_draining_handler_starts_stops_before_the_earlier_ones():
     log = []
 

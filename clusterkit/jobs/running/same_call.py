@@ -78,7 +78,7 @@ class _Describer:
 
     def describe(self, value: Any) -> Any:
         """Return a value that is equal for the same argument, and that later changes of the argument do not affect."""
-        kind = type(value)
+        kind: Any = type(value)
         self._room -= 1
         if kind in _SCALARS or self._room < 0 or isinstance(value, type | ModuleType | BuiltinFunctionType):
             return value
