@@ -277,6 +277,8 @@ class ClassHolder(GenServer):
     @call
     async def keys_with_alarms(self, places: list[str]) -> list[str] | None:
         """List the alarms at some positions on the hash ring for another holder (`clusterkit.keyed.alarm_listing`)."""
+        if self._is_closed:  # nothing would cancel the listing
+            return None
         return self.defer(self.caller, self._listing.keys_at(places))
 
     @call

@@ -338,3 +338,21 @@ async def test_actors_by_key_that_a_closing_node_cancels_are_logged(caplog):
         await sim.stop("a")
     assert "1 actors of Cart did not stop in time" in caplog.text
     assert "'ada'" in caplog.text
+
+
+async def test_a_closing_node_starts_no_listing_of_alarms_that_would_outlive_it():
+    class Cart(GenServer):
+        @call
+        async def touch(self) -> None:
+            pass
+
+    class Asker(GenServer):
+        async def terminate(self, reason):
+            holder = self.node.actors.parts_of(Cart).holder
+            answers.append(await holder.ref.call("keys_with_alarms", []))
+
+    answers = []
+    async with SimCluster(1) as sim:
+        await sim["a"].actors(Cart)["ada"].touch()
+        await sim["a"].start(Asker())
+    assert answers == [None]

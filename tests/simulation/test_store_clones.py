@@ -99,7 +99,10 @@ async def test_a_later_clone_of_a_voter_becomes_another_replica(tmp_path, origin
             await ring.start("b")
         await asyncio.sleep(8)
         assert ring.replica("x") != ring.replica("b") == replica
-        assert ((await ring["x"].store.status()).can_stop, ring.events) == (True, [])
+        async with asyncio.timeout(10):  # replicas may still be moving to the new member
+            while not (await ring["x"].store.status()).can_stop:
+                await asyncio.sleep(0.5)
+        assert ring.events == []
 
 
 async def test_a_file_that_was_moved_to_another_node_keeps_its_replica_id(tmp_path):

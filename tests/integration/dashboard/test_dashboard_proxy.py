@@ -71,8 +71,9 @@ async def test_a_browser_frees_a_lock_through_a_proxy_that_drops_the_port(start_
             async def hold_until_freed():
                 async with node.lock("invoice"):
                     await go(page, "locks")
-                    await page.until("Boolean(document.querySelector('[data-change=free]'))")
-                    await page.run("document.querySelector('[data-change=free]').click()")
+                    button = "document.querySelector('[data-change=free][data-subject=invoice]')"
+                    await page.until(f"Boolean({button})")
+                    await page.run(f"{button}.click()")
                     await page.run("document.querySelector('dialog [value=yes]').click()")
                     await asyncio.sleep(browser.TIMEOUT)
 
