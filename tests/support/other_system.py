@@ -17,6 +17,7 @@ LINUX_ONLY = {
     "test_a_worker_that_copies_the_files_loses_no_later_write": "descriptor locks; test_forks.py has the fallback",
     "test_children_are_recycled_by_count_and_by_memory": "/proc/self/statm",
     "test_a_file_lock_ends_when_the_request_closes_its_file": "/proc/self/fdinfo",
+    "test_a_connection_that_was_in_a_call_at_the_fork_holds_up_no_job": "/proc/self/fd, or the F_GETPATH of macOS",
 }
 """The tests that check what only Linux promises, with the facility that they need."""
 
