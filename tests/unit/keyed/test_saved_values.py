@@ -12,9 +12,11 @@ from pydantic import SecretStr
 
 from clusterkit import UnsupportedPayload
 from clusterkit.clocks import VectorClock
-from clusterkit.keyed.saved_values import is_same, text_of_hint
+from clusterkit.keyed.saved_values import FieldPacker, is_same, text_of_hint
 from clusterkit.keyed.snapshot import unpack_snapshot
+from clusterkit.wire.codec import Tagged
 from clusterkit.wire.payload import decode_plain
+from clusterkit.wire.references import REF_NAME
 from tests.unit.keyed.releases import KINDS, Release, record
 
 NEW_YORK = ZoneInfo("America/New_York")
@@ -108,3 +110,9 @@ def test_a_recursive_named_tuple_and_a_clock_are_restored(value: Any) -> None:
 def test_the_text_behind_a_stored_checksum_has_the_fields_of_a_named_tuple_once() -> None:
     point = NamedTuple("Point", [("x", int)])  # noqa: UP014
     assert text_of_hint(tuple[point, point]) == f"tuple[{__name__}.Point, {__name__}.Point]<class 'int'>"
+
+
+def test_a_reference_is_saved_by_name_but_not_to_one_run() -> None:
+    assert decode_plain(FieldPacker().pack(Tagged(REF_NAME, {"to": "cart"}))) == {"to": "cart"}
+    with pytest.raises(TypeError, match="one run of an actor cannot be saved"):
+        FieldPacker().pack(Tagged(REF_NAME, {"to": 7}))

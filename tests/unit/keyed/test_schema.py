@@ -1,6 +1,7 @@
 """Fields of actors, and states that outlive the class which saved them."""
 
 from collections import Counter, defaultdict
+from copy import copy
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -8,7 +9,9 @@ from functools import cached_property
 from http import HTTPStatus
 from typing import Any, ClassVar
 
+import numpy as np
 import pytest
+from pydantic import BaseModel
 
 from clusterkit import ConfigError, UnsupportedPayload
 from clusterkit.keyed.schema import Schema, missing_defaults
@@ -176,3 +179,13 @@ def test_an_object_that_its_class_would_refuse_to_load_is_not_saved() -> None:
     cart.stock.left -= 1
     with pytest.raises(UnsupportedPayload, match=r"stock.*oversold"):
         schema.pack(cart, {}, last)
+
+
+class Tally(BaseModel):
+    count: int = 0
+
+
+@pytest.mark.parametrize(("value", "is_chosen"), [(Tally(), False), (Tally(count=3), True), (np.array(3), True)])
+def test_a_model_or_an_array_from_init_counts_as_chosen_unless_it_is_blank(value: Any, is_chosen: bool) -> None:
+    schema = schema_of({"__init__": lambda self: setattr(self, "thing", copy(value))}, thing=type(value))
+    assert schema.chooses_values is is_chosen

@@ -148,3 +148,10 @@ def test_a_request_holds_the_lock_unless_an_earlier_one_conflicts_with_it(seed: 
         assert found.holders + found.queue == found.entries
         assert all(entry.since == token for entry in found.holders if entry.token not in held)
         held = set(expected)
+
+
+def test_the_description_marks_only_readers_as_shared() -> None:
+    lock = LockRecord().join(LockRequest(1, "a/1", SHARED + 1, 1.0), 1).join(LockRequest(2, "b/1", 1, 2.0), 1)
+    described = lock.describe("report")
+    assert described["holders"] == [{"node": "a", "since": 1.0, "token": 1, "shared": True}]
+    assert described["queue"] == [{"node": "b", "since": 2.0, "token": 2}]

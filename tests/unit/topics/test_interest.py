@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.topics import interest as module
-from clusterkit.topics.interest import Interest, Subscriber
+from clusterkit.topics.interest import Entry, Interest, Subscriber
 from clusterkit.topics.names import is_pattern, matches
 
 NODES, TOPICS = ("a", "b", "c"), ("x1", "x2", "y1", "x*", "*1", "*")
@@ -83,3 +83,13 @@ def test_a_node_is_listed_until_its_last_subscriber_is_gone():
     assert interest.all_nodes() == ["a", "b"]
     interest.remove("a", "x*", 1)
     assert interest.all_nodes() == ["b"]
+
+
+def test_entries_have_their_meta_and_may_be_those_of_one_node() -> None:
+    interest, ada, bob = Interest(), Entry("a", 1, "ada", b"away"), Entry("b", 1, "bob")
+    interest.add("a", "x1", 1, "ada", b"away")
+    interest.add("b", "x*", 1, "bob")
+    assert list(interest.entries("x1")) == [ada, bob]
+    assert list(interest.entries("x1", only="b")) == [bob]
+    interest.remove("a", "x1", 1)
+    assert interest.meta_of("a", 1) is None

@@ -38,3 +38,15 @@ def test_a_burst_in_which_nothing_cancels_out_loses_nothing():
     for joined in burst:
         queue.put(joined)
     assert list(iter(queue.take, None)) == burst
+
+
+def test_the_leave_of_a_join_describes_the_same_subscriber():
+    assert change(1).left() == change(1, has_joined=False)
+
+
+def test_gaps_of_an_earlier_queue_are_added_up_and_reported_first():
+    queue = PresenceQueue(3)
+    queue.put(change(1))
+    queue.put_gap(2)
+    queue.put_gap(4)
+    assert list(iter(queue.take, None)) == [Lagged(6), change(1)]

@@ -1,10 +1,10 @@
 """How annotations are matched to arguments, across generics, inheritance and decorators."""
 
 import functools
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from datetime import date
 from decimal import Decimal
-from typing import Any, Generic, TypedDict, TypeVar, Unpack
+from typing import Any, Generic, Literal, TypedDict, TypeVar, Unpack
 
 import numpy as np
 import pytest
@@ -146,3 +146,19 @@ def test_the_first_parameter_of_a_plain_function_is_an_argument():
 
     codec = function_signature(function).arguments
     assert decode(encode([DAY, PI], codec=codec), codec=codec) == [DAY, PI]
+
+
+def test_the_results_of_a_stream_have_the_type_of_its_items() -> None:
+    async def days() -> AsyncIterator[date]:
+        yield DAY
+
+    assert goes(function_signature(days).result, DAY)
+    assert not goes(function_signature(days).result, PI)
+
+
+def test_a_literal_does_not_restrict_other_annotations_of_its_type() -> None:
+    def plan(fixed: Literal[DAY], free: date) -> None: ...  # type: ignore[valid-type]
+
+    arguments = function_signature(plan).arguments
+    assert goes(arguments, [DAY, date(2027, 3, 4)])
+    assert arguments.inner.parts[1].literals == ()

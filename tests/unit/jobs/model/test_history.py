@@ -6,7 +6,16 @@ from math import inf
 import pytest
 
 from clusterkit import ValueUnreadable
-from clusterkit.jobs.model.history import Blame, Overview, Step, overview_of, to_forget
+from clusterkit.jobs.model.history import (
+    Blame,
+    Overview,
+    Step,
+    overview_of,
+    split_key,
+    step_key,
+    to_forget,
+    to_forget_on_request,
+)
 from clusterkit.jobs.model.step_order import QUIET, StepOrder, Turn
 
 
@@ -212,3 +221,18 @@ def test_the_clock_does_not_jump_while_a_step_is_being_stored():
     order.place("step", 100.0)
     order.ended("sleep", 60.0)
     assert (decide(order, 101.0), order.has_ends) == (58.0, True)
+
+
+def test_the_key_of_a_step_gives_back_its_name_and_number():
+    assert step_key("outer/inner", 12) == "12/outer/inner"
+    assert split_key("12/outer/inner") == ("outer/inner", 12)
+
+
+def test_a_request_forgets_all_failures_but_those_that_were_repeated_with_success():
+    steps = {
+        "1/pay": Step("pay", "step", 1.0, error="E", is_repeated=True),
+        "2/pay": Step("pay", "step", 2.0, error="E"),
+        "3/pay": Step("pay", "step", 3.0, result=b"\x01"),
+        "1/mail": Step("mail", "step", 4.0, error="E", is_repeated=True),
+    }
+    assert to_forget_on_request(steps) == ["2/pay", "1/mail"]

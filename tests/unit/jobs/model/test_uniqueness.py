@@ -90,3 +90,8 @@ def test_a_serial_worker_gets_a_unique_job_in_a_reply_of_its_own():
     serial = Terms("v1", follows={})
     assert (comes_alone(JOB, serial), comes_alone(JobRecord("f"), serial)) == (True, False)
     assert not comes_alone(JOB, Terms("v1"))
+
+
+@pytest.mark.parametrize(("own", "other", "kept"), [(0, 9, 0), (9, 0, 0), (9, 5, 9), (5, 9, 9)])
+def test_a_job_with_a_duplicate_gets_the_later_deadline_or_none(own, other, kept):
+    assert uniqueness.outlasting(JOB._replace(expires=own), NEW._replace(expires=other)) == JOB._replace(expires=kept)
