@@ -34,9 +34,9 @@ class Control:
     # -- the sender's side
 
     def stop(self, reason: object, *, drain: bool) -> None:
-        """Accept no new messages, and stop. An actor that has stopped draining does not begin again."""
+        """Accept no new messages, and stop."""
         self._mailbox.shut()
-        self.asked = StopRequest(reason, drain and (self.asked is None or self.asked.drain))
+        self.asked = StopRequest(reason, drain)
         self._send(STOP, "stop", self.asked)
 
     def hold(self, *, held: bool) -> Future[None]:

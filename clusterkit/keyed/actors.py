@@ -144,7 +144,7 @@ class Actors(Generic[A]):
     ) -> ReplyStream[R]:
         """Read the items of a key's async generator, as `Ref.stream` does: ``carts.stream("ada", Cart.lines)``.
 
-        Its changes are saved like those of a task, and the stream ends normally only when they are saved as the
+        Its changes are saved like a task's changes, and the stream ends normally only when they are saved as the
         ``save`` option says. If the key moves, the stream ends with `ServerDown`.
         """
         proxy = self._proxy(check_key(key), self._timeout, self._retry)

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import Child, Config, GenServer, ServerDown, Supervisor, call, cast
 from clusterkit.runtime import now
-from clusterkit.testing import SimCluster
+from clusterkit.testing import Conditions, SimCluster
 
 pytestmark = pytest.mark.simulation
 
@@ -356,3 +356,32 @@ async def test_a_closing_node_starts_no_listing_of_alarms_that_would_outlive_it(
         await sim["a"].actors(Cart)["ada"].touch()
         await sim["a"].start(Asker())
     assert answers == [None]
+
+
+async def test_a_later_request_to_stop_does_not_make_an_actor_drain_again():
+    log = []
+    async with SimCluster(1) as sim:
+        worker = await sim["a"].start(Worker(log))
+        for _ in range(3):
+            await worker.cast(Worker.work, 1)
+        await asyncio.sleep(0.1)
+        await asyncio.gather(sim["a"].stop(worker, drain=False), sim["a"].stop(worker))
+    assert log == ["done", "w normal"]
+
+
+@pytest.mark.parametrize("cls", [Worker, Sequential])
+async def test_what_an_overdue_terminate_casts_to_another_node_arrives_over_a_slow_link(cls, caplog):
+    log = []
+
+    class Saving(cls):
+        async def terminate(self, reason):
+            for _ in range(500):
+                await self.node.ref(Worker, "sink", on="a").cast(Worker.work, 0)
+
+    async with SimCluster(2, conditions=Conditions(0.05, 0.05)) as sim:
+        await sim["a"].start(Worker(log), name="sink")
+        await (await sim["b"].start(Saving([]))).cast(cls.work, 60)
+        assert await timed(sim.stop("b")) <= 12
+        await asyncio.sleep(1)
+        assert log.count("done") == 500
+    assert "not delivered" not in caplog.text
