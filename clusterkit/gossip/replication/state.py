@@ -1,8 +1,8 @@
 """The replicated state of the ring: reading and writing at one member.
 
 The rules R1 to R14 are in docs/contributing/wire.md, "Merging states"; comments here name the rule that
-they follow. tests/simulation/ring_model.py lists the invariants. `clusterkit.gossip.replication.replica` joins
-this state with the states of other members.
+they follow. tests/simulation/membership/ring_model.py lists the invariants.
+`clusterkit.gossip.replication.replica` joins this state with the states of other members.
 
 - A write is applied immediately and returned as a `Change` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.

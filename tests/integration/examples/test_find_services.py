@@ -18,7 +18,7 @@ from clusterkit.registry.offers import ServiceEvent
 from examples.find_services.role import meet
 from examples.find_services.run import NODES, Game, until
 from tests.conftest import COOKIE, eventually
-from tests.simulation.service_histories import Told, broken_turns
+from tests.simulation.registry.service_histories import Told, broken_turns
 from tests.support import forked
 
 ROOT = Path(__file__).parents[3]

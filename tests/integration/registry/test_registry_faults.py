@@ -20,7 +20,7 @@ from clusterkit.testing.namespaces import Namespaces
 from tests.integration.gossip.real_ring import Member, RealRing, alive, together
 from tests.integration.registry.registry_app import serve
 from tests.integration.support.cpu_waits import fair_time
-from tests.simulation.service_histories import Told, broken_turns, online_at_the_end
+from tests.simulation.registry.service_histories import Told, broken_turns, online_at_the_end
 from tests.support.hosts import need_namespaces
 
 TARGET = f"{serve.__module__}:{serve.__name__}"

@@ -1,7 +1,7 @@
 """Whatever was right on an earlier release is right today.
 
-The same generated programs run on each release, in simulations: the jobs of `tests.simulation.test_job_law`, the actors
-of `tests.simulation.test_keyed_law`, and the jobs with loops and retries of `retried_jobs`.
+The same generated programs run on each release, in simulations: the jobs of `test_job_law`, the actors
+of `tests.simulation.keyed.test_keyed_law`, and the jobs with loops and retries of `retried_jobs`.
 After a release, add its commit to `RELEASES`.
 """
 

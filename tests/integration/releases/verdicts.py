@@ -14,9 +14,9 @@ from random import Random
 import clusterkit
 from clusterkit.testing import simulate
 from tests.integration.releases.retried_jobs import generate_retried, verdicts_of
-from tests.simulation.job_law import FAULTS, problems_of
-from tests.simulation.job_programs import generate
-from tests.simulation.keyed_law import compare_runs
+from tests.simulation.jobs.job_law import FAULTS, problems_of
+from tests.simulation.jobs.job_programs import generate
+from tests.simulation.keyed.keyed_law import compare_runs
 
 LOG = io.StringIO()
 

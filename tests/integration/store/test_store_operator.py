@@ -1,4 +1,4 @@
-"""The operator of tests/simulation/store_operator.py against five real processes with state directories, under writes.
+"""The simulations' `store_operator` against five real processes with state directories, under writes.
 
 ``pytest -m long -s tests/integration/store/test_store_operator.py`` runs for five minutes, and prints the longest outages.
 """

@@ -1,6 +1,6 @@
 """The ring's state as a Hypothesis state machine, which chooses the actions of the members and the network.
 
-It uses the world and the event record of `tests.simulation.ring_model`, which checks the invariants after every step.
+It uses the world and the event record of `ring_model`, which checks the invariants after every step.
 Here Hypothesis makes every choice, so that a failure can be shrunk.
 """
 
@@ -11,8 +11,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from tests.simulation.ring_convergence import check_rest, come_to_rest
-from tests.simulation.ring_model import World
+from tests.simulation.membership.ring_convergence import check_rest, come_to_rest
+from tests.simulation.membership.ring_model import World
 
 
 class RingMachine(RuleBasedStateMachine):

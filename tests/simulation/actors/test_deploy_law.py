@@ -1,0 +1,50 @@
+"""Generated programs keep the law of normal stops through generated deploys, and planted faults break it."""
+
+from functools import partial
+
+import pytest
+
+from clusterkit.actors import stop_deadline, stopping
+from clusterkit.actors.process import Process
+from clusterkit.gossip.departure import Departure
+from clusterkit.kernel import starting
+from clusterkit.testing import simulate
+from tests.simulation.actors.deploy_programs import check
+
+
+def run(seed, caplog):
+    return simulate(partial(check, seed, caplog), seed=seed)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_accepted_work_is_done_or_reported(seed, caplog):
+    assert run(seed, caplog) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(12, 500))
+def test_accepted_work_is_done_or_reported_with_many_seeds(seed, caplog):
+    assert run(seed, caplog) == []
+
+
+def nothing(*args, **kwargs):
+    pass
+
+
+FAULTS = {
+    "a closing node is still chosen": (Departure, "withdraw", nothing, "failed"),
+    "dropped messages are not logged": (stop_deadline, "log_unfinished", nothing, "did not send"),
+    "an overdue actor is killed": (Process, "stop_draining", Process.kill, "terminate did not finish"),
+    "the last actors are not asked": (stop_deadline.StopDeadline, "_to_ask", lambda *_: [], "terminate did not"),
+    "a handler loses its helper": (stopping, "_SETTLE", 0.0, "failed|lost"),
+    "a starting node refuses messages": (starting, "SET_UP", 0.0, "failed|lost"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_is_caught(fault, monkeypatch, caplog):
+    owner, name, replacement, symptoms = FAULTS[fault]
+    monkeypatch.setattr(owner, name, replacement)
+    problems = (problem for seed in range(60) for problem in run(seed, caplog))
+    assert any(symptom in problem for problem in problems for symptom in symptoms.split("|"))

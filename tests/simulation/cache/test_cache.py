@@ -1,0 +1,355 @@
+"""The cache rules hold while the source changes and nodes fail, and each safeguard is needed.
+
+The suite runs two seeds of `cache_rules`, and ``-m long -k thousands`` on this file runs 3,000. Rare situations are
+scripted in `cache_scenarios`. To replay a failing seed with the full simulation report:
+``pytest tests/simulation/cache/test_cache.py -k one_seed --seed 4711``.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import lru_cache
+from typing import Any
+
+import pytest
+
+from clusterkit.cache.group import CacheGroup
+from clusterkit.cache.invalidations import Invalidation, InvalidationLog
+from clusterkit.cache.loads import Load, Loads
+from clusterkit.cache.propagation import Propagation
+from clusterkit.cache.requests import Requests
+from clusterkit.cache.store import CacheEntry, CacheStore
+from clusterkit.testing import simulate
+from tests.simulation.cache import cache_scenarios as scenes
+from tests.simulation.cache.cache_histories import broken_promises
+from tests.simulation.cache.cache_rules import Caches, caches_under_faults
+from tests.support.marks import long
+from tests.support.seeds import first_failing_seed, violations_by_seed
+
+SEEDS = 10
+"""Every fault that is found by chance is found within them."""
+EVERY_RUN = 2
+Scene = Callable[[], Coroutine[Any, Any, list[str]]]
+Plant = Callable[[pytest.MonkeyPatch], None]
+
+
+@pytest.fixture(autouse=True)
+def few_words(caplog: pytest.LogCaptureFixture) -> None:
+    """Silence the log, because hundreds of nodes are lost here."""
+    caplog.set_level(logging.CRITICAL, logger="clusterkit")
+
+
+@lru_cache(SEEDS)
+def played(seed: int) -> Caches:
+    """Play a seed once for all tests that plant no fault."""
+    return simulate(caches_under_faults, seed=seed)
+
+
+def broken(seed: int) -> list[str]:
+    """Return the rules that are broken under a seed."""
+    return broken_promises(played(seed))
+
+
+@pytest.mark.simulation
+async def test_cache_rules_hold_for_one_seed() -> None:
+    assert broken_promises(await caches_under_faults()) == []
+
+
+@pytest.mark.slow
+def test_cache_rules_hold_for_a_few_seeds() -> None:
+    assert violations_by_seed(range(EVERY_RUN), broken) == {}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_cache_rules_hold_for_thousands_of_seeds() -> None:
+    assert violations_by_seed(range(3_000), broken) == {}
+
+
+@pytest.mark.slow
+def test_a_seed_replays_its_trace() -> None:
+    assert simulate(caches_under_faults, seed=1).trace == played(1).trace != played(2).trace
+
+
+# -- by hand ------------------------------------------------------------------------------
+
+
+SCENES: list[Scene] = [
+    scenes.an_owner_that_stands_still,
+    scenes.a_crowd_before_a_silent_owner,
+    scenes.owners_in_a_circle,
+    scenes.one_who_knows_asks_one_who_does_not,
+    scenes.a_crowd_and_an_invalidation,
+    scenes.two_invalidations_cross,
+    scenes.two_ways_that_are_cut,
+    scenes.a_way_that_is_cut_for_long,
+    scenes.an_invalidator_that_dies,
+    scenes.an_invalidator_that_begins_anew,
+    scenes.an_invalidator_whose_clock_is_behind,
+    scenes.a_new_life_takes_what_is_old,
+    scenes.one_that_began_beyond_a_cut,
+    scenes.one_that_began_beyond_a_cut_and_an_invalidator_that_died,
+    scenes.one_who_was_out_of_the_ring,
+    scenes.one_who_was_removed,
+    scenes.more_than_anybody_remembers,
+    scenes.a_load_that_is_overtaken,
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
+def test_each_scripted_scenario_passes_without_a_planted_fault(scene: Scene) -> None:
+    assert simulate(scene) == []
+
+
+def test_a_cold_key_is_loaded_once_for_many_concurrent_readers() -> None:
+    assert {seed: wrong for seed in range(EVERY_RUN) if (wrong := simulate(scenes.cold_keys, seed=seed))} == {}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+def test_a_cold_key_is_loaded_once_under_a_thousand_seeds() -> None:
+    assert {seed: wrong for seed in range(1_000) if (wrong := simulate(scenes.cold_keys, seed=seed))} == {}
+
+
+# -- the tests can see --------------------------------------------------------------------
+
+
+def nothing_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a value is stored although an invalidation overtook its load."""
+    monkeypatch.setattr(InvalidationLog, "is_stale", lambda *_: False)
+
+
+def questions_tell_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: requests carry no information about invalidations."""
+    monkeypatch.setattr(InvalidationLog, "about", lambda *_: [])
+
+
+def told_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: an invalidation is not resent to a node that missed it."""
+    told = Propagation._deliver
+
+    async def tell_once(self: Propagation, name: str, what: list[Invalidation]) -> bool:
+        await told(self, name, what)
+        return True
+
+    monkeypatch.setattr(Propagation, "_deliver", tell_once)
+
+
+def reached_before_it_knows(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node counts as reached as soon as an invalidation is sent to it."""
+    send = Propagation.send
+
+    def send_and_count(self: Propagation, name: str, after: int) -> asyncio.Future[bool]:
+        send(self, name, after)
+        told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        told.set_result(True)
+        return told
+
+    monkeypatch.setattr(Propagation, "send", send_and_count)
+
+
+def overtaken_loads_are_joined(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a get after an invalidation joins the load that began before it."""
+    monkeypatch.setattr(Loads, "forget", lambda *_: None)
+
+
+def overtaken_questions_are_joined(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a get after an invalidation joins the remote request that began before it."""
+    monkeypatch.setattr(Requests, "forget", lambda *_: None)
+
+
+def copies_outlive_invalidations(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: an invalidation drops what a node owns, and no copies."""
+    forget = CacheStore.forget
+
+    def forget_own(self: CacheStore, what: Invalidation, now: float) -> None:
+        copies = [(key, self.copies.peek(key)) for key in self.copies]
+        forget(self, what, now)
+        for key, entry in copies:
+            assert entry is not None
+            self.copies.put(key, entry, len(entry.body))
+
+    monkeypatch.setattr(CacheStore, "forget", forget_own)
+
+
+def copies_live_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a copy is served until something pushes it out."""
+    monkeypatch.setattr(CacheStore, "find_copy", lambda self, key, _: self.copies.get(key))
+
+
+def each_asks_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: no get joins a running load."""
+    load = Loads._load
+
+    def load_anew(self: Loads, key: str, *, brief: bool) -> Load:
+        self._running.pop(key, None)
+        return load(self, key, brief=brief)
+
+    monkeypatch.setattr(Loads, "_load", load_anew)
+
+
+def deadlines_pass_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a get waits for a load as long as that takes."""
+
+    async def wait(self: Requests, key: str, future: Awaitable[Any], deadline: float) -> Any:
+        return await future
+
+    monkeypatch.setattr(Requests, "in_time", wait)
+
+
+def nobody_goes_on_for_the_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: the invalidations of a departed node are not relayed."""
+    monkeypatch.setattr(Propagation, "_take_over", lambda *_: None)
+
+
+def nobody_tells_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: invalidations are not relayed to a node that their origin cannot reach."""
+
+    async def told(*_: object) -> bool:
+        return False
+
+    monkeypatch.setattr(Propagation, "_deliver_through_another", told)
+
+
+def the_last_heard_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: the most recently received invalidation of a key is remembered, regardless of its origin."""
+    note = InvalidationLog._note
+
+    def note_alone(self: InvalidationLog, what: Invalidation, now: float) -> None:
+        for each in list(self._makers(what).values()):
+            self._drop(each)
+        note(self, what, now)
+
+    monkeypatch.setattr(InvalidationLog, "_note", note_alone)
+
+
+def incarnations_are_those_of_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node's invalidations carry the incarnation that it had before it joined."""
+    monkeypatch.setattr(InvalidationLog, "boot", property(lambda self: self._first, begin_with), raising=False)
+
+
+def begin_with(log: Any, boot: int) -> None:
+    """Keep the first."""
+    log._first = getattr(log, "_first", boot)
+
+
+def the_new_are_told_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a new node does not learn of earlier invalidations."""
+
+    async def learn_nothing(*_: object, **__: object) -> None:
+        return
+
+    monkeypatch.setattr(Propagation, "_catch_up", learn_nothing)
+    nobody_tells_the_new(monkeypatch)
+
+
+def nobody_tells_the_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a new node receives only the invalidations that it asks for."""
+
+    async def tell_nothing(*_: object) -> None:
+        return
+
+    monkeypatch.setattr(Propagation, "_send_own", tell_nothing)
+
+
+def all_is_kept_outside_the_ring(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node that was out of the ring returns with its values and receives no invalidations."""
+    monkeypatch.setattr(CacheStore, "forget_all", lambda *_: None)
+    the_new_are_told_nothing(monkeypatch)
+
+
+def what_is_forgotten_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node that missed more than the log holds receives only what the log holds."""
+    after = InvalidationLog.after
+
+    def after_all(self: InvalidationLog, seq: int) -> tuple[list[Invalidation], int]:
+        return after(self, max(seq, self._forgotten))
+
+    monkeypatch.setattr(InvalidationLog, "after", after_all)
+
+
+def the_silent_are_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: an unresponsive node is asked again, for the values that it held before."""
+    monkeypatch.setattr(Requests, "is_silent", lambda *_: False)
+
+
+def a_crowd_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: batched requests carry no invalidations."""
+    monkeypatch.setattr(Requests, "_has_invalidations_for", lambda *_: False)
+
+
+def silence_is_borne(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: an owner is waited for until the deadline."""
+    monkeypatch.setattr(Requests, "_timeout", property(lambda _: 60.0, lambda *_: None), raising=False)
+
+
+def a_question_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node that is asked for a key that it does not own forwards the request to the owner."""
+    ask = CacheGroup._ask_former
+
+    async def ask_owner(self: CacheGroup, key: str) -> CacheEntry | None:
+        if self.is_owner(key):
+            return await ask(self, key)
+        return (await self._miss(key, self._time() + 5.0)).entry
+
+    monkeypatch.setattr(CacheGroup, "_ask_former", ask_owner)
+
+
+BY_CHANCE: list[tuple[Plant, str]] = [
+    (nothing_is_stale, "old: "),
+    (questions_tell_nothing, "old: "),
+    (reached_before_it_knows, "old: "),
+    (overtaken_loads_are_joined, "old: "),
+    (copies_outlive_invalidations, "old: "),
+    (copies_live_for_ever, "a copy that is too old"),
+    (each_asks_the_source, "loaded twice at once"),
+    (deadlines_pass_unseen, "too late"),
+]
+
+BY_HAND: list[tuple[Plant, Scene]] = [
+    (the_silent_are_asked_again, scenes.an_owner_that_stands_still),
+    (the_silent_are_asked_again, scenes.a_crowd_before_a_silent_owner),
+    (a_crowd_tells_nothing, scenes.a_crowd_and_an_invalidation),
+    (silence_is_borne, scenes.an_owner_that_stands_still),
+    (a_question_is_passed_on, scenes.owners_in_a_circle),
+    (questions_tell_nothing, scenes.one_who_knows_asks_one_who_does_not),
+    (the_last_heard_counts, scenes.two_invalidations_cross),
+    (told_once, scenes.two_ways_that_are_cut),
+    (nobody_tells_for_another, scenes.a_way_that_is_cut_for_long),
+    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_dies),
+    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_begins_anew),
+    (incarnations_are_those_of_the_start, scenes.an_invalidator_whose_clock_is_behind),
+    (the_new_are_told_nothing, scenes.a_new_life_takes_what_is_old),
+    (nobody_tells_the_new, scenes.one_that_began_beyond_a_cut),
+    (all_is_kept_outside_the_ring, scenes.one_who_was_out_of_the_ring),
+    (all_is_kept_outside_the_ring, scenes.one_who_was_removed),
+    (what_is_forgotten_is_not_told, scenes.more_than_anybody_remembers),
+    (nothing_is_stale, scenes.a_load_that_is_overtaken),
+    (overtaken_loads_are_joined, scenes.a_load_that_is_overtaken),
+    (overtaken_questions_are_joined, scenes.a_load_that_is_overtaken),
+    (each_asks_the_source, scenes.cold_keys),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("plant", "sentence"),
+    [*BY_CHANCE[:2], *(long(*case) for case in BY_CHANCE[2:])],
+    ids=[plant.__name__ for plant, _ in BY_CHANCE],
+)
+def test_random_runs_find_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
+    plant(monkeypatch)
+    assert (
+        first_failing_seed(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence)
+        < SEEDS
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("plant", "scene"), BY_HAND, ids=[f"{plant.__name__}-{scene.__name__}" for plant, scene in BY_HAND]
+)
+def test_a_scripted_scenario_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant: Plant, scene: Scene) -> None:
+    plant(monkeypatch)
+    assert any(simulate(scene, seed=seed) for seed in range(8))  # some faults need links to reopen in a certain order

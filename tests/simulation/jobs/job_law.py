@@ -1,0 +1,90 @@
+"""Runs generated jobs through faults and compares them with their straight runs, also on earlier releases."""
+
+import asyncio
+from contextlib import suppress
+from itertools import cycle
+
+from clusterkit import ClusterError, Config, NoQuorum, current_job, errors, job
+from clusterkit.runtime import Tasks, now
+from clusterkit.testing import SimCluster
+from tests.simulation.jobs.job_programs import LONG, LONGEST_STEP, WORLD, World, child, execute, run_straight
+
+CONFIG = Config(job_drain_timeout=LONGEST_STEP + 1)
+TIMEOUT = 900.0  # seconds
+STORING = 0.5  # seconds after its end in which a step still counts as running
+
+
+async def disturb(sim, faults, chance, kills):
+    """Stop and kill the parents' worker, and keep them from running until both sides of their races have ended."""
+    for fault in cycle(faults):
+        await asyncio.sleep(chance.uniform(1, 5))
+        if fault == "late":
+            await sim.run("a", sim["a"].jobs.pause("program"))
+            await asyncio.sleep(LONG + 5)
+            await sim.run("a", sim["a"].jobs.resume("program"))
+            continue
+        if fault == "kill":
+            kills.append(now())
+            sim.crash("c", reset=True)
+        else:
+            await sim.stop("c")
+        await sim.start("c")
+        await sim.settle()
+        await asyncio.sleep(3 if fault == "kill" else 0)  # its jobs run again before the next pause
+
+
+async def problems_of(programs, faults, chance):
+    """Return for each program's id how its result and effects differ from those of a straight run."""
+    members = 1 if faults == ["late"] else 3
+    expected, effects = await run_straight(programs)
+
+    @job(retries=100, backoff=0, retry_on=())
+    async def program() -> str:
+        return repr(await execute(current_job(), programs[current_job().id]))
+
+    async def app(node):
+        if node.id.name == "a":
+            node.jobs.work(child, concurrency=200)
+        if node.id.name == "c" or members == 1:
+            node.jobs.work(program, concurrency=200)
+
+    async def send(job_id, name, value, sent_id):
+        while True:
+            with suppress(NoQuorum):
+                return await sim.run("a", sim["a"].jobs.handle(job_id).send(name, value, id=sent_id))
+
+    async def send_unless_ended(*message):
+        with suppress(errors.JobEnded):  # not imported, since release 0.3.0 lacks it
+            await send(*message)
+
+    async def result(handle):
+        try:
+            return await handle.result(TIMEOUT)
+        except (ClusterError, TimeoutError) as error:
+            return repr(error)
+
+    async with SimCluster(members, app=app, config=CONFIG) as sim:
+        WORLD[:], outside, kills = [world := World(send_unless_ended)], Tasks("outside"), []
+        world.spawn = lambda work: outside.spawn(work, "sender")
+        handles = [await sim["a"].jobs.enqueue("program", id=job_id) for job_id in programs]
+        outside.spawn(disturb(sim, faults, chance, kills), "faults")
+        results = await asyncio.gather(*map(result, handles))
+        await outside.aclose()
+    problems = {
+        key: [] if got == repr(expected[key]) else [f"{key} returned {got} instead of {expected[key]}"]
+        for key, got in zip(programs, results, strict=True)
+    }
+    for effect in effects | world.effects:
+        if not is_allowed(world.times[effect], effects[effect], kills):
+            text = f"{effect} happened {world.effects[effect]} times instead of {effects[effect]}"
+            problems[effect[0]].append(text)
+    return problems
+
+
+def is_allowed(times, expected, kills):
+    """Return whether an effect has happened as in a straight run, apart from the tries that a kill has interrupted."""
+    were_killed = all(any(0 <= kill - time <= LONGEST_STEP + STORING for kill in kills) for time in times[:-1])
+    return were_killed and bool(times) == bool(expected)
+
+
+FAULTS = {"waits": ["late"], "stops": ["stop", "stop", "late", "stop"], "kills": ["kill", "stop", "kill", "late"]}

@@ -1,0 +1,109 @@
+"""The law of steps: a job's result and effects are those of one straight run, through waits, late runs and graceful stops.
+
+A kill may repeat only the steps that were running. `tests.simulation.jobs.job_programs` has the programs and the model.
+"""
+
+import asyncio
+import logging
+
+import pytest
+
+from clusterkit.jobs.member import Jobs
+from clusterkit.jobs.model import history
+from clusterkit.jobs.model.step_order import StepOrder
+from clusterkit.jobs.running.run import Run
+from clusterkit.jobs.working import step_store
+from clusterkit.runtime import rng
+from clusterkit.testing import simulate
+from tests.simulation.jobs.job_law import FAULTS, problems_of
+from tests.simulation.jobs.job_programs import generate
+from tests.support.marks import long
+
+
+async def violations(faults):
+    """Run some programs. Without stops and kills one member is enough, which leaves time for more programs."""
+    chance = rng("programs")
+    programs = {f"job-{number}": generate(chance) for number in range(12 if faults == ["late"] else 4)}
+    return [problem for problems in (await problems_of(programs, faults, chance)).values() for problem in problems]
+
+
+@pytest.fixture(autouse=True)
+def _quiet(caplog):
+    caplog.set_level(logging.CRITICAL, "clusterkit")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "faults"), [*enumerate(FAULTS)])
+def test_a_job_does_what_a_straight_run_does(seed, faults):
+    assert simulate(lambda: violations(FAULTS[faults]), seed=seed) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("faults", FAULTS)
+@pytest.mark.parametrize("seed", range(100, 200))
+def test_a_job_does_what_a_straight_run_does_with_more_seeds(seed, faults):
+    assert simulate(lambda: violations(FAULTS[faults]), seed=seed) == []
+
+
+def hiding(monkeypatch, is_hidden):
+    find = step_store.StepStore.find
+
+    async def find_others(self, key):
+        step, is_stopping = await find(self, key)
+        return None if step and not step.is_wait and is_hidden(step) else step, is_stopping
+
+    monkeypatch.setattr(step_store.StepStore, "find", find_others)
+
+
+def failed_steps_run_again(monkeypatch):
+    hiding(monkeypatch, lambda step: step.error)
+
+
+def cancelled_steps_run_again(monkeypatch):
+    hiding(monkeypatch, lambda step: step.cancelled_after)
+
+
+def waits_end_in_the_wrong_order(monkeypatch):
+    ended = StepOrder.ended
+    monkeypatch.setattr(StepOrder, "ended", lambda self, key, time: ended(self, key, -time))
+
+
+def a_late_run_ends_all_waits_at_once(monkeypatch):
+    admit = StepOrder._admit
+    monkeypatch.setattr(StepOrder, "_admit", lambda self, wall, quiet, **_: admit(self, wall, quiet, is_running=False))
+
+
+def the_stored_order_is_ignored(monkeypatch):
+    monkeypatch.setattr(step_store, "overview_of", lambda *args: history.overview_of(*args)._replace(positions={}))
+
+
+def a_value_is_taken_twice(monkeypatch):
+    monkeypatch.setattr(step_store, "overview_of", lambda *args: history.overview_of(*args)._replace(taken={}))
+
+
+def the_ends_of_waits_are_not_stored(monkeypatch):
+    monkeypatch.setattr(Run, "_save", lambda self: asyncio.sleep(0))
+
+
+def a_draining_worker_begins_new_steps(monkeypatch):
+    monkeypatch.setattr(Jobs, "_outlives_node", lambda self: False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "plant",
+    [
+        failed_steps_run_again,
+        waits_end_in_the_wrong_order,
+        a_late_run_ends_all_waits_at_once,
+        long(a_draining_worker_begins_new_steps),
+        long(cancelled_steps_run_again),
+        long(the_stored_order_is_ignored),
+        long(a_value_is_taken_twice),
+        long(the_ends_of_waits_are_not_stored),
+    ],
+)
+def test_a_planted_fault_is_noticed(plant, monkeypatch):
+    plant(monkeypatch)
+    faults = FAULTS["stops" if plant is a_draining_worker_begins_new_steps else "waits"]
+    assert any(simulate(lambda: violations(faults), seed=seed) for seed in range(1, 9))

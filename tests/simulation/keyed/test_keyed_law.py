@@ -1,0 +1,57 @@
+"""The law of saved state: stopping an actor by key and loading it again changes nothing that its callers can see.
+
+A seed generates a class and a program, which is a sequence of scenes with calls, tasks and alarms. The program runs once
+straight through, and once while its actor is stopped, moved or killed at generated times. After each scene the caller reads
+everything. The two runs must agree, except in a field that a warning has named.
+
+The guide states which losses are possible, and the program allows for those. It repeats a call that has failed. It is not
+interrupted before a task has made its change, and not killed in the time that a save may take.
+"""
+
+import pytest
+
+from clusterkit.keyed.changes import ChangeTracker, Unsaved
+from clusterkit.keyed.saving import SavingProcess
+from clusterkit.keyed.schema import Schema
+from tests.simulation.keyed.keyed_law import compare_runs
+
+
+def violations(seed, caplog):
+    caplog.clear()
+    return compare_runs(seed, lambda: caplog.text)[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, 1, 2, 3, 4, 5, 10, 16])
+def test_callers_cannot_tell_that_an_actor_was_stopped_moved_or_killed(seed, caplog):
+    assert violations(seed, caplog) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_the_law_holds_for_hundreds_of_seeds(caplog):
+    assert {seed: found for seed in range(500) if (found := violations(seed, caplog))} == {}
+
+
+def save_half_an_alarm(self, request, *, is_error):
+    return None if self.commit() else self.state.when_saved
+
+
+FAULTS = {  # each with a seed that finds it
+    "a running task is not saved": (2, SavingProcess, "save_in_background", lambda self: False),
+    "a task is not saved when it ends": (16, SavingProcess, "_task_ended", lambda self, task: None),
+    "a task's change waits for the next handler": (2, SavingProcess, "before_handler", lambda self, request: None),
+    "a task saves half a handler": (2, SavingProcess, "_is_between_turns", True),
+    "a reply saves half an alarm": (1, SavingProcess, "barrier_for", save_half_an_alarm),
+    "a writer does not wait for the alarm": (10, ChangeTracker, "unsaved", lambda self: Unsaved.TURN),
+    "save_state does not save": (0, SavingProcess, "_save_whole", lambda self: None),
+    "a loss is not reported": (4, Schema, "take_warnings", lambda self: []),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_breaks_the_law(fault, monkeypatch, caplog):
+    first, *patch = FAULTS[fault]
+    monkeypatch.setattr(*patch)
+    assert any(violations(seed, caplog) for seed in range(first, first + 40))
