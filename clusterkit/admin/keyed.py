@@ -10,10 +10,10 @@ from clusterkit.admin.saved_state import describe_snapshot, readable, size_in_re
 from clusterkit.admin.sending import describe_failure
 from clusterkit.errors import CallError, StateUnreadable
 from clusterkit.keyed.classes import ActorClasses, StoreHost, check_class_name
+from clusterkit.keyed.fields.saved_values import parse
 from clusterkit.keyed.holder import ClassHolder, shown_key
-from clusterkit.keyed.owners import SERVER_PREFIX
-from clusterkit.keyed.saved_values import parse
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.placement.owners import SERVER_PREFIX
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.limits import check_key
 from clusterkit.wire.payload import Packed, encode

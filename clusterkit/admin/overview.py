@@ -27,8 +27,8 @@ from clusterkit.admin.replies import PulseReport
 from clusterkit.admin.views import AdminNode
 from clusterkit.errors import ConfigError, NoQuorum
 from clusterkit.kernel.failed_calls import RAISED
-from clusterkit.keyed.owners import SERVER_PREFIX
-from clusterkit.keyed.storage import STATES
+from clusterkit.keyed.placement.owners import SERVER_PREFIX
+from clusterkit.keyed.state.storage import STATES
 from clusterkit.runtime import entropy, memory, now, processor_time
 from clusterkit.store.client.places import key_places
 from clusterkit.store.limits import check_key

@@ -8,8 +8,8 @@ from typing import Any
 
 from clusterkit.admin.replies import SavedState
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.saved_values import parse
-from clusterkit.keyed.snapshot import ActorSnapshot
+from clusterkit.keyed.fields.saved_values import parse
+from clusterkit.keyed.model.snapshot import ActorSnapshot
 from clusterkit.wire.codec import SECRET, Tagged, map_parts
 from clusterkit.wire.payload import encode
 from clusterkit.wire.stored import SavedMessage
@@ -50,7 +50,7 @@ def size_in_reply(value: Any) -> float:
 
 
 def readable(tree: Any) -> Any:
-    r"""Convert a tree of saved values (`clusterkit.keyed.saved_values`) to JSON types. Secrets are hidden.
+    r"""Convert a tree of saved values (`clusterkit.keyed.fields.saved_values`) to JSON types. Secrets are hidden.
 
     >>> readable({"tags": Tagged("set", ["b", "a"]), "raw": b"\x00a", "ttl": Tagged("timedelta", 90)})
     {'tags': ['a', 'b'], 'raw': "b'\\x00a'", 'ttl': '0:01:30'}

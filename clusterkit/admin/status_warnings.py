@@ -16,9 +16,9 @@ from clusterkit.admin.topics import SUBSCRIBER
 from clusterkit.admin.views import find_process
 from clusterkit.core.text import counted, span
 from clusterkit.jobs.capability import LazyJobs
-from clusterkit.keyed.activation import Activation
 from clusterkit.keyed.holder import ClassHolder, shown_key
-from clusterkit.keyed.owners import SERVER_PREFIX
+from clusterkit.keyed.placement.owners import SERVER_PREFIX
+from clusterkit.keyed.running.activation import Activation
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.ring import RingBackend
 

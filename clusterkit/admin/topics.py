@@ -17,7 +17,7 @@ from clusterkit.admin.replies import SubscriberRow, TopicList, TopicRow
 from clusterkit.admin.saved_state import readable, size_in_reply
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError, MailboxFull
-from clusterkit.keyed.saved_values import parse
+from clusterkit.keyed.fields.saved_values import parse
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.topics import Topics
 from clusterkit.wire.payload import encode

@@ -20,7 +20,7 @@ from clusterkit.config import STUCK_AFTER
 from clusterkit.dashboard.cluster import Cluster, View
 from clusterkit.dashboard.connection import Fields
 from clusterkit.errors import UsageError
-from clusterkit.keyed.storage import STATES
+from clusterkit.keyed.state.storage import STATES
 from clusterkit.runtime import now
 from clusterkit.store.protocol.placement import USUAL_COPIES
 

@@ -15,9 +15,9 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ArgumentError, StateUnreadable
 from clusterkit.hooks import SENDING, Work, send_message
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.keyed.alarms import describe_alarms
+from clusterkit.keyed.alarms.setting import describe_alarms
 from clusterkit.keyed.holder import shown_key
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.store.limits import check_key
 from clusterkit.wire.annotations import written_annotations
 from clusterkit.wire.signatures import Signature

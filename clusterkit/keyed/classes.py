@@ -15,15 +15,15 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.actors import Actors, proxy_class
-from clusterkit.keyed.alarm_clock import FailingAlarm
+from clusterkit.keyed.alarms.clock import FailingAlarm
+from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.holder import ClassHolder
-from clusterkit.keyed.options import ActorOptions, Save
-from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.schema import Schema
+from clusterkit.keyed.model.options import ActorOptions, Save
+from clusterkit.keyed.placement.owners import ActorOwners
 from clusterkit.keyed.sender import CastOutbox, KeySender
-from clusterkit.keyed.state import Persistence
-from clusterkit.keyed.storage import MAX_CLASS_NAME, ActorImports, SnapshotStore
+from clusterkit.keyed.state.actor_state import Persistence
+from clusterkit.keyed.state.storage import MAX_CLASS_NAME, ActorImports, SnapshotStore
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.stores import Stores

@@ -7,7 +7,7 @@ are refused unhandled, and the sender asks as usual.
 
 The notice carries the sender's confirmation of the store's leader. If the two are a quorum, the state is loaded without a
 message, and has every change that was saved before the notice was sent. That is enough only if no other member has run the
-key since then. So a grant is given while all members are settled (`clusterkit.keyed.handover`), and lasts for that epoch.
+key since then. So a grant is given while all members are settled (`clusterkit.keyed.placement.handover`), and lasts for that epoch.
 """
 
 from collections.abc import Iterator
@@ -18,8 +18,8 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.chosen_names import notify_before_next
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.holder import NOTICES, NUMBERS, shown_key
-from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import clock
 
 NO_EPOCH = -1

@@ -26,19 +26,19 @@ from clusterkit.kernel.chosen_names import add_alias, remove_alias
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
-from clusterkit.keyed.activation import Activation, ClassContext, Confirmed
-from clusterkit.keyed.alarm_clock import AlarmClock, Sleepers
-from clusterkit.keyed.alarm_listing import AlarmListing
-from clusterkit.keyed.cache_lease import CacheLease
-from clusterkit.keyed.crashes import CrashHistory
-from clusterkit.keyed.handover import KeyHandover
-from clusterkit.keyed.options import ActorOptions
-from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.saving import TaskSaves, Warnings
-from clusterkit.keyed.schema import Schema
-from clusterkit.keyed.shared import SharedActivation, key_locks
-from clusterkit.keyed.state import Persistence
-from clusterkit.keyed.views import UNSETTLED, view_of
+from clusterkit.keyed.alarms.clock import AlarmClock, Sleepers
+from clusterkit.keyed.alarms.listing import AlarmListing
+from clusterkit.keyed.fields.schema import Schema
+from clusterkit.keyed.model.crashes import CrashHistory
+from clusterkit.keyed.model.options import ActorOptions
+from clusterkit.keyed.model.views import UNSETTLED, view_of
+from clusterkit.keyed.placement.handover import KeyHandover
+from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.keyed.running.activation import Activation, ClassContext, Confirmed
+from clusterkit.keyed.running.shared import SharedActivation, key_locks
+from clusterkit.keyed.state.actor_state import Persistence
+from clusterkit.keyed.state.cache_lease import CacheLease
+from clusterkit.keyed.state.saving import TaskSaves, Warnings
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
 from clusterkit.wire.payload import decode
@@ -276,7 +276,7 @@ class ClassHolder(GenServer):
 
     @call
     async def keys_with_alarms(self, places: list[str]) -> list[str] | None:
-        """List the alarms at some positions on the hash ring for another holder (`clusterkit.keyed.alarm_listing`)."""
+        """List the alarms at some positions on the hash ring for another holder (`clusterkit.keyed.alarms.listing`)."""
         if self._is_closed:  # nothing would cancel the listing
             return None
         return self.defer(self.caller, self._listing.keys_at(places))
@@ -386,7 +386,7 @@ class ClassHolder(GenServer):
             self._lease.view_changed()
 
     def _view(self) -> str | None:
-        """Return this member's view for `clusterkit.keyed.views`; None if it runs no keys."""
+        """Return this member's view for `clusterkit.keyed.model.views`; None if it runs no keys."""
         if self._moving:
             return UNSETTLED
         holders = self._owners.holders

@@ -34,11 +34,11 @@ from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import TIME_WAS_UP, inherited
-from clusterkit.keyed.copies import copied, size_of
 from clusterkit.keyed.grants import Grants
-from clusterkit.keyed.handover import FIRST_PAUSE, LONGEST_PAUSE
 from clusterkit.keyed.holder import Location, shown_key
-from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.placement.handover import FIRST_PAUSE, LONGEST_PAUSE
+from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.keyed.running.copies import copied, size_of
 from clusterkit.runtime import Tasks, clock, now, until
 from clusterkit.wire.messages import Code
 from clusterkit.wire.signatures import Signature

@@ -18,7 +18,7 @@ from clusterkit.core.redaction import Hidden, hides_variables
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.importing.moved import former_arguments
-from clusterkit.keyed.options import ActorOptions, Save
+from clusterkit.keyed.model.options import ActorOptions, Save
 from clusterkit.settings.node import resolve_settings
 from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.placement import USUAL_COPIES

@@ -30,11 +30,18 @@ from clusterkit.core.identity import check_name
 from clusterkit.errors import ArgumentError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.keyed.alarms import alarm_signal, check_alarm, describe_alarms, end_alarm, ignored_delay, set_alarm
+from clusterkit.keyed.alarms.setting import (
+    alarm_signal,
+    check_alarm,
+    describe_alarms,
+    end_alarm,
+    ignored_delay,
+    set_alarm,
+)
 from clusterkit.keyed.classes import NOT_STATE, ClassParts
-from clusterkit.keyed.saving import Warnings
-from clusterkit.keyed.schema import missing_defaults
-from clusterkit.keyed.snapshot import Alarm
+from clusterkit.keyed.fields.schema import missing_defaults
+from clusterkit.keyed.model.snapshot import Alarm
+from clusterkit.keyed.state.saving import Warnings
 from clusterkit.node import Node
 from clusterkit.runtime import now, wall_time
 from clusterkit.testing.lock_service import LockService

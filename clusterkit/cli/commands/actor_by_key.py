@@ -91,8 +91,8 @@ async def _read(session: "NodeSession", name: str, key: str) -> "StateReport":
         raise unknown_class(name, found["classes"])
     if found["omitted"] or found["more_alarms"]:  # too large for a reply as JSON types, but its packed form fits
         from clusterkit.admin.saved_state import describe_snapshot
-        from clusterkit.keyed.snapshot import unpack_snapshot
-        from clusterkit.keyed.storage import STATES
+        from clusterkit.keyed.model.snapshot import unpack_snapshot
+        from clusterkit.keyed.state.storage import STATES
 
         item = await session.call("store", "get", STATES + name, {"key": key})
         snapshots = map(unpack_snapshot, [item["value"], *item["siblings"]] if item["exists"] else [])

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from clusterkit import Config, GenServer, Node, alarm, call
-from clusterkit.keyed.snapshot import ActorSnapshot, Alarm, pack_snapshot
+from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
 from clusterkit.runtime import wall_time
 
 LIMIT = 50  # the default of max_overdue

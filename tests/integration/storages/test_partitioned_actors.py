@@ -9,9 +9,9 @@ from typing import ClassVar
 import pytest
 
 from clusterkit import GenServer, NoQuorum, NotSaved, call, cast
-from clusterkit.keyed import cache_lease
-from clusterkit.keyed.storage import SnapshotStore
-from clusterkit.keyed.views import Views
+from clusterkit.keyed.model.views import Views
+from clusterkit.keyed.state import cache_lease
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.locks.database import DatabaseRegisters
 from tests.support.nodes import QUICK, eventually
 
@@ -337,6 +337,6 @@ async def test_the_write_of_a_process_without_an_entry_is_noticed(site):
 
 async def test_a_node_that_closes_during_its_turn_leaves_no_timer(start_separated, monkeypatch):
     one, _ = await start_separated(hold)
-    monkeypatch.setattr("clusterkit.keyed.shared._TURN", 600)
+    monkeypatch.setattr("clusterkit.keyed.running.shared._TURN", 600)
     assert await one.actors(Account)["ada"].add() == 1
     await one.aclose()  # the leak check after each test would find the timer that ends the turn

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import Config, Conflict, Node, StaleToken, job
-from clusterkit.keyed import cache_lease
+from clusterkit.keyed.state import cache_lease
 from clusterkit.store.sql import backend, roster
 from tests.integration.storages.released_member import Account
 from tests.support.distant import Distant

@@ -22,7 +22,7 @@ from clusterkit.jobs.model.records import (
     load,
 )
 from clusterkit.jobs.storage.family import Step
-from clusterkit.keyed.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
+from clusterkit.keyed.model.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 from clusterkit.store.limits import pack, unpack
 from clusterkit.wire.payload import encode
 

@@ -8,7 +8,7 @@ import pytest
 from clusterkit import CallTimeout, GenServer, RemoteError, ServerDown, call
 from clusterkit.kernel.callbacks import Callbacks, CallbackTasks
 from clusterkit.kernel.cancellation import TaskBody, has_request
-from clusterkit.keyed.time_limit import finishes_within
+from clusterkit.keyed.running.time_limit import finishes_within
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)

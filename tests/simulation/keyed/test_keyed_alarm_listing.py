@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from clusterkit import GenServer, NoQuorum, alarm, call
-from clusterkit.keyed import alarm_listing
-from clusterkit.keyed.alarm_listing import AlarmListing
+from clusterkit.keyed.alarms import listing as alarm_listing
+from clusterkit.keyed.alarms.listing import AlarmListing
 from clusterkit.keyed.holder import ClassHolder
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import now
 from clusterkit.store.protocol import placement
 from clusterkit.testing.machine import here

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from clusterkit import ClusterError, Config, Node
-from clusterkit.keyed.activation import Activation
-from clusterkit.keyed.handover import KeyHandover
+from clusterkit.keyed.placement.handover import KeyHandover
+from clusterkit.keyed.running.activation import Activation
 from clusterkit.keyed.sender import Route
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import rng
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.journals import Journal, Ledger, hold_journals

@@ -7,7 +7,7 @@ import pytest
 from clusterkit import CallTimeout, GenServer, NoQuorum, call
 from clusterkit.keyed import grants, holder
 from clusterkit.keyed.holder import ClassHolder
-from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.keyed.state.storage import SnapshotStore
 from tests.support.carts import Cart, actor_ring, count_actors, key_owned_by
 from tests.support.journals import Journal
 

@@ -10,9 +10,9 @@ interrupted before a task has made its change, and not killed in the time that a
 
 import pytest
 
-from clusterkit.keyed.changes import ChangeTracker, Unsaved
-from clusterkit.keyed.saving import SavingProcess
-from clusterkit.keyed.schema import Schema
+from clusterkit.keyed.fields.schema import Schema
+from clusterkit.keyed.state.changes import ChangeTracker, Unsaved
+from clusterkit.keyed.state.saving import SavingProcess
 from tests.simulation.keyed.keyed_law import compare_runs
 
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from clusterkit import GenServer, NoReply, NotSaved, ServerDown, Stop, UsageError, alarm, call, cast, on_loop
-from clusterkit.keyed.saved_values import parse
-from clusterkit.keyed.snapshot import unpack_snapshot
+from clusterkit.keyed.fields.saved_values import parse
+from clusterkit.keyed.model.snapshot import unpack_snapshot
 from clusterkit.runtime import now
 from clusterkit.testing import isolated
 from tests.support.carts import actor_ring, count_writes, key_owned_by

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import ArchiveError, ConfigError, GenServer, MessageTooLarge, Node, NoQuorum, StaleToken, call
-from clusterkit.keyed.snapshot import ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
+from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 from clusterkit.runtime import wall_time
 from clusterkit.store.backup import source
 from clusterkit.store.backup.archive import ArchiveWriter, Block, Header, Value, read_blocks

@@ -1,0 +1,187 @@
+"""Packs the fields of an actor after each message, and warns of whatever a restart would change. This module is pure.
+
+The work depends on what the message has done:
+
+1. If nothing has changed, one pass of msgpack shows that (`clusterkit.keyed.fields.fingerprints`).
+2. Otherwise the fields are packed, and a survey finds those that may not be loaded as they are
+   (`clusterkit.keyed.fields.survey`).
+3. These are loaded on trial. Their lost types are saved as forms, or else reported (`clusterkit.keyed.fields.forms`).
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgpack
+
+from clusterkit.errors import UnsupportedPayload
+from clusterkit.keyed.fields.fingerprints import Fingerprinter
+from clusterkit.keyed.fields.forms import Comparison
+from clusterkit.keyed.fields.inferred import FieldClasses
+from clusterkit.keyed.fields.loading import FieldLoader
+from clusterkit.keyed.fields.saved_values import DetailedFields, FieldPacker, forms_of, is_same, parse, shapes_of
+from clusterkit.keyed.fields.survey import Rules, Survey, converts
+from clusterkit.keyed.fields.tuple_order import ORDER, names_of
+from clusterkit.keyed.fields.unknown_fields import UnknownFields
+from clusterkit.wire.codec import SCALARS, Codec
+from clusterkit.wire.codec_containers import TypedDictCodec
+from clusterkit.wire.codec_objects import registered_codec
+from clusterkit.wire.field_checks import Mismatch
+from clusterkit.wire.payload import convert, encode_stored
+from clusterkit.wire.payload_checks import is_plain, misfit
+from clusterkit.wire.signatures import LazyCodec
+
+OWN = ""
+"""The name of the actor's own class among the shapes."""
+_REFUSED = (TypeError, ValueError, OverflowError)  # by msgpack
+
+
+class StateField(NamedTuple):
+    """One field of a class. ``hint`` is None without an annotation, and ``initial`` is its value in a new actor."""
+
+    hint: Any
+    codec: Codec
+    classes: FieldClasses
+    initial: Any
+
+
+class StatePacker:
+    """Packs the states of one class. ``warn`` takes a cause and a message, and reports each cause once."""
+
+    def __init__(
+        self, owner: str, fields: Mapping[str, StateField], shape: dict[str, int], warn: Callable[[str, str], None]
+    ) -> None:
+        self._owner = owner
+        self._fields = fields
+        self._shape = shape
+        self._warn = warn
+        self._codec = LazyCodec(partial(TypedDictCodec, {name: field.codec for name, field in fields.items()}))
+        self._converting = {name for name, field in fields.items() if converts(field.codec)}
+        self._pack_exact = msgpack.Packer(strict_types=True).pack
+        self._fingerprinter = Fingerprinter()
+        self._rules: Rules = {}
+        self._proven: set[tuple[str, type]] = set()  # fields of a registered class that have been loaded on trial
+        self._invalid_defaults: dict[str, bytes] = {}  # not saved, because they could not be loaded
+
+    def check_defaults(self) -> None:
+        """Warn of initial values that could not be loaded, and do not save them. Raises `UnsupportedPayload`."""
+        for name, field in self._fields.items():
+            packed = self.pack_field(name, field.initial)
+            try:
+                self._read_back(packed, [name])
+            except UnsupportedPayload as error:
+                self._invalid_defaults[name] = packed
+                self._warn(name, f"the default of {self._owner}.{name} is not valid: {error}")
+
+    def pack(
+        self, values: dict[str, Any], unknown: Mapping[str, Any], last: bytes, *, is_loaded: bool = False
+    ) -> bytes:
+        """Pack values, or return ``last`` if they are the same. With ``is_loaded`` they have just been loaded from it."""
+        survey = None
+        if (known := getattr(last, "fingerprint", None)) is None:
+            try:
+                packed: bytes = self._pack_exact(values)
+            except _REFUSED:
+                pass
+            else:
+                if packed == last and not (self._converting or forms_of(last)):
+                    return last if type(last) is bytes or not is_loaded else packed
+                survey = self._survey(values)
+                if (survey is None or survey.is_ready) and not (unknown or self._shape or self._converting):
+                    return packed
+        fingerprint = self._fingerprinter.take(values)
+        is_unchanged = fingerprint is not None and known is not None and fingerprint[0] == known[0]
+        if is_unchanged and not getattr(unknown, "objects", 0):  # equal objects may have different unknown fields
+            return last
+        trusted = last if is_unchanged or is_loaded else None
+        detailed = self._pack_changed(values, unknown, survey, trusted)
+        if isinstance(last, DetailedFields) and not is_loaded and is_same(detailed, last):
+            detailed = last
+        detailed.fingerprint = fingerprint
+        return detailed
+
+    def _survey(self, values: Mapping[str, Any]) -> Survey | None:
+        """Look at the fields, and warn of shared objects. Return None if all fields are scalars that stay the same."""
+        survey = None
+        for name, value in values.items():
+            if type(value) not in SCALARS or name in self._converting:
+                survey = survey or Survey(self._rules)
+                survey.add(name, value, self._fields[name].codec)
+        for name, (other, kind) in survey.shared.items() if survey and survey.shared else ():
+            where = "twice" if other == name else f"as {self._owner}.{other}"
+            text = f"{self._owner}.{name} holds the same {kind.__name__} {where}, which will be loaded as two objects"
+            self._warn(f"{name} shares", f"{text}: keep a copy, or an index or a key")
+        return survey
+
+    def _pack_changed(
+        self, values: dict[str, Any], unknown: Mapping[str, Any], survey: Survey | None, trusted: bytes | None
+    ) -> DetailedFields:
+        """Pack values with their forms. If the payload is that of ``trusted``, so are the forms."""
+        for name, default in self._invalid_defaults.items():
+            if is_same(self.pack_field(name, values[name]), default):
+                del values[name]
+        survey = survey or self._survey(values)
+        packed = self._pack_values(values, unknown, is_ready=survey is None or survey.is_ready)
+        if packed == trusted:
+            forms = forms_of(trusted)
+        else:
+            names = (
+                [name for name in survey.irregular if (name, type(values[name])) not in self._proven] if survey else ()
+            )
+            forms = self._forms(values, packed, names) if names else {}
+            forms = {**forms, **unknown.forms} if isinstance(unknown, UnknownFields) else forms
+        if survey and survey.named_tuples:
+            forms = {**forms, **{ORDER + name: names_of(kinds) for name, kinds in survey.named_tuples.items()}}
+        if forms:
+            packed.forms = forms
+        return packed
+
+    def pack_field(self, name: str, value: Any) -> bytes:
+        """Pack one field, without its form. Raises `UnsupportedPayload`."""
+        return self._pack_values({name: value}, {}, is_ready=False)
+
+    def _pack_values(self, values: dict[str, Any], unknown: Mapping[str, Any], *, is_ready: bool) -> DetailedFields:
+        converted = values if is_ready else convert(values, "state", self._codec)
+        packer = FieldPacker()
+        if isinstance(unknown, UnknownFields):
+            packer = FieldPacker(unknown.extras_in(converted), unknown.shapes)
+        if self._shape:
+            packer.shapes[OWN] = self._shape
+        try:
+            return packer.pack({**converted, **unknown})
+        except _REFUSED:
+            encode_stored(values, "state", self._codec)  # raises the error with its path
+            raise  # pragma: no cover
+
+    def _forms(self, values: Mapping[str, Any], packed: bytes, names: Collection[str]) -> Mapping[str, Any]:
+        try:
+            loaded = self._read_back(packed, names)  # loading runs validators, which have not seen the assignments
+        except UnsupportedPayload as error:
+            if shapes_of(packed).keys() - {OWN}:
+                raise
+            self._warn(error.path.partition("]")[0], f"{self._owner} will not be able to load what it saves: {error}")
+            return {}
+        forms = {}
+        for name, value in loaded.items():
+            comparison = Comparison(self._fields[name].classes, self._fields[name].initial)
+            if (form := comparison.form(values[name], value)) is not None:
+                forms[name] = form
+            elif registered_codec(type(value)) and type(value) is type(values[name]):
+                self._proven.add((name, type(value)))
+            for loss, path in comparison.losses.items():
+                self._warn(f"{name} {loss}", f"{self._owner}.{name}{path} {loss}")
+        return forms
+
+    def _read_back(self, packed: bytes, names: Collection[str]) -> dict[str, Any]:
+        loader, values = FieldLoader(UnknownFields(shapes_of(packed))), {}
+        for name, tree in parse(packed).items():
+            if name in names and name not in self._converting and is_plain(tree, len(packed)):
+                values[name] = tree
+            elif name in names:
+                try:
+                    values[name] = loader.load(tree, self._fields[name].codec, is_strict=False)
+                except Mismatch as error:
+                    raise misfit(error, f"state[{name!r}]") from error
+        for tag, reason in loader.invalid_defaults.items():
+            self._warn(tag, f"a default of {tag} is not valid: {reason}")
+        return values

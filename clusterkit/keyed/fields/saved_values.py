@@ -1,0 +1,239 @@
+"""Packs the fields of an actor, and parses them again without building any of the user's objects. This is pure.
+
+Saved fields are a payload (`clusterkit.wire.payload`), which every release can read. A payload has no room for the time
+zones of its datetimes, the annotations of its nested classes, or the difference between a tuple and a list. So
+`DetailedFields` carries these next to it.
+
+Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagged` and `SavedMessage` nodes. A tree can
+be packed again unchanged, which preserves the fields that this version of the program does not know.
+"""
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime, timedelta, timezone
+from functools import lru_cache
+from typing import Any, NamedTuple, Self, get_args
+from zlib import crc32
+from zoneinfo import ZoneInfo
+
+import msgpack
+
+from clusterkit.wire.annotations import hints_of, names_in
+from clusterkit.wire.codec import SECRET, Tagged
+from clusterkit.wire.message_types import type_of, type_of_class
+from clusterkit.wire.payload import MESSAGE_EXT, TYPED_EXT
+from clusterkit.wire.references import REF_NAME
+from clusterkit.wire.stored import SavedMessage, parse_tree
+
+Shapes = Mapping[str, Mapping[str, int]]
+"""For each class, by the name under which it is saved: a checksum of the annotation of each field."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+
+
+class SavedZone(NamedTuple):
+    """The time zone of a datetime: its IANA key, or "" for a fixed offset, and its UTC offset in seconds."""
+
+    key: str
+    offset: float
+    fold: int
+
+
+class DetailedFields(bytes):
+    """Packed fields, with what their payload has no room for."""
+
+    zones: Mapping[SavedZone, list[int]] = {}
+    """The positions of each zone's datetimes, counted over all datetimes in the order of packing."""
+    shapes: Shapes = {}  # noqa: RUF012 - a mapping, which is only replaced
+    forms: Mapping[str, Any] = {}
+    """By field: the types that its annotation does not restore (`clusterkit.keyed.fields.forms`)."""
+    fingerprint: Any = None
+    """Recognizes the values that were packed (`clusterkit.keyed.fields.fingerprints`). It is not saved."""
+
+    @classmethod
+    def of(cls, packed: bytes, zones: Mapping[SavedZone, list[int]], shapes: Shapes) -> Self:
+        """Attach details to packed fields."""
+        detailed = cls(packed)
+        if zones or shapes:
+            detailed.zones, detailed.shapes = zones, shapes
+        return detailed
+
+
+def zones_of(packed: bytes) -> Mapping[SavedZone, list[int]]:
+    """Return the time zones of packed fields."""
+    return packed.zones if isinstance(packed, DetailedFields) else {}
+
+
+def shapes_of(packed: bytes) -> Shapes:
+    """Return the shapes that the classes in packed fields had when they were saved."""
+    return packed.shapes if isinstance(packed, DetailedFields) else {}
+
+
+def forms_of(packed: bytes) -> Mapping[str, Any]:
+    """Return the forms of packed fields."""
+    return packed.forms if isinstance(packed, DetailedFields) else {}
+
+
+def is_same(one: bytes, other: bytes) -> bool:
+    """Return whether two packed states have the same values, of the same types and in the same time zones."""
+    return one is other or (one == other and zones_of(one) == zones_of(other) and forms_of(one) == forms_of(other))
+
+
+def field_hints(cls: Any) -> dict[str, Any]:
+    """Return the annotations of the fields of a dataclass or a pydantic model."""
+    if (kind := type_of_class(cls)) is not None:
+        cls = kind.form
+    if is_dataclass(cls):
+        hints = hints_of(cls, names_in(cls))  # type: ignore[arg-type]
+        return {field.name: hints.get(field.name) for field in fields(cls)}
+    return {name: field.annotation for name, field in cls.model_fields.items()}
+
+
+def _shape_of(cls: Any) -> dict[str, int]:
+    return {name: checksum(hint) for name, hint in field_hints(cls).items()}
+
+
+shape_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_shape_of)
+"""Return the checksums of the fields of a dataclass or a pydantic model."""
+
+
+def checksum(hint: Any) -> int:
+    """Return a checksum of an annotation. Every release must compute the same one."""
+    return crc32(text_of_hint(hint).encode())
+
+
+def text_of_hint(hint: Any) -> str:
+    """Describe an annotation, with the fields of named tuples, which are saved without names."""
+    return _ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set())))
+
+
+def _tuple_fields(hint: Any, seen: set[type]) -> Iterator[str]:
+    parts = get_args(hint)
+    if isinstance(hint, type) and issubclass(hint, tuple) and hint not in seen:
+        seen.add(hint)
+        hints = hints_of(hint, names_in(hint))
+        parts = tuple(hints.get(name) for name in getattr(hint, "_fields", ()))
+        yield from map(repr, parts)
+    for part in parts:
+        yield from _tuple_fields(part, seen)
+
+
+class FieldPacker:
+    """Packs one converted value or tree.
+
+    ``extras`` holds the unknown fields of objects by their `id`, and ``saved`` holds the shapes they were loaded with.
+    """
+
+    def __init__(self, extras: Mapping[int, Mapping[str, Any]] | None = None, saved: Shapes | None = None) -> None:
+        self.shapes: dict[str, dict[str, int]] = {}
+        self._extras = extras or {}
+        self._saved = saved or {}
+        self._zones: dict[SavedZone, list[int]] = {}
+        self._datetimes = 0
+        self._recorded: set[type] = set()  # the classes in `shapes`
+
+    def pack(self, value: Any) -> DetailedFields:
+        """Return the payload with its details."""
+        return DetailedFields.of(self._pack(value), self._zones, self.shapes)
+
+    def _pack(self, value: Any) -> bytes:
+        packed: bytes = msgpack.Packer(default=self._extension, buf_size=256).pack(value)
+        return packed
+
+    def _extension(self, value: Any) -> Any:
+        if isinstance(value, datetime) and value.tzinfo is not None:
+            return self._timestamp(value)
+        if (node := value if type(value) is Tagged else as_node(value)) is None:
+            raise TypeError(f"{type(value).__name__} cannot be saved")
+        if node.tag == REF_NAME and type(node.value["to"]) is int:
+            raise TypeError("a reference to one run of an actor cannot be saved")
+        content = [node.tag, self._fields(node) if type(node.value) is dict else node.value]
+        if node.unset is not None:
+            content.append(node.unset)
+        code = MESSAGE_EXT if type(node) is SavedMessage else TYPED_EXT
+        return msgpack.ExtType._make((code, self._pack(content)))  # without the checks of its constructor, for speed
+
+    def _fields(self, node: Tagged) -> Any:
+        """Return the fields of an object together with its unknown ones, and record their annotations."""
+        if type(node.source) in self._recorded and not self._extras:
+            return node.value
+        shape, saved = self.shapes.setdefault(node.tag, {}), self._saved.get(node.tag, {})
+        unknown = node.value
+        if node.source is not None:
+            shape.update(shape_of(type(node.source)))
+            self._recorded.add(type(node.source))
+            unknown = self._extras.get(id(node.source), {})
+        for name in unknown:
+            if name in saved:
+                shape.setdefault(name, saved[name])
+        if not shape:
+            del self.shapes[node.tag]
+        if not unknown or unknown is node.value:
+            return node.value
+        return node.value | {name: value for name, value in unknown.items() if name not in node.value}
+
+    def _timestamp(self, value: datetime) -> Any:
+        if value.tzinfo is not UTC:
+            self._zones.setdefault(self._zone(value), []).append(self._datetimes)
+        self._datetimes += 1
+        since = datetime.__sub__(value, _EPOCH)
+        return msgpack.Timestamp(since.days * 86_400 + since.seconds, since.microseconds * 1_000)
+
+    def _zone(self, value: datetime) -> SavedZone:
+        zone, offset = value.tzinfo, value.utcoffset()
+        assert zone is not None
+        assert offset is not None
+        key = (zone.key or "") if isinstance(zone, ZoneInfo) else ""
+        return SavedZone(key, offset.total_seconds(), value.fold)
+
+
+def as_node(value: Any) -> Tagged | None:
+    """Return a tree node unchanged, or the node for an object of a `message` class. Otherwise return None."""
+    if isinstance(value, Tagged):
+        return value
+    if (kind := type_of(value)) is None:
+        return None
+    return SavedMessage(kind.name, kind.tagged(kind.read(value)), source=value)
+
+
+def parse(packed: bytes) -> Any:
+    """Return the tree of a packed value. Raises `ValueError`."""
+    tree = parse_tree(packed)
+    zones = {position: zone for zone, positions in zones_of(packed).items() for position in positions}
+    return _with_zones(tree, (zones.get(position) for position in range(len(packed)))) if zones else tree
+
+
+def _with_zones(tree: Any, zones: Iterator[SavedZone | None]) -> Any:
+    if type(tree) is list:
+        return [_with_zones(part, zones) for part in tree]
+    if type(tree) is dict:
+        return {key: _with_zones(part, zones) for key, part in tree.items()}
+    if isinstance(tree, Tagged):
+        tree.value = _with_zones(tree.value, zones)
+    elif isinstance(tree, datetime) and (zone := next(zones)) is not None:
+        return _in_zone(tree, zone)
+    return tree
+
+
+def _in_zone(moment: datetime, zone: SavedZone) -> datetime:
+    """Restore the wall-clock time. `astimezone` would move a time that falls into the gap of daylight saving time."""
+    offset = timedelta(seconds=zone.offset)
+    try:
+        rules = ZoneInfo(zone.key) if zone.key else timezone(offset)
+    except KeyError as error:
+        raise ValueError(f"this machine does not know the time zone {zone.key!r}: install tzdata") from error
+    return (moment + offset).replace(tzinfo=rules, fold=zone.fold)
+
+
+def plain(tree: Any) -> Any:
+    """Return a tree as plain values: a dict for an object, a list for a set, a string for a decimal or a secret."""
+    if type(tree) is list:
+        return [plain(part) for part in tree]
+    if type(tree) is dict:
+        return {key: plain(part) for key, part in tree.items()}
+    if isinstance(tree, Tagged):
+        value = plain(tree.value)
+        return value if tree.tag == SECRET else Tagged(tree.tag, value).plain
+    return tree

@@ -1,0 +1,287 @@
+"""Finds out which fields are certain to be loaded as they are, without loading them. This module is pure.
+
+A field is *regular* if each of its parts has exactly the type that its codec builds, and loading runs none of the
+user's code. The others are loaded on trial and compared (`clusterkit.keyed.fields.forms`), which is many times slower. So a
+field may be called irregular in doubt, but never regular.
+
+This runs for every change. All values at the same place of an annotation are looked at together, such as the prices of
+all lines of a cart, so that the loops run in C.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import is_dataclass
+from datetime import UTC, datetime, time, timezone
+from itertools import chain
+from pathlib import Path
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+from clusterkit.keyed.fields.forms import zone_name
+from clusterkit.keyed.fields.inferred import InferredCodec
+from clusterkit.keyed.fields.saved_values import shape_of
+from clusterkit.wire.codec import PLAIN, SCALARS, Codec, all_parts
+from clusterkit.wire.codec_containers import DictCodec, ListCodec, NamedTupleCodec, SetCodec, TupleCodec, TypedDictCodec
+from clusterkit.wire.codec_objects import DataclassCodec, ObjectCodec, is_model, registered_codec
+from clusterkit.wire.codec_values import BytearrayCodec, EnumCodec, FlagCodec, PlainCodec, ValueCodec
+from clusterkit.wire.payload_checks import MAX_DEPTH, MAX_WIDTH, STR_ONLY
+
+_flat = chain.from_iterable
+_ANY_LIST, _ANY_DICT = ListCodec(PLAIN), DictCodec(dict, PLAIN, PLAIN)
+Look = Callable[["Survey", list[Any], Any, int], None]
+
+
+class Rule(NamedTuple):
+    """The facts about the values of one class at one place of an annotation, and how to look at their parts."""
+
+    is_regular: bool
+    is_plain: bool
+    is_mutable: bool
+    look: Look | None
+    codec: Codec
+    keeps_scalars: bool = False
+    """Whether they are lists, sets or dicts, in which nothing converts a scalar."""
+
+
+Rules = dict[tuple[Codec, type], Rule]
+
+
+class Survey:
+    """One look at the fields of one actor. ``rules`` is a cache that all surveys of a class share."""
+
+    __slots__ = ("_field", "_rules", "_seen", "irregular", "is_plain", "named_tuples", "shared")
+
+    def __init__(self, rules: Rules) -> None:
+        self.irregular: set[str] = set()
+        self.is_plain = True
+        """Whether the values are a valid payload as they are, without any tag or time zone."""
+        self.shared: dict[str, tuple[str, type]] = {}
+        """The fields that hold a mutable object which is also elsewhere: in which field, and of which class."""
+        self.named_tuples: dict[str, set[type]] = {}
+        """The classes of the named tuples in each field."""
+        self._rules = rules
+        self._field = ""
+        self._seen: dict[int, str] = {}  # the field of each mutable object, by its id
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the values can be packed without being converted or checked."""
+        return self.is_plain and not self.irregular
+
+    def add(self, name: str, value: Any, codec: Codec) -> None:
+        """Look at one field. The shortcuts make a small change a few per cent faster."""
+        self._field = name
+        if (rule := self._rules.get((codec, type(value)))) is None or not rule.is_regular:
+            self.look([value], codec, 2)
+        elif rule.look is None and not rule.is_mutable:
+            self.is_plain &= rule.is_plain
+        elif (
+            rule.keeps_scalars
+            and id(value) not in self._seen
+            and len(value) <= MAX_WIDTH
+            and (STR_ONLY if type(value) is dict else SCALARS).issuperset(map(type, value))
+            and (type(value) is not dict or SCALARS.issuperset(map(type, value.values())))
+        ):
+            self._seen[id(value)] = name
+            self.is_plain &= rule.is_plain
+        else:
+            self.look([value], codec, 2)
+
+    def look(self, values: list[Any], codec: Codec, depth: int) -> None:
+        """Look at values that have the same place in an annotation."""
+        kinds = set(map(type, values))
+        for kind in kinds:
+            if (rule := self._rules.get((codec, kind))) is None:
+                rule = self._rules[codec, kind] = _rule(codec, kind)
+            is_regular, is_plain, may_change, look, inner, _ = rule
+            if not is_regular:
+                self.irregular.add(self._field)
+            if not is_plain:
+                self.is_plain = False
+            if look is not None or may_change:
+                same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
+                if may_change:
+                    same = self._unseen(same)
+                if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+                    self.named_tuples.setdefault(self._field, set()).add(kind)
+                if depth > MAX_DEPTH:
+                    self.is_plain = False  # packing them raises the error
+                elif look is not None and same:
+                    look(self, same, inner, depth + 1)
+
+    def _unseen(self, values: list[Any]) -> list[Any]:
+        """Note the mutable objects that have been seen before, and return the others."""
+        seen, ids = self._seen, dict.fromkeys(map(id, values), self._field)
+        if len(ids) == len(values) and seen.keys().isdisjoint(ids.keys()):
+            seen.update(ids)
+            return values
+        unseen = []
+        for value in values:
+            if id(value) in seen:
+                self.shared.setdefault(self._field, (seen[id(value)], type(value)))
+            else:
+                seen[id(value)] = self._field
+                unseen.append(value)
+        return unseen
+
+    def _all(self, containers: list[Any], parts: Iterable[Any]) -> list[Any]:
+        parts = list(parts)
+        if len(parts) > MAX_WIDTH and max(map(len, containers)) > MAX_WIDTH:
+            self.is_plain = False
+        return parts
+
+    def look_at_elements(self, values: list[Any], codec: Codec, depth: int) -> None:
+        """Look at the elements of lists or sets."""
+        self.look(self._all(values, _flat(values)), codec.parts[0], depth)
+
+    def look_at_places(self, values: list[Any], codec: TupleCodec, depth: int) -> None:
+        """Look at the elements of tuples."""
+        lengths = set(map(len, values))
+        if all(codec.matches_shallowly([None] * length) for length in lengths) and len(codec.parts) == 1:
+            self.look_at_elements(values, codec, depth)
+        elif lengths == {len(codec.parts)}:
+            for column, part in zip(zip(*values, strict=True), codec.parts, strict=True):
+                self.look(list(column), part, depth)
+        else:
+            self.irregular.add(self._field)
+            self.look_at_elements(values, _ANY_LIST, depth)
+
+    def look_at_items(self, values: list[Any], codec: DictCodec, depth: int) -> None:
+        """Look at the keys and values of dicts."""
+        keys = self._all(values, _flat(values))
+        if not STR_ONLY.issuperset(map(type, keys)):
+            self.is_plain = False
+        self.look(keys, codec.parts[0], depth)
+        self.look([*_flat(map(type(values[0]).values, values))], codec.parts[1], depth)
+
+    def look_at_text_items(self, values: list[Any], codec: DictCodec, depth: int) -> None:
+        """Like `look_at_items`, for the commonest case: a `dict` whose keys the codec does not convert if they are text."""
+        if STR_ONLY.issuperset(map(type, _flat(values))):
+            self.look(self._all(values, _flat(map(dict.values, values))), codec.parts[1], depth)
+        else:
+            self.look_at_items(values, codec, depth)
+
+    def look_at_default_items(self, values: list[Any], codec: DictCodec, depth: int) -> None:
+        """Look at the factories, keys and values of default dicts."""
+        factory = codec.kind({}).default_factory
+        if any(value.default_factory is not factory for value in values):
+            self.irregular.add(self._field)
+        self.look_at_items(values, codec, depth)
+
+    def look_at_keys(self, values: list[Any], codec: TypedDictCodec, depth: int) -> None:
+        """Look at the values of typed dicts."""
+        if codec.places.keys() >= set(_flat(values)) and STR_ONLY.issuperset(map(type, _flat(values))):
+            for key, part in codec.places.items():
+                self.look([value[key] for value in values if key in value], part, depth)
+        else:
+            self.irregular.add(self._field)
+            self.look_at_items(values, _ANY_DICT, depth)
+
+    def look_at_fields(self, values: list[Any], codec: Codec, depth: int) -> None:
+        """Look at the fields of dataclass objects or models."""
+        kind: Any = type(values[0])
+        names, codecs = shape_of(kind), getattr(codec, "codecs", {})
+        attributes: list[dict[str, Any]] = [value.__dict__ for value in values] if kind.__dictoffset__ else []
+        if self._field not in self.irregular:
+            if not names.keys() >= set(_flat(attributes)):
+                self.irregular.add(self._field)
+        elif attributes and names.keys() == attributes[0].keys():  # only shared objects are still of interest
+            names = {} if SCALARS.issuperset(map(type, _flat(map(dict.values, attributes)))) else names
+        for name in names:
+            self.look([getattr(value, name, None) for value in values], codecs.get(name, PLAIN), depth)
+
+    def look_at_zones(self, values: list[Any], _codec: Codec, _depth: int) -> None:
+        """Look at the time zones of datetimes or times."""
+        for value in values:
+            zone = value.tzinfo
+            is_zone_saved = type(zone) is ZoneInfo and zone.key and type(value) is datetime
+            is_offset = zone is UTC or (type(zone) is timezone and not zone_name(value))
+            if not (is_zone_saved or is_offset or not (zone or value.fold)):
+                self.irregular.add(self._field)
+
+
+def converts(codec: Codec) -> bool:
+    """Return whether a codec may load a plain value as another type."""
+    return any(part.unpacks for part in all_parts(codec))
+
+
+def _rule(codec: Codec, kind: type) -> Rule:
+    choices = [codec.for_class(kind)] if isinstance(codec, InferredCodec) else codec.choices(None)
+    if kind in SCALARS:
+        is_kept = kind is type(None) or not any(choice.unpacks and not choice.parts for choice in choices)
+        return Rule(is_kept, is_plain=True, is_mutable=False, look=None, codec=PLAIN)
+    if registered_codec(kind):  # its `unpack` may fail
+        return Rule(is_regular=False, is_plain=False, is_mutable=is_mutable(kind), look=None, codec=PLAIN)
+    if kind in (list, dict) and not any(part.packs or part.unpacks for part in all_parts(codec)):
+        choices = [PLAIN]
+    is_container = issubclass(kind, list | tuple | Mapping | AbstractSet)
+    is_regular, look, inner = (_container_rule if is_container else _value_rule)(choices, kind)
+    is_ambiguous = len(choices) > 1 and PLAIN in choices
+    is_plain = issubclass(kind, (*SCALARS, list, tuple, dict))
+    keeps_scalars = kind in (list, set, dict) and isinstance(inner, ListCodec | SetCodec | DictCodec)
+    return Rule(
+        is_regular and not is_ambiguous, is_plain, is_mutable(kind), look, inner, keeps_scalars and not converts(inner)
+    )
+
+
+def _value_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Codec]:
+    """Return whether a value is loaded as its own class, how to look at its parts, and its codec."""
+    codec = next((choice for choice in choices if _builds(choice, kind)), PLAIN)
+    others = [choice for choice in choices if choice is not codec and getattr(choice, "kinds", ()) != (type(None),)]
+    if kind in (datetime, time):
+        return True, Survey.look_at_zones, codec
+    if not issubclass(kind, (*SCALARS, bytearray)):  # it is tagged, so only a codec with the same tag can take it
+        others = [choice for choice in others if getattr(choice, "tag", "") == getattr(codec, "tag", None)]
+    if is_dataclass(kind) or is_model(kind):
+        is_passive = isinstance(codec, DataclassCodec) and not hasattr(kind, "__post_init__")
+        return is_passive and not others, Survey.look_at_fields, codec
+    return codec is not PLAIN and not others, None, codec
+
+
+def _builds(codec: Codec, kind: type) -> bool:
+    if isinstance(codec, BytearrayCodec):
+        return kind is bytearray
+    if isinstance(codec, ValueCodec) and codec.tag == "Path":
+        return issubclass(kind, Path) and type(codec.unpack(codec.pack(kind()))) is kind
+    return isinstance(codec, ObjectCodec | ValueCodec | EnumCodec | FlagCodec) and codec.kind is kind
+
+
+def is_mutable(kind: Any) -> bool:
+    """Return whether the objects of a class can be changed in place."""
+    if is_model(kind):
+        return not kind.model_config.get("frozen")
+    options = getattr(kind, "__dataclass_params__", None)
+    return kind.__hash__ is None if options is None else not options.frozen
+
+
+def _container_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Codec]:
+    """Return whether a container is loaded as its own class, how to look at its parts, and their codec."""
+    is_sequence, is_mapping = issubclass(kind, list | tuple), issubclass(kind, Mapping)
+    family: Any = ListCodec if is_sequence else DictCodec | TypedDictCodec if is_mapping else SetCodec
+    untyped: Codec = _ANY_DICT if is_mapping else _ANY_LIST
+    fitting = [untyped if choice is PLAIN else choice for choice in choices if not isinstance(choice, PlainCodec)]
+    fitting = [choice for choice in fitting if isinstance(choice, family)]
+    if len(fitting) != 1:
+        return False, Survey.look_at_items if is_mapping else Survey.look_at_elements, untyped
+    [codec] = fitting
+    if isinstance(codec, TupleCodec):
+        return kind is (codec.kind if isinstance(codec, NamedTupleCodec) else tuple), Survey.look_at_places, codec
+    if isinstance(codec, TypedDictCodec):
+        return kind is dict, Survey.look_at_keys, codec
+    if isinstance(codec, DictCodec):
+        return _dict_rule(codec, kind)
+    if isinstance(codec, SetCodec):
+        return kind in (set, frozenset) and codec.kind in (None, kind), Survey.look_at_elements, codec
+    return kind is list, Survey.look_at_elements, codec
+
+
+def _dict_rule(codec: DictCodec, kind: type) -> tuple[bool, Look, Codec]:
+    is_regular = type(codec.kind({})) is kind
+    if kind is dict and not converts(codec.parts[0]):
+        return is_regular, Survey.look_at_text_items, codec
+    return (
+        is_regular,
+        Survey.look_at_default_items if is_regular and kind is defaultdict else Survey.look_at_items,
+        codec,
+    )

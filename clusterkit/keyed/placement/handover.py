@@ -1,0 +1,134 @@
+"""Makes the new owner of a key wait until the previous owner has saved the key and stopped its actor.
+
+Two members that know each other's weights as holders never both own a key, whatever they know of the others. So a member is
+*settled* once it has confirmed both weights, and runs only its own keys. It becomes *unsettled* again when it changes as a
+holder, and all members do when this node changes or was considered down. One member's restart therefore costs each of the
+others one request. Before an actor starts or continues here, each unsettled member is asked whether it has released that key.
+
+The requests are about single keys, so that a handler that is finishing on the previous owner can call another actor
+that is moving with it. An unreachable member is not waited for. Safety rests on the versions in
+`clusterkit.keyed.state.actor_state`; waiting only spares callers an error.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import CallError, NoSuchMethod, NoSuchServer
+from clusterkit.kernel.events import LinkUp
+from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.runtime import Tasks
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.002, 0.1
+"""Seconds before a member is asked again. Most handovers take one save, and a killed member is down in milliseconds."""
+_SETTLE_PAUSES = 0.1, 1.0  # the same for members that are not settled; no caller waits for that
+_TIMEOUT = 2.0  # seconds for an answer
+
+
+class KeyHandover:
+    """One holder's view of the other members. ``settled`` is called when the last of them has settled."""
+
+    def __init__(self, node: Host, owners: ActorOwners, tasks: Tasks, settled: Callable[[], object]) -> None:
+        self.epoch = 0
+        """Increases whenever another member may have changed the state of this node's keys."""
+        self._node = node
+        self._owners = owners
+        self._tasks = tasks
+        self._settled = settled
+        self._unsettled: dict[str, NodeId] = {}
+        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._absences: dict[str, int] = {}  # this node's absences, as each member has counted them
+        ring = node.ring
+        self._unfollow = [ring.presence.follow(self._look), ring.on(LinkUp, lambda event: self._look(event.peer.name))]
+
+    def close(self) -> None:
+        """Stop following the ring."""
+        for unfollow in self._unfollow:
+            unfollow()
+
+    def begin_epoch(self, changed: str | None = None) -> None:
+        """Assume that one member, or any member, may run or may have changed any key of this node."""
+        self.epoch += 1
+        ring, me = self._node.ring, self._node.kernel.id.name
+        names = [m.name for m in ring.members if m.name != me] if changed is None or changed == me else [changed]
+        for name in names:
+            self._look(name)
+            if (member := ring.member(name)) is not None and not member.is_out:
+                self._unsettled[name] = member.node
+                self._look(name)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no other member can be running a key of this node."""
+        return not self._unsettled
+
+    def note_absences(self, member: str, absences: int) -> None:
+        """Begin an epoch if a member has considered this node down. A paused process sees no change by itself."""
+        if self._absences.get(member, 0) != absences:
+            self._absences[member] = absences
+            self.begin_epoch()
+
+    async def wait_for(self, key: str, is_wanted: Callable[[], bool]) -> None:
+        """Wait until no reachable member is running the actor of a key."""
+        for name in list(self._unsettled):
+            delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+            while is_wanted() and name in self._unsettled and await self._may_run(name, key):  # noqa: ASYNC110
+                await asyncio.sleep(delays.next())
+
+    async def _may_run(self, name: str, key: str) -> bool:
+        if self._node.kernel.links.get(name) is None:
+            return True  # it waits for its turn to be dialled; if requests dialled all, a large ring could not form
+        return await self._ask(self._unsettled[name], "has_released", key) is False
+
+    def _is_gone(self, member: NodeId) -> bool:
+        known = self._node.ring.member(member.name)
+        return known is None or known.is_out or known.node.incarnation != member.incarnation
+
+    def _look(self, name: str) -> None:
+        """Forget an unsettled member that is gone, or begin to ask it once it is connected."""
+        if (member := self._unsettled.get(name)) is None:
+            return
+        if self._is_gone(member):
+            self._forget(name)
+        elif name not in self._asking and (link := self._node.kernel.links.get(name)) is not None and link.open:
+            self._asking[name] = self._tasks.spawn(self._settle(member), f"settle {name}")
+
+    async def _settle(self, member: NodeId) -> None:
+        delays = Backoff(*_SETTLE_PAUSES)
+        while not await self._has_settled(member):  # noqa: ASYNC110
+            await asyncio.sleep(delays.next())
+        del self._asking[member.name]
+        self._forget(member.name)
+
+    def _forget(self, name: str) -> None:
+        if (task := self._asking.pop(name, None)) is not None:
+            task.cancel()
+        if self._unsettled.pop(name, None) is not None and not self._unsettled:
+            self._settled()
+
+    async def _has_settled(self, member: NodeId) -> bool:
+        owners = self._owners
+        absences = owners.absences(member.name)
+        try:
+            answer = await self._ask(member, "weights", absences)
+        except NoSuchMethod:  # an earlier release, which compares all holders
+            answer = await self._ask(member, "is_settled", owners.digest, absences)
+        weights = [owners.weight(member.name), owners.weight(self._node.kernel.id.name)]
+        return answer in (True, weights) and absences == owners.absences(member.name)
+
+    async def _ask(self, member: NodeId, handler: str, *arguments: Any) -> Any:
+        """Return a member's answer: True if it is gone or never held the class, and None if it does not answer."""
+        kernel = self._node.kernel
+        if self._is_gone(member):
+            return True
+        if (link := kernel.links.get(member.name)) is not None and link.out_of_reach:
+            return None
+        try:
+            return await kernel.call(self._owners.address(member), handler, arguments, {}, _TIMEOUT)
+        except NoSuchMethod:
+            raise
+        except CallError as error:
+            return True if isinstance(error, NoSuchServer) else None

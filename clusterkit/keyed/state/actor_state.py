@@ -1,0 +1,316 @@
+"""The state of one running actor. It is loaded once, and saved whenever a handler has changed it.
+
+Rules:
+
+- Each write is conditional on the version that was last read or written, so only one of two activations can save.
+- Only one write is in flight at a time. The changes of all handlers that finish meanwhile share the next write.
+- After a failed write there are no more writes. The actor stops, and the next activation starts from the stored state.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.core.foreign_errors import name_of, text_of
+from clusterkit.core.text import one_line
+from clusterkit.errors import NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
+from clusterkit.keyed.fields.saved_values import is_same
+from clusterkit.keyed.fields.schema import Schema
+from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm
+from clusterkit.keyed.state.storage import SnapshotStore
+from clusterkit.runtime import Tasks
+from clusterkit.store.client.pending import report_to
+from clusterkit.store.protocol.entries import from_fields
+from clusterkit.store.protocol.operations import OK, Outcome
+
+logger = logging.getLogger("clusterkit.actors")
+
+OnSaved = Callable[[NotSaved | None], object]
+
+
+class Persistence(NamedTuple):
+    """The objects that the states of all keys of a class share."""
+
+    schema: Schema
+    defaults: bytes
+    """The packed fields of one new actor. They need not be saved, unless `Schema.chooses_values`."""
+    store: SnapshotStore
+    writers: Tasks
+
+
+class Capture(NamedTuple):
+    """The state of an actor between two handlers."""
+
+    fields: bytes
+    alarms: dict[str, Alarm]
+    is_deleted: bool
+
+    def equals(self, other: "Capture") -> bool:
+        """Return whether saving either would give the same."""
+        return is_same(self.fields, other.fields) and self[1:] == other[1:]
+
+
+class ActorState:
+    """The fields and alarms of one actor. ``written`` is called after each write, with the error if it failed."""
+
+    def __init__(self, persistence: Persistence, actor: Any, key: str, shown: str, written: OnSaved) -> None:
+        self.alarms: dict[str, Alarm] = {}
+        self.failure: NotSaved | None = None
+        self.is_deleted = False
+        """Whether the next `save` deletes the snapshot."""
+        self.saved = self._latest = ActorSnapshot(0, persistence.defaults, persistence.schema.types, {})
+        self._persistence = persistence
+        self._actor = actor
+        self._key = key
+        self._shown = shown
+        self._written = written
+        self._version = ""
+        self._is_new = False  # whether the store was found to have no snapshot, and none has been submitted since
+        self._attributes = 0  # how many attributes the actor had at the last save
+        self._unknown: Mapping[str, Any] = {}
+        self._types: Mapping[str, int] = persistence.schema.types
+        self._captured: Capture | None = None  # newer than the latest snapshot, and not submitted yet
+        self._deletes = False  # `is_deleted` when the latest snapshot was taken: a later handler may still crash
+        self._writing: ActorSnapshot | None = None
+        self._waiting: list[OnSaved] = []  # callbacks for the write in flight
+        self._waiting_next: list[OnSaved] = []
+        self._flushed: asyncio.Event | None = None
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether a write is in flight."""
+        return self._writing is not None
+
+    async def load(self, confirmation: str | None = None) -> None:
+        """Restore the actor's saved state, as `SnapshotStore.read` returns it. Raises `StateUnreadable` and `NoQuorum`."""
+        schema = self._persistence.schema
+        try:
+            snapshot, self._version = await self._persistence.store.read(self._key, confirmation)
+        except ValueError as error:
+            raise self._unreadable(error) from error
+        if not schema.chooses_values and (initial := self.peek()) is not None:
+            schema.chooses_values = not is_same(initial.fields, self._persistence.defaults)
+        if snapshot is None:
+            self._is_new = True
+            return
+        try:
+            fields, self._unknown, self._types = schema.load(self._actor, snapshot.fields, snapshot.types)
+        except Exception as error:
+            raise self._unreadable(error) from error
+        self.saved = self._latest = snapshot._replace(fields=fields)
+        self.alarms = dict(snapshot.alarms)
+
+    def _unreadable(self, error: Exception) -> StateUnreadable:
+        why = text_of(error) if isinstance(error, ValueError) else f"{name_of(error)}: {text_of(error)}"
+        return StateUnreadable(f"the saved state of {self._shown} cannot be read, and is left unchanged: {why}")
+
+    async def is_current(self) -> bool:
+        """Return whether no other activation of this key has saved since this one did. Raises `NoQuorum`."""
+        while await self.flush():
+            version = self._version
+            if await self._persistence.store.version(self._key) == version:
+                return True
+            if self._writing is None and self._version == version:  # otherwise this activation made the change
+                break
+        return False
+
+    def save(self) -> bool:
+        """Start saving any changes. Return True if everything is already saved."""
+        if self.failure is not None:
+            return False
+        try:
+            capture = self._capture()
+        except Exception as error:  # noqa: BLE001 - packing runs the code of the user's types
+            self._refuse_capture(error)
+            return False
+        return self._submit(capture)
+
+    def capture(self) -> int:
+        """Keep the current state for `save_captured`, and return its size in bytes."""
+        if self.failure is not None:
+            return 0
+        try:
+            self._captured = self.check()
+        except Exception as error:  # noqa: BLE001 - as in `save`
+            self._refuse_capture(error)
+            return 0
+        return len(self._captured.fields)
+
+    def save_captured(self) -> None:
+        """Start saving the state that was last captured, without the changes that a handler has made since."""
+        if self._captured is not None and self.failure is None:
+            self._submit(self._captured)
+
+    @property
+    def newest(self) -> Capture:
+        """The state that was last captured or passed to the store."""
+        return self._captured or Capture(self._latest.fields, dict(self._latest.alarms), self._deletes)
+
+    def peek(self) -> Capture | None:
+        """Return the current state, or None if it cannot be packed."""
+        try:
+            return self._capture()
+        except Exception:  # noqa: BLE001 - as in `save`
+            return None
+
+    def keep(self, capture: Capture) -> bool:
+        """Keep a result of `peek` for `save_captured`. Return False if it could not be written."""
+        if not capture.equals(self.newest):
+            try:
+                self._check_size(capture)
+            except Exception:  # noqa: BLE001 - `check` raises it for those who can report it
+                return False
+            self._captured = capture
+        return True
+
+    def check(self) -> Capture:
+        """Return the current state. Raises an error if it cannot be saved."""
+        self._check_size(capture := self._capture())
+        return capture
+
+    def _check_size(self, capture: Capture) -> None:
+        snapshot = ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
+        self._persistence.store.check_size(snapshot)
+
+    def _capture(self) -> Capture:
+        schema = self._persistence.schema
+        if self.is_deleted and self.alarms:  # the snapshot stays, without the state, until its jobs are enqueued
+            return Capture(self._persistence.defaults, self.alarms.copy(), is_deleted=False)
+        if len(self._actor.__dict__) != self._attributes:
+            self._warn_of_strays()
+        fields = schema.pack(self._actor, self._unknown, (self._captured or self._latest).fields)
+        for warning in schema.take_warnings():
+            logger.warning("%s", one_line(warning))
+        return from_fields(Capture, (fields, self.alarms.copy(), self.is_deleted))
+
+    def _refuse_capture(self, error: Exception) -> None:
+        self.save_captured()  # the changes of earlier handlers are still written
+        self._refuse_changes(_not_saved(self._shown, error))
+
+    def _submit(self, capture: Capture) -> bool:
+        """Start writing a state if it differs from the latest one. Return True if everything is already saved."""
+        self._captured = None
+        if not self._differs(capture):
+            return self._writing is None
+        self._latest = from_fields(ActorSnapshot, (self._latest.saves + 1, capture.fields, self._types, capture.alarms))
+        self._deletes, self._is_new = capture.is_deleted, False
+        if self._writing is None:
+            self._write()
+        return False
+
+    def _differs(self, capture: Capture) -> bool:
+        if self._is_new and self._persistence.schema.chooses_values and not capture.is_deleted:
+            return True
+        must_delete = capture.is_deleted and not self._deletes and bool(self._version or self._writing is not None)
+        return must_delete or not is_same(capture.fields, self._latest.fields) or capture.alarms != self._latest.alarms
+
+    def replace_alarm(self, tag: str, alarm: Alarm, following: Alarm | None) -> bool:
+        """Replace an alarm whose handler has failed, without saving any of that handler's changes.
+
+        Return whether the actor's state still equals the saved state. If it does not, the actor must stop.
+        """
+        self.save_captured()
+        is_unchanged = (present := self.peek()) is not None and not self._differs(present)
+        self.alarms, self.is_deleted = dict(self._latest.alarms), self._deletes
+        if self.alarms.get(tag) == alarm:  # otherwise a concurrent handler has changed it
+            del self.alarms[tag]
+            if following is not None:
+                self.alarms[tag] = following
+        if self.failure is None:
+            self._submit(Capture(self._latest.fields, dict(self.alarms), self._deletes))
+        return is_unchanged
+
+    def _warn_of_strays(self) -> None:
+        self._attributes = len(vars(self._actor))
+        for name in self._persistence.schema.new_strays(self._actor):
+            advice = self._persistence.schema.advice_for_stray(name)
+            logger.warning("%s.%s is not saved: %s", type(self._actor).__name__, one_line(name), advice)
+
+    @contextmanager
+    def watching_init(self) -> Iterator[None]:
+        """Warn if the block overwrites what has been loaded. The next capture logs the warning."""
+        saved = self.saved.types
+        before = self.peek() if self.saved.saves else None
+        yield
+        if before is not None and (after := self.peek()) is not None:
+            self._persistence.schema.check_init(before.fields, after.fields, saved)
+
+    def when_saved(self, callback: OnSaved) -> None:
+        """Call ``callback`` once the changes passed to `save` are saved, or with the error."""
+        if self.failure is None and self._writing is not None:
+            (self._waiting if self._latest is self._writing else self._waiting_next).append(callback)
+        else:
+            callback(self.failure)
+
+    async def flush(self) -> bool:
+        """Wait for the writes that `save` has started, and return whether they succeeded."""
+        if self._writing is not None:
+            self._flushed = self._flushed or asyncio.Event()
+            await self._flushed.wait()
+        return self.failure is None
+
+    def _write(self) -> None:
+        snapshot = self._writing = self._latest
+        store, had_alarms = self._persistence.store, bool(self.saved.alarms)
+        wrote = self._wrote if store.gate is None else partial(store.gate, self._wrote)
+        if self._deletes or bool(snapshot.alarms) != had_alarms:
+            kept = None if self._deletes else snapshot
+            steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms)
+            report_to(wrote, self._persistence.writers.spawn(steps, self._shown))
+            return
+        try:
+            store.write(self._key, snapshot, self._version, wrote)
+        except Exception as error:  # noqa: BLE001 - passed on to the callers
+            self._wrote(error)
+
+    def _wrote(self, outcome: Outcome | BaseException) -> None:
+        assert self._writing is not None
+        snapshot, self._writing = self._writing, None
+        if isinstance(outcome, BaseException):
+            self.fail(_not_saved(self._shown, outcome))
+        elif outcome.code != OK:
+            self.fail(_superseded(self._shown))
+        else:
+            self.saved, self._version = snapshot, outcome.version
+            waiting, self._waiting, self._waiting_next = self._waiting, self._waiting_next, []
+            for callback in waiting:
+                callback(None)
+            self._written(None)
+            if self._latest is not snapshot:
+                self._write()
+        if self._writing is None and self._flushed is not None:
+            self._flushed.set()
+            self._flushed = None
+
+    def fail(self, error: NotSaved) -> None:
+        """Accept no further changes, and pass an error to all waiting callbacks."""
+        self._latest = self._writing or self.saved
+        waiting, self._waiting, self._waiting_next = self._waiting + self._waiting_next, [], []
+        for callback in waiting:
+            callback(error)
+        self._refuse_changes(error)
+
+    def _refuse_changes(self, error: NotSaved) -> None:
+        if self.failure is None:
+            self.failure = error
+            self._written(error)
+
+
+def _superseded(shown: str) -> NotSaved:
+    text = f"a change of {shown} was not saved: another member has taken over this key and changed it; call again"
+    return NotSaved(text, reason="superseded", executed="maybe")
+
+
+def _not_saved(shown: str, error: BaseException) -> NotSaved:
+    if isinstance(error, NoQuorum | StoreError | UsageError):
+        silent = ", ".join(error.silent) if isinstance(error, NoQuorum) else ""
+        why = f"{silent} did not answer" if silent else text_of(error).partition(";")[0]
+        text = f"no majority has confirmed a change of {shown} ({why}): it may or may not be saved"
+        text += error.remedy if isinstance(error, NoQuorum) else ""
+        return NotSaved(text, reason="unconfirmed", executed="maybe")
+    failure = NotSaved(f"a change of {shown} cannot be saved: {text_of(error)}", reason="invalid", executed="maybe")
+    failure.__cause__ = error  # for the log
+    return failure

@@ -1,0 +1,224 @@
+"""Decides when the actors of one class may trust their states in memory, if these are kept in a database.
+
+Gossip cannot decide that: a process that has just started, or is behind a firewall, changes the same rows. So each holder
+has an entry in one register (`clusterkit.keyed.model.views`), and reading the register gives it a lease of `LEASE` seconds.
+
+Rules:
+
+- A holder starts a handler, and acknowledges a write, only if it has found its own entry in a read whose lease had not
+  ended when the message arrived or the write finished. A lease counts from the start of its read, so with a distant
+  database that may be a read which is still under way.
+- While the holders agree, an actor compares its state with the database once in each generation. Otherwise it does so for
+  each message (`clusterkit.keyed.running.shared`).
+- A holder that sees a new barrier first waits until all earlier leases have expired. So removing the entry of a silent
+  holder is safe even if that holder is alive: it adds its entry again before it does anything else.
+
+Earlier releases have no entry. The change log shows their writes, so these are noticed within a lease.
+
+`LEASE` cannot grow with the distance to the database: a member of release 0.3 may join unseen, and waits no longer.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+
+from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.keyed.model.views import ViewEntry, Views
+from clusterkit.keyed.state.storage import SHARE, STATES
+from clusterkit.locks.database import DatabaseRegisters
+from clusterkit.locks.lease import RENEW, Observer
+from clusterkit.locks.registers import Versioned
+from clusterkit.runtime import now, wait_for_event, waking_time
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.protocol.operations import Outcome
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.plan import REGISTER
+from clusterkit.store.sql.polls import WRITER, Polled
+
+logger = logging.getLogger("clusterkit.actors")
+
+LEASE = 0.1  # seconds; also the pause of all actors of a class when its holders change
+_WAIT = 1.1 * LEASE  # allows for clocks that differ in speed
+_BUSY_POLL, _IDLE_POLL = 0.4 * LEASE, 1.0  # seconds from the start of one read to the next
+_BUSY = 2.0  # seconds after the last message for which the lease is kept valid
+_CLOSE = 0.5  # seconds to remove the entry
+
+
+class CacheLease:
+    """The lease of one holder. ``view()`` returns its view, or None while it runs no keys.
+
+    ``on_change`` is called when the states in memory may be outdated, with True if a holder has left, perhaps one
+    that came and went between two reads.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        database: Database,
+        name: str,
+        view: Callable[[], str | None],
+        on_change: Callable[[bool], object],
+    ) -> None:
+        self.is_agreed = False
+        """Whether all holders had this holder's view at the last read."""
+        self._database = database
+        self._registers = DatabaseRegisters(database)
+        self._name = name
+        self._key = f"views/{name}"
+        self._me = self._registers.label(kernel.id)
+        self._entry = ViewEntry("", database.new_request()[:WRITER], kernel.config.lock_lease)
+        self._timeout = SHARE * kernel.config.call_timeout
+        self._view = view
+        self._on_change = on_change
+        self._views = Views()
+        self._leased = b""  # the generation of the last lease
+        self._observer = Observer()
+        self._valid_until = self._ready_at = -inf  # on a clock that continues while the machine is suspended
+        self._used_at = self._listed_until = -inf  # on the same clock; nobody acts without its entry until the latter
+        self._is_listed = False  # whether its entry has stayed in the register since it had a lease
+        self._stamp: int | None = None  # up to which the change log has been checked
+        self._epoch: bytes | None = None  # of the database; see `Database.epoch`
+        self._failure = ""
+        self._waiting: dict[asyncio.Future[None], float] = {}  # since when each has waited
+        self._sent = -inf  # when the last read began
+        self._is_due = asyncio.Event()
+
+    def is_exclusive(self) -> bool:
+        """Return whether no other process can acknowledge a change of this holder's keys now."""
+        self._used_at = time = waking_time()
+        return self.is_agreed and time < self._valid_until
+
+    def view_changed(self) -> None:
+        """End the lease until the new view is in the register."""
+        self.is_agreed, self._valid_until = False, -inf
+        self._is_due.set()
+
+    async def confirm(self) -> None:
+        """Wait until this holder may start a handler or acknowledge a write. Raises `NoQuorum` and `StoreError`."""
+        self._used_at = waking_time()
+        if self._used_at >= self._valid_until:
+            await self._next_read()
+
+    def gate(self, callback: OnOutcome, outcome: Outcome | BaseException) -> None:
+        """Pass on the outcome of a write once it may be acknowledged, or else the error of `confirm`."""
+        if isinstance(outcome, BaseException) or waking_time() < self._listed_until:
+            callback(outcome)
+        else:
+            self._next_read().add_done_callback(lambda read: callback(read.exception() or outcome))
+
+    def _next_read(self) -> asyncio.Future[None]:
+        loop = asyncio.get_running_loop()
+        self._waiting[read := loop.create_future()] = waking_time()
+        timer = loop.call_later(self._timeout, self._time_out, read)
+        read.add_done_callback(lambda _: timer.cancel())
+        self._is_due.set()
+        return read
+
+    def _time_out(self, read: asyncio.Future[None]) -> None:
+        _finish([read], NoQuorum(self._failure or f"database {self._database.url} did not answer in time"))
+
+    async def run(self) -> None:
+        """Keep reading the register, until cancelled."""
+        while True:
+            self._is_due.clear()
+            self._waiting = {read: since for read, since in self._waiting.items() if not read.done()}
+            earlier, pause = list(self._waiting), _BUSY_POLL
+            is_busy = bool(earlier) or waking_time() < self._used_at + _BUSY
+            try:
+                if not await self._refresh(is_busy=is_busy):
+                    continue
+                self._failure = ""
+                _finish([*earlier, *(read for read, since in self._waiting.items() if since < self._valid_until)], None)
+                pause += self._sent - waking_time()
+            except ClusterError as error:
+                self._failure = str(error)
+                logger.debug("the holders of %s cannot be read: %s", self._name, error)
+                if not isinstance(error, NoQuorum):  # otherwise each waits for its own timeout
+                    _finish(earlier, error)
+            if pause > 0 or not is_busy:  # otherwise the next read must not miss the batch of the other classes
+                await wait_for_event(self._is_due, pause if is_busy else _IDLE_POLL)
+
+    async def _refresh(self, *, is_busy: bool) -> bool:
+        """Read the register, and correct it if necessary. Return False if it has to be read again."""
+        states = f"{STATES}{self._name}\0"
+        polled = await self._database.poll(REGISTER + self._key, states, self._stamp if is_busy else None)
+        former, self._epoch, self._sent = self._epoch, polled.epoch, polled.sent
+        if former not in (None, self._epoch):  # a failover may have lost states and alarms
+            self._on_change(True)
+        sent, seen = polled.sent, Versioned(int(polled.register.version), polled.register.packed)
+        views, view = Views.unpack(seen.value), self._view()
+        self._note(views)
+        self._is_listed &= self._me in views.entries
+        if self._is_listed:  # so that a barrier does not hold up the writes of handlers that have run
+            self._listed_until = sent + LEASE
+        if (wanted := self._corrected(views, view)) != views:
+            is_written, _ = await self._registers.change(self._key, seen, wanted.pack(), durable=False)
+            if is_written:
+                self._note(wanted)
+            return False
+        if (pause := self._ready_at - sent) > 0:
+            await asyncio.sleep(min(pause, _BUSY_POLL))
+            return False
+        if is_busy:
+            self._check_writers(polled)
+        if view != self._view():
+            return False
+        if self._leased != views.generation:  # a comparison that was made before the barrier had passed does not count
+            self._leased = views.generation
+            self._on_change(False)
+        self.is_agreed, self._is_listed = views.is_agreed, view is not None
+        self._listed_until = sent + LEASE
+        self._valid_until = sent + LEASE if is_busy and view is not None else -inf
+        return True
+
+    def _corrected(self, views: Views, view: str | None) -> Views:
+        entry = None if view is None else views.entries.get(self._me, self._entry)._replace(view=view)
+        gone = []
+        if entry is not None and any(other.view != view for other in views.entries.values()):
+            gone = [
+                label for label, other in views.entries.items() if label != self._me and self._is_gone(label, other)
+            ]
+            entry = entry._replace(renewal=int(now() / (entry.lease * RENEW)))
+        return views.changed(self._me, entry, gone, self._database.new_request())
+
+    def _is_gone(self, label: str, entry: ViewEntry) -> bool:
+        return self._observer.is_silent(label, entry.renewal, entry.lease, now()) or self._registers.has_ended(label)
+
+    def _note(self, views: Views) -> None:
+        former, self._views = self._views, views
+        if views.generation == former.generation:
+            return
+        self.is_agreed, self._valid_until = False, -inf
+        if views.barrier != former.barrier:
+            self._ready_at = waking_time() + _WAIT
+        if views.is_agreed or former.is_agreed:  # nobody renews while they agree
+            self._observer = Observer()
+        self._on_change(not former.entries.keys() <= views.entries.keys() or former.entries == views.entries)
+
+    def _check_writers(self, polled: Polled) -> None:
+        """Report a change if a process without an entry may have written a state since the last check."""
+        if polled.writers is None or polled.writers - {entry.writer for entry in self._views.entries.values()}:
+            self._on_change(False)
+        self._stamp = polled.stamp
+
+    async def aclose(self) -> None:
+        """Remove this holder's entry if the database answers quickly. Call it after `run` and the actors have ended."""
+        self._view, self._valid_until = lambda: None, -inf
+        _finish(list(self._waiting), UsageError("the node was closed"))
+        with suppress(ClusterError, TimeoutError):
+            async with asyncio.timeout(_CLOSE):
+                while self._me in self._views.entries:
+                    await self._refresh(is_busy=False)
+
+
+def _finish(reads: list[asyncio.Future[None]], error: Exception | None) -> None:
+    for read in reads:
+        if read.done():
+            continue
+        if error is None:
+            read.set_result(None)
+        else:
+            read.set_exception(error)

@@ -1,0 +1,181 @@
+"""The snapshots of one class in the store, and the index of the keys that have alarms.
+
+A key whose snapshot has an alarm is always in the index. It is added before that snapshot is written, and removed after
+a snapshot without alarms has been written. The removal is conditional on the index entry's version from before that
+write, so it cannot undo an addition by a later activation.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import lru_cache
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import ClusterError, Conflict, NoQuorum, UsageError
+from clusterkit.kernel.address import Address
+from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
+from clusterkit.keyed.placement.owners import SERVER_PREFIX
+from clusterkit.store.backup.archive import Value
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.client.places import key_places
+from clusterkit.store.limits import pack, unpack
+from clusterkit.store.names import MAX_NAME
+from clusterkit.store.protocol.entries import from_fields
+from clusterkit.store.protocol.follower import confirm_read
+from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome, outcome_of
+from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.store import item_of
+from clusterkit.store.stores import StoreFactory
+from clusterkit.wire.payload import decode_plain
+
+STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
+MAX_CLASS_NAME = MAX_NAME - len(STATES)
+_RECENT_KEYS = 256  # whose partitions are remembered, because each save needs it again
+SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
+
+
+class SnapshotStore:
+    """Reads and writes snapshots. Any method may raise `NoQuorum`. A version mismatch has the outcome `CONFLICT`."""
+
+    def __init__(self, stores: StoreFactory, name: str, call_timeout: float) -> None:
+        self._stores = stores
+        self._timeout = SHARE * call_timeout
+        self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)
+        self._index = stores.find(ALARMS + name, USUAL_COPIES, self._timeout)
+        self._place = lru_cache(_RECENT_KEYS)(key_places(STATES + name, USUAL_COPIES))
+        self._is_checked = False  # whether a read has passed the checks of a store's first operation
+        self.ring_key = self._states.ring_key
+        self.gate: Callable[[OnOutcome, Outcome | BaseException], None] | None = None
+        """If set, it gets each write's callback and outcome, and decides when the write counts as done."""
+
+    @property
+    def is_used(self) -> bool:
+        """Whether snapshots can exist, because some member has used the store."""
+        return self._stores.is_used
+
+    @property
+    def is_on_ring(self) -> bool:
+        """Whether the members keep the snapshots themselves, and not in a database."""
+        return self._member() is not None
+
+    async def version(self, key: str) -> str:
+        """Return the version of a key's snapshot."""
+        return (await self._states.item(key)).version
+
+    def confirmation(self, key: str) -> str | None:
+        """Return this member's confirmation of the leader of a key's partition, if it has a replica."""
+        if (member := self._member()) is None:
+            return None
+        read = from_fields(KeyOperation, ("get", self._place(key)[1], "", None, None, None, b"", None))
+        return confirm_read(member.machine.context, read).version
+
+    def _member(self) -> StoreMember | None:
+        backend = self._stores.backend
+        return backend.service.member if type(backend) is RingBackend and hasattr(backend, "service") else None
+
+    async def read(self, key: str, confirmation: str | None = None) -> tuple[ActorSnapshot | None, str]:
+        """Return the snapshot of a key, if it has one, and its version. Raises `ValueError`.
+
+        With another member's `confirmation`, the read counts as having begun when that was made.
+
+        After two rings have merged, each may have contributed a snapshot. The one with the longer history wins.
+        """
+        if confirmation and self._is_checked and (outcome := self._read_here(key, confirmation)):
+            if outcome.packed is None:
+                return None, outcome.version
+            item = item_of(outcome, decode_plain, None)
+        else:
+            item = await self._states.item(key)
+            self._is_checked = True
+        if not item.exists:
+            return None, item.version
+        return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda found: found.saves), item.version
+
+    def _read_here(self, key: str, confirmation: str) -> Outcome | None:
+        """Read a key if this member leads its partition and needs no confirmation but this one."""
+        member, (whole, part) = self._member(), self._place(key)
+        if member is None or (leader := member.leaders.get(part)) is None or not leader.is_confirmed_by(confirmation):
+            return None
+        if (entry := leader.replica.entries.get(whole)) is not None and entry.expires is not None:
+            return None
+        self._stores.backend.operations["get", OK] += 1
+        return outcome_of(entry, 0.0)
+
+    def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
+        """Start replacing one version of a snapshot, when the index needs no change. Raises `MessageTooLarge`."""
+        self._stores.backend.submit(self._operation(key, snapshot, version), self._timeout, callback)
+
+    async def write_in_steps(
+        self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool
+    ) -> Outcome:
+        """Replace one version of a snapshot, or delete it if ``snapshot`` is None, and update the index."""
+        has_alarms = snapshot is not None and bool(snapshot.alarms)
+        if has_alarms and not had_alarms:
+            await self._index.put(key, None)
+        entry = await self._index.item(key) if had_alarms and not has_alarms else None
+        outcome = await self._stores.backend.do(self._operation(key, snapshot, version), self._timeout)
+        if entry is not None and outcome.code == OK:
+            with suppress(Conflict, NoQuorum):  # a leftover entry costs only a read
+                await self._index.delete(key, version=entry.version)
+        return outcome
+
+    def _operation(self, key: str, snapshot: ActorSnapshot | None, version: str) -> KeyOperation:
+        """Return the operation that replaces this version of a snapshot, or deletes it if ``snapshot`` is None."""
+        stores = self._stores.backend
+        whole, part = self._place(key)
+        kind, packed = (
+            ("delete", None) if snapshot is None else ("put", pack(pack_snapshot(snapshot), stores.max_value))
+        )
+        return from_fields(KeyOperation, (kind, part, whole, packed, None, version, stores.new_request(), None))
+
+    def check_size(self, snapshot: ActorSnapshot) -> None:
+        """Raise `MessageTooLarge` if a snapshot is too large to be written."""
+        pack(pack_snapshot(snapshot), self._stores.max_value)
+
+    async def keys(self, prefix: str, after: str) -> AsyncIterator[str]:
+        """Iterate over the keys that have a snapshot, in order."""
+        async for key, _ in self._states.items(prefix, after=after):
+            yield key
+
+    async def keys_with_alarms(self) -> AsyncIterator[str]:
+        """Iterate over the index."""
+        async for key, _ in self._index.items():  # noqa: PERF102 - a store is no dict
+            yield key
+
+
+class ActorImports:
+    """The steps that importing a backup needs for actors by key, which keep the rules of this module."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+
+    def prepare(self, value: Value) -> Sequence[Value]:
+        """Return the values to write for one value of an archive, in order.
+
+        If there are several snapshots, the one with the longest history wins. A snapshot with alarms gets its index
+        entry first. The archive may lack that entry, because the export read the index and the snapshot at different
+        times.
+        """
+        if not value.store.startswith(STATES):
+            return [value]
+        try:
+            snapshots = {packed: unpack_snapshot(unpack(packed)) for packed in value.packed}
+        except (UsageError, ValueError):  # its actor reports the error
+            return [value]
+        packed = max(snapshots, key=lambda packed: snapshots[packed].saves)
+        entry = value._replace(store=ALARMS + value.store.removeprefix(STATES), packed=[pack(None)])
+        return [*([entry] if snapshots[packed].alarms else []), value._replace(packed=[packed])]
+
+    async def announce(self, stores: Iterable[str]) -> None:
+        """Make the holders of the imported classes reload their alarms and the state of their running actors."""
+        servers = [SERVER_PREFIX + store.removeprefix(STATES) for store in stores if store.startswith(STATES)]
+        ring, me = self._node.ring, self._node.kernel.id
+        members = [None, *(member for member in ring.alive if member.name != me.name)]
+        await asyncio.gather(*(self._tell(Address(member, server)) for member in members for server in servers))
+
+    async def _tell(self, holder: Address) -> None:
+        kernel = self._node.kernel
+        with suppress(ClusterError):  # it does not hold the class, or finds the alarms at its next periodic check
+            await kernel.call(holder, "reload", (), {}, kernel.config.call_timeout)
