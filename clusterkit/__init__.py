@@ -195,8 +195,8 @@ if TYPE_CHECKING:
     from clusterkit.topics.subscription import TopicMessage as TopicMessage
     from clusterkit.topics.topic import Topic as Topic
     from clusterkit.transport.tls import TLS as TLS
-    from clusterkit.wire.codec_objects import register_type as register_type
-    from clusterkit.wire.message_types import message as message
+    from clusterkit.values.codecs.objects import register_type as register_type
+    from clusterkit.values.message_types import message as message
 else:
     # Type checkers get subclasses whose `node` is a `Node`. Programs get the base classes, without loading `Node`.
     __getattr__, __dir__ = lazy_exports(

@@ -26,7 +26,7 @@ from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.exceptions import ControlFlow
 from clusterkit.kernel.mailbox import From, Mailbox
-from clusterkit.wire.annotations import written_annotations
+from clusterkit.values.annotations import written_annotations
 
 if TYPE_CHECKING:
     from clusterkit.actors.process import Process

@@ -50,9 +50,9 @@ from clusterkit.hooks import SENDING, Headers, Work, send_message
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import now, rng
-from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.references import Reference
-from clusterkit.wire.signatures import UNTYPED, Signature
+from clusterkit.values.payload import decode, encode
+from clusterkit.values.references import Reference
+from clusterkit.values.signatures import UNTYPED, Signature
 
 if TYPE_CHECKING:
     from clusterkit.actors.gen_server import GenServer

@@ -16,11 +16,11 @@ from clusterkit.actors.stream_ends import seen_from
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.wire.codec_values import home_of
-from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.loaded_classes import class_at
-from clusterkit.wire.message_types import MessageType
-from clusterkit.wire.references import RECEIVER, REF_NAME, STORING
+from clusterkit.values.codecs.singles import home_of
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.loaded_classes import class_at
+from clusterkit.values.message_types import MessageType
+from clusterkit.values.references import RECEIVER, REF_NAME, STORING
 
 
 @dataclass

@@ -25,7 +25,7 @@ from clusterkit.kernel.exceptions import mark_maybe_executed
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import AMBIENT, inherited
 from clusterkit.runtime import Tasks, now
-from clusterkit.wire.payload import PayloadError, decode
+from clusterkit.values.payload import PayloadError, decode
 
 T_co = TypeVar("T_co", covariant=True)
 

@@ -48,7 +48,7 @@ from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.stores import Stores
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs

@@ -16,8 +16,8 @@ from clusterkit.keyed.placement.owners import SERVER_PREFIX
 from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.limits import check_key
-from clusterkit.wire.payload import Packed, encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import Packed, encode
+from clusterkit.values.signatures import UNTYPED
 
 _TIMEOUT = 3.0  # seconds to wait for a member's reply
 _ROW = 2_400  # maximum bytes for one key with its figures or its error

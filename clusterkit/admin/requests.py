@@ -19,7 +19,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import now, wait_for_event
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 _PING = 1.0  # seconds
 _GONE = 1.0  # seconds to wait for the news that a member has left, after its link closed

@@ -10,9 +10,9 @@ from clusterkit.admin.replies import SavedState
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.keyed.fields.saved_values import parse
 from clusterkit.keyed.model.snapshot import ActorSnapshot
-from clusterkit.wire.codec import SECRET, Tagged, map_parts
-from clusterkit.wire.payload import encode
-from clusterkit.wire.stored import SavedMessage
+from clusterkit.values.codecs.base import SECRET, Tagged, map_parts
+from clusterkit.values.payload import encode
+from clusterkit.values.stored import SavedMessage
 
 
 def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) -> SavedState:

@@ -15,7 +15,7 @@ from clusterkit.admin.arguments import checked_count, checked_text, show
 from clusterkit.admin.replies import JobsReply
 from clusterkit.errors import ConfigError, UnknownSchedule, UsageError
 from clusterkit.jobs.model.cron_rules import misleading_step
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs

@@ -56,7 +56,7 @@ from clusterkit.registry.services import Services
 from clusterkit.runtime import now, wall_time
 from clusterkit.topics.names import MAX_NAME
 from clusterkit.topics.topics import Topics
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 _READERS = "readers"  # the tag of a timer
 _MAX_PENDING, _MAX_PENDING_PER_CLIENT = 1_024, 128  # waiting commands, of all clients and of one

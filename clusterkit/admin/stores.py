@@ -22,7 +22,7 @@ from clusterkit.store.ring import RingBackend
 from clusterkit.store.store import Store
 from clusterkit.store.stores import Stores
 from clusterkit.store.table import Item
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "get": ("key",),

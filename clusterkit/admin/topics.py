@@ -20,7 +20,7 @@ from clusterkit.errors import ConfigError, MailboxFull
 from clusterkit.keyed.fields.saved_values import parse
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.topics import Topics
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 MAX_TOPICS = 1_000
 MAX_SUBSCRIBERS = 100

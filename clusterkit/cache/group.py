@@ -37,7 +37,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.exceptions import unpack_exception
 from clusterkit.kernel.turns import AMBIENT, inherited
 from clusterkit.runtime import now, until, wait_for_event
-from clusterkit.wire.payload import PayloadError, decode
+from clusterkit.values.payload import PayloadError, decode
 
 _MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
 _MARGIN = 1_024  # bytes of a message in addition to the value

@@ -26,7 +26,7 @@ from clusterkit.core.checks import (
     optional_seconds,
 )
 from clusterkit.errors import ConfigError
-from clusterkit.wire.payload import decode, encode_stored
+from clusterkit.values.payload import decode, encode_stored
 
 MAX_KEY = 1_024
 """Maximum bytes of a key."""

@@ -30,7 +30,7 @@ from clusterkit.errors import (
     UnsupportedPayload,
     UsageError,
 )
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 try:
     from starlette.applications import Starlette

@@ -22,8 +22,8 @@ from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import Tasks
 from clusterkit.store.stores import StoreFactory
 from clusterkit.transport.base import Network
-from clusterkit.wire.payload import PayloadError, decode, encode
-from clusterkit.wire.signatures import UNTYPED, Signature
+from clusterkit.values.payload import PayloadError, decode, encode
+from clusterkit.values.signatures import UNTYPED, Signature
 
 A = TypeVar("A", bound=GenServer)
 

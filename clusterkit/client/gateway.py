@@ -51,11 +51,11 @@ from clusterkit.topics.names import check_subscriber
 from clusterkit.topics.presence import check_meta
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import Packed, decode, encode
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code, pack_reply
-from clusterkit.wire.payload import Packed, decode, encode
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice
-from clusterkit.wire.signatures import UNTYPED
 
 _MAX_REQUESTS = 4_096  # of one client
 _MAX_HELD = 64 << 20  # bytes of one client's requests, and again of its replies that wait for room in the outbox

@@ -3,8 +3,8 @@
 from typing import Final, NamedTuple
 
 from clusterkit.store.client.status import StoreStatus
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.signatures import LazyCodec
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.signatures import LazyCodec
 
 POLL: Final = 4.0
 """Seconds after which a poll of a stream is answered without items. The answer shows whether the client is still there."""

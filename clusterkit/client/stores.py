@@ -24,7 +24,7 @@ from clusterkit.store.protocol.fencing import NamedToken
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 from clusterkit.store.ring import OVERHEAD
 from clusterkit.store.stores import StoreFactory
-from clusterkit.wire.payload import decode
+from clusterkit.values.payload import decode
 
 _BLOCK_TIMEOUT = 60.0  # seconds for a block of an export, which takes a member many reads
 

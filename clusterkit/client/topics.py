@@ -22,8 +22,8 @@ from clusterkit.topics.presence import Presence, PresenceFeed
 from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.topic import Topic
-from clusterkit.wire.payload import PayloadError, decode, encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import PayloadError, decode, encode
+from clusterkit.values.signatures import UNTYPED
 
 logger = logging.getLogger("clusterkit.client")
 

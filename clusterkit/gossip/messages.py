@@ -36,7 +36,7 @@ from clusterkit.gossip.fanout import TREES
 from clusterkit.gossip.replication import packing
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full
-from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.values.payload import PayloadError, decode, encode
 
 _MAX_ITEMS = 65_536  # items in one list
 Digests = tuple[int, int]

@@ -21,7 +21,7 @@ from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.replication.packing import MAX_META
 from clusterkit.runtime import Tasks, now, until
-from clusterkit.wire.payload import decode_without_messages, encode
+from clusterkit.values.payload import decode_without_messages, encode
 
 logger = logging.getLogger("clusterkit.ring")
 

@@ -111,12 +111,12 @@ MOVED = {
     "core.bounded_load": "hashring.bounded_load",
     "core.cache_store": "cache.store",
     "core.channel": "wire.channel",
-    "core.dataclass": "core.identity",  # any module that imports the standard `dataclass`
+    "core.dataclass": "core.identity",
     "core.detection": "gossip.detection",
     "core.dissemination": "gossip.fanout",
     "core.dotted_versions": "clocks.dotted",
     "core.farewell": "gossip.local_member",
-    "core.field_checks": "wire.field_checks",
+    "core.field_checks": "values.field_checks",
     "core.handshake": "wire.handshake",
     "core.hash_ring": "hashring.ring",
     "core.housekeeping": "gossip.upkeep",
@@ -134,11 +134,11 @@ MOVED = {
     "core.members": "gossip.members",
     "core.membership": "gossip.membership",
     "core.membership_events": "gossip.events",
-    "core.message_types": "wire.message_types",
+    "core.message_types": "values.message_types",
     "core.messages": "wire.messages",
     "core.news_desk": "gossip.broadcast",
     "core.offers": "registry.offers",
-    "core.payload": "wire.payload",
+    "core.payload": "values.payload",
     "core.pieces": "gossip.chunks",
     "core.probes": "gossip.liveness.probes",
     "core.proof": "wire.proof",
@@ -225,6 +225,8 @@ MOVED = {
     "keeper": "system.keeper",
     "kernel.debuggers": "kernel.watchdog",
     "kernel.early_casts": "kernel.starting",
+    "kernel.error_classes": "values.exceptions.classes",
+    "kernel.error_values": "values.exceptions.tags",
     "kernel.faults": "kernel.exceptions",
     "kernel.full_outbox": "kernel.pushback",
     "kernel.large_memory": "kernel.large_receiver",
@@ -371,13 +373,33 @@ MOVED = {
     "transport.unproven": "transport.acceptor",
     "transport.upward": "transport.links",
     "web.json_values": "web.sse",
-    "wire.form": "wire.codec",
-    "wire.form_containers": "wire.codec_containers",
-    "wire.form_objects": "wire.codec_objects",
-    "wire.form_values": "wire.codec_values",
+    "wire.annotations": "values.annotations",
+    "wire.codec": "values.codecs.base",
+    "wire.codec_containers": "values.codecs.containers",
+    "wire.codec_objects": "values.codecs.objects",
+    "wire.codec_values": "values.codecs.singles",
+    "wire.dataclass_fields": "values.dataclass_fields",
+    "wire.field_checks": "values.field_checks",
+    "wire.form": "values.codecs.base",
+    "wire.form_containers": "values.codecs.containers",
+    "wire.form_objects": "values.codecs.objects",
+    "wire.form_values": "values.codecs.singles",
+    "wire.loaded_classes": "values.loaded_classes",
+    "wire.message_types": "values.message_types",
+    "wire.model_input": "values.model_input",
+    "wire.payload": "values.payload",
+    "wire.payload_checks": "values.payload_checks",
+    "wire.references": "values.references",
+    "wire.segments": "values.segments",
+    "wire.signatures": "values.signatures",
+    "wire.stored": "values.stored",
+    "wire.wide": "values.wide",
 }
 
-WIRE_MODULES = {_ROOT + MOVED[former]: _ROOT + former for former in ("jobs.control", "jobs.processes")}
+WIRE_MODULES = {
+    _ROOT + MOVED[former]: _ROOT + former
+    for former in ("jobs.control", "jobs.processes", "wire.field_checks", "wire.payload")
+}
 """Modules with exceptions, each with the former path under which those still travel between nodes."""
 
 FORMER_ERRORS = {

@@ -20,8 +20,8 @@ from clusterkit.kernel.mailbox import Inbox, advice_for
 from clusterkit.kernel.pushback import parse_request
 from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack_call, pack_reply
-from clusterkit.wire.payload import encode
 from clusterkit.wire.session import Lane, Notice
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.turns import TIME_WAS_UP
 from clusterkit.transport.links import Links
+from clusterkit.values.wide import MAX_WIDTH, Wide
 from clusterkit.wire.proof import Role
-from clusterkit.wire.wide import MAX_WIDTH, Wide
 
 
 def too_late(me: NodeId, address: Address, handler: str) -> CallTimeout:

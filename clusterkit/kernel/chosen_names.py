@@ -10,8 +10,8 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import CALL
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack
-from clusterkit.wire.payload import encode
 from clusterkit.wire.session import Lane, Notice
 
 

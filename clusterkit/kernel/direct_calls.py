@@ -9,8 +9,8 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now
-from clusterkit.wire.payload import PayloadError, decode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import PayloadError, decode
+from clusterkit.values.signatures import UNTYPED
 
 OnResult = Callable[[Any], object]
 """Receives the result of a call, or its exception."""

@@ -30,9 +30,9 @@ from clusterkit.core.foreign_errors import (
 from clusterkit.core.module_names import shared_name
 from clusterkit.errors import CallError, RemoteError
 from clusterkit.importing.moved import FORMER_ERRORS
-from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
-from clusterkit.kernel.error_values import Placeholder, add_tags, is_exact, is_payload, remove_tags
-from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
+from clusterkit.values.exceptions.classes import builtin_base, constructor_args, find_class, make
+from clusterkit.values.exceptions.tags import Placeholder, add_tags, is_exact, is_payload, remove_tags
+from clusterkit.values.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10
 _MAX_GROUPED, _MAX_DEPTH = 64, 4  # how many errors of a group are sent, and how many levels of nested groups

@@ -36,11 +36,11 @@ from clusterkit.kernel.untaken import UNTAKEN, Untaken
 from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import PayloadError, decode
+from clusterkit.values.segments import PACKED
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.messages import HEADERS, Code, Op, check, pack_error
-from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.proof import Role
-from clusterkit.wire.segments import PACKED
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
 if TYPE_CHECKING:

@@ -62,13 +62,13 @@ from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
+from clusterkit.values.payload import Packed, PayloadError, decode, encode
+from clusterkit.values.signatures import UNTYPED, Signature
 from clusterkit.wire.channel import OVERHEAD, Reason
 from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_headers, pack_ring
-from clusterkit.wire.payload import Packed, PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
 from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
-from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
 protect_loggers()

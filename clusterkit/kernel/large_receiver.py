@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from clusterkit.errors import ProtocolError
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import pack_reply
-from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, check_envelope
 from clusterkit.wire.session import Lane, Notice
 

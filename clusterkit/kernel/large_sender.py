@@ -33,8 +33,8 @@ from clusterkit.kernel.calls import Call, Outcome, Question
 from clusterkit.kernel.large_receiver import BEGIN, PIECE, PIECES, WIDE
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack, pack_discard, pack_headers
-from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice, Outgoing

@@ -29,8 +29,8 @@ from clusterkit.kernel.mailbox import advice_for
 from clusterkit.kernel.telemetry import REFUSED
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack_call, pack_refused, pack_reply
-from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.session import Lane, Notice, Outgoing
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.mailbox import advice_for
 from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack_call, pack_reply
-from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice
 

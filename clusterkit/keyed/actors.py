@@ -19,8 +19,8 @@ from clusterkit.keyed.alarms.setting import describe_alarms
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.store.limits import check_key
-from clusterkit.wire.annotations import written_annotations
-from clusterkit.wire.signatures import Signature
+from clusterkit.values.annotations import written_annotations
+from clusterkit.values.signatures import Signature
 
 A = TypeVar("A", bound=GenServer)
 P = ParamSpec("P")

@@ -27,8 +27,8 @@ from clusterkit.keyed.state.storage import MAX_CLASS_NAME, ActorImports, Snapsho
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.stores import Stores
-from clusterkit.wire.codec_values import home_of
-from clusterkit.wire.loaded_classes import defined_as
+from clusterkit.values.codecs.singles import home_of
+from clusterkit.values.loaded_classes import defined_as
 
 logger = logging.getLogger("clusterkit.actors")
 

@@ -41,7 +41,7 @@ from clusterkit.keyed.state.cache_lease import CacheLease
 from clusterkit.keyed.state.saving import TaskSaves, Warnings
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
-from clusterkit.wire.payload import decode
+from clusterkit.values.payload import decode
 
 logger = logging.getLogger("clusterkit.actors")
 

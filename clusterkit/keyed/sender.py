@@ -40,8 +40,8 @@ from clusterkit.keyed.placement.handover import FIRST_PAUSE, LONGEST_PAUSE
 from clusterkit.keyed.placement.owners import ActorOwners
 from clusterkit.keyed.running.copies import copied, size_of
 from clusterkit.runtime import Tasks, clock, now, until
+from clusterkit.values.signatures import Signature
 from clusterkit.wire.messages import Code
-from clusterkit.wire.signatures import Signature
 
 _GONE = (NoSuchServer, ServerDown, NodeDown)  # the activation or its member has stopped
 _MAX_ROUTES = 200_000

@@ -18,7 +18,7 @@ from clusterkit.errors import (
 from clusterkit.portal.items import PortalItem, item_of
 from clusterkit.portal.messages import proto
 from clusterkit.store.table import Item as StoreItem
-from clusterkit.wire.payload import PayloadError
+from clusterkit.values.payload import PayloadError
 
 CLOSING, NO_QUORUM = "closing", "no quorum"
 ELSEWHERE = frozenset({CLOSING, NO_QUORUM})

@@ -22,7 +22,7 @@ from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.local import LocalStore, LocalWatch
 from clusterkit.store.store import Store
 from clusterkit.transport.capacity import throttled_logger
-from clusterkit.wire.payload import PayloadError
+from clusterkit.values.payload import PayloadError
 
 logger = throttled_logger("clusterkit.portal.keys")
 

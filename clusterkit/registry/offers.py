@@ -25,8 +25,8 @@ from clusterkit.core.event_queue import Lagged
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.gossip.members import Member
-from clusterkit.wire.message_types import sent_type_of
-from clusterkit.wire.payload import decode, encode
+from clusterkit.values.message_types import sent_type_of
+from clusterkit.values.payload import decode, encode
 
 META_KEY = "clusterkit.services"
 MAX_NAME = 64  # bytes of a module or resource

@@ -5,8 +5,8 @@ from typing import Any
 
 from clusterkit.core.checks import Duration, check_seconds
 from clusterkit.errors import ConfigError, MessageTooLarge, ValueUnreadable
-from clusterkit.wire.payload import PayloadError, decode, encode_stored
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import PayloadError, decode, encode_stored
+from clusterkit.values.signatures import UNTYPED
 
 MAX_KEY = 1_024  # bytes
 MAX_VALUE = 1 << 20  # bytes when packed

@@ -29,7 +29,7 @@ from clusterkit.store.sql.backend import SqlBackend
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.store import Store
 from clusterkit.store.updates import Updates
-from clusterkit.wire.payload import decode_plain
+from clusterkit.values.payload import decode_plain
 
 logger = logging.getLogger("clusterkit.store")
 

@@ -24,11 +24,11 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.node import Node
+from clusterkit.values.payload import encode_wide
+from clusterkit.values.signatures import UNTYPED, Signature
 from clusterkit.wire.channel import OVERHEAD
 from clusterkit.wire.messages import Code, Op
-from clusterkit.wire.payload import encode_wide
 from clusterkit.wire.pieces import LargeMessage
-from clusterkit.wire.signatures import UNTYPED, Signature
 
 _SIGNALS = (Down, Exit, TimerFired, MemberUp, MemberDown, Lagged)  # a test may send them to a ``handle_info``
 _WIDEST_CALL_NUMBER = 1 << 32  # the widest call number that a long-running node uses

@@ -18,8 +18,8 @@ from clusterkit.errors import MessageTooLarge, UsageError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
-from clusterkit.wire.payload import PayloadError, decode, decode_plain, encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import PayloadError, decode, decode_plain, encode
+from clusterkit.values.signatures import UNTYPED
 
 MAX_META = 1_024  # bytes
 

@@ -23,8 +23,8 @@ from clusterkit.topics.outbox import OutgoingMessage
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.subscription import Subscription
 from clusterkit.topics.subscriptions import Subscriptions
-from clusterkit.wire.payload import encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import encode
+from clusterkit.values.signatures import UNTYPED
 
 _LATE_TIMEOUT = 0.5  # seconds for the answers to a message whose inherited deadline had passed before it was sent
 _TRUSTED_FOR = 0.1  # seconds until the ring is asked again whether it is isolated, which takes longer than publishing

@@ -15,8 +15,8 @@ from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.peers import Peers, TopicPeer
 from clusterkit.topics.subscriptions import Subscriptions
+from clusterkit.values.payload import decode, encode
 from clusterkit.wire.messages import Code, pack_reply
-from clusterkit.wire.payload import decode, encode
 from clusterkit.wire.session import Lane, Notice, Outgoing
 
 _REPLY_LANE = int(Lane.REPLY)

@@ -22,8 +22,8 @@ from clusterkit.topics.names import BACK_END, is_pattern, matches
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.queue import LossCause, MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
-from clusterkit.wire.payload import PayloadError, decode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import PayloadError, decode
+from clusterkit.values.signatures import UNTYPED
 
 _MAX_CACHED = 65_536  # topics whose subscribers are cached; a pattern may match any number of topics
 _MAX_LOSSES = 64

@@ -26,7 +26,7 @@ from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import SubscriberTooSlow, UsageError
 from clusterkit.topics.presence import Joined, Left, Presence
 from clusterkit.topics.subscription import Subscription, TopicMessage
-from clusterkit.wire import payload
+from clusterkit.values import payload
 
 logger = logging.getLogger("clusterkit.web")
 

@@ -10,28 +10,15 @@ A receiver assembles one message per peer at a time, and reserves memory for a s
 from collections.abc import Callable, Iterator, Sequence
 from io import BytesIO
 from itertools import islice
-from typing import Any, Self
+from typing import Any
 
 from clusterkit.errors import ProtocolError
+from clusterkit.values.segments import Detached, Segments
+from clusterkit.values.wide import Wide
 from clusterkit.wire.messages import Op, check, pack, pack_large
-from clusterkit.wire.segments import Segments
-from clusterkit.wire.wide import Wide
 
 MAX_SEGMENTS = 1_024  # of one payload; one with more is announced as a single segment
 _MAY_BE_LARGE = (Op.CALL, Op.CAST, Op.INFO, Op.REPLY)
-
-
-class Detached(bytes):
-    """The empty bin that stands for a payload too long for one message. The payload is its ``segments``, joined."""
-
-    segments: Sequence[bytes]
-
-    @classmethod
-    def of(cls, segments: Sequence[bytes]) -> Self:
-        """Make the placeholder of a payload."""
-        detached = cls()
-        detached.segments = segments
-        return detached
 
 
 class LargeMessage:

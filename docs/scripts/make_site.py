@@ -86,7 +86,7 @@ REFERENCE = {
     "metrics": "Metrics",
     "testing": "Testing",
     "kernel": "Messages and events",
-    "wire": "Types that can be sent",
+    "values": "Types that can be sent",
     "transport": "TLS",
     "admin": "Admin client",
     "core": "Addresses and durations",

@@ -9,7 +9,7 @@ import pytest
 from clusterkit import FailJob
 from clusterkit.importing.moved import MOVED, former_arguments
 from clusterkit.kernel.exceptions import pack_exception
-from clusterkit.wire.payload import decode
+from clusterkit.values.payload import decode
 
 PRINTED = (  # by docs and examples
     "core.hash_ring",
@@ -84,7 +84,7 @@ def test_a_moved_exception_travels_under_the_name_that_earlier_releases_know() -
     assert decode(pack_exception(FailJob("declined"), 1000))["home"] == "clusterkit.jobs.control:FailJob"
     program = """
 from clusterkit import FailJob
-from clusterkit.kernel.error_classes import find_class
+from clusterkit.values.exceptions.classes import find_class
 assert find_class("clusterkit.jobs.control:FailJob") is FailJob
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

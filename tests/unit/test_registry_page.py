@@ -11,7 +11,7 @@ from clusterkit.gossip.members import Lagged
 from clusterkit.gossip.replication.packing import MAX_META
 from clusterkit.registry.offers import META_KEY, Offer, ServiceEvent, ServiceNode, pack
 from clusterkit.registry.services import Pick
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/registry.md").read_text(encoding="utf-8")

@@ -30,12 +30,13 @@ from clusterkit.runtime import in_thread
 from clusterkit.transport import tcp
 from clusterkit.transport.base import Listener
 from clusterkit.transport.base import Stream as AnyStream
-from clusterkit.wire import channel, handshake, messages, payload, record, session
+from clusterkit.values import payload
+from clusterkit.values.payload import encode
+from clusterkit.wire import channel, handshake, messages, record, session
 from clusterkit.wire import proof as proof_of
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.handshake import Admit, Admitted, Initiator, Judge, Judged, Received, Responder, Write
-from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, Role, Status, expand, prepare_cookies
 from clusterkit.wire.record import Kind, RecordWriter, part
 from clusterkit.wire.session import Outbox, Resume

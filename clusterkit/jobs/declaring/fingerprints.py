@@ -16,7 +16,7 @@ from operator import xor
 from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 from zlib import crc32
 
-from clusterkit.wire.annotations import hints_of, names_in
+from clusterkit.values.annotations import hints_of, names_in
 
 Text = list[tuple[int, str]]
 """Pieces of text, each after a number of backslashes. A piece has no backslash, and a ``'`` only at its start."""

@@ -25,9 +25,9 @@ from typing import Annotated, Any
 from uuid import UUID  # noqa: TID251 - only the class
 
 from clusterkit.jobs.declaring.json_values import from_json, resolved
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.codec import PLAIN, Codec, convert_at
-from clusterkit.wire.codec_containers import (
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.codecs.base import PLAIN, Codec, convert_at
+from clusterkit.values.codecs.containers import (
     DictCodec,
     ListCodec,
     NamedTupleCodec,
@@ -36,10 +36,10 @@ from clusterkit.wire.codec_containers import (
     TypedDictCodec,
     UnionCodec,
 )
-from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, is_model, registered_codec
-from clusterkit.wire.codec_values import EnumCodec, PlainCodec, ValueCodec
-from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.model_input import parts_of_hint
+from clusterkit.values.codecs.objects import DataclassCodec, ModelCodec, is_model, registered_codec
+from clusterkit.values.codecs.singles import EnumCodec, PlainCodec, ValueCodec
+from clusterkit.values.field_checks import Mismatch, shown
+from clusterkit.values.model_input import parts_of_hint
 
 Shape = list[Any] | None
 

@@ -15,9 +15,9 @@ from typing import Any
 
 import msgpack
 
-from clusterkit.wire.annotations import codec_of, hints_of, names_in
-from clusterkit.wire.codec import Codec, Tagged, convert_at
-from clusterkit.wire.codec_containers import (
+from clusterkit.values.annotations import codec_of, hints_of, names_in
+from clusterkit.values.codecs.base import Codec, Tagged, convert_at
+from clusterkit.values.codecs.containers import (
     DictCodec,
     ListCodec,
     NamedTupleCodec,
@@ -27,11 +27,11 @@ from clusterkit.wire.codec_containers import (
     TypedDictCodec,
     UnionCodec,
 )
-from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, registered_codec
-from clusterkit.wire.codec_values import EnumCodec, FlagCodec, PlainCodec, ValueCodec
-from clusterkit.wire.dataclass_fields import is_buildable, summary
-from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.message_types import type_of_class
+from clusterkit.values.codecs.objects import DataclassCodec, ModelCodec, registered_codec
+from clusterkit.values.codecs.singles import EnumCodec, FlagCodec, PlainCodec, ValueCodec
+from clusterkit.values.dataclass_fields import is_buildable, summary
+from clusterkit.values.field_checks import Mismatch, shown
+from clusterkit.values.message_types import type_of_class
 
 _LIST_MARK, _MAP_MARK = b"\xdd\0\0", b"\xdf\0\0"
 _MAX_MARKED = 0xFFFF  # items

@@ -7,7 +7,7 @@ time. The path is read from these arguments, so it is known for the jobs of ever
 from typing import Any
 
 from clusterkit.jobs.model.records import JobRecord
-from clusterkit.wire.payload import PayloadError, decode_plain
+from clusterkit.values.payload import PayloadError, decode_plain
 
 PREFIX = "django:"
 _SHAPE = [str, str, str, float]

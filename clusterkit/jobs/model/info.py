@@ -30,7 +30,7 @@ from clusterkit.jobs.model.records import (
     queue_in,
 )
 from clusterkit.jobs.model.transitions import is_expired
-from clusterkit.wire.payload import PayloadError, decode_plain
+from clusterkit.values.payload import PayloadError, decode_plain
 
 EXPIRED = "expired"
 STATES = (SCHEDULED, WAITING, RUNNING, DONE, FAILED, CANCELLED, EXPIRED)

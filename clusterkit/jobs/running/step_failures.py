@@ -16,10 +16,10 @@ from clusterkit.core.foreign_errors import add_note, args_of, name_of, notes_of,
 from clusterkit.core.module_names import shared_name
 from clusterkit.jobs.running.step_remains import Remains, pack_remains, unpack_remains
 from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
-from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
-from clusterkit.kernel.error_values import add_tags, remove_tags
-from clusterkit.wire import loaded_classes
-from clusterkit.wire.payload import decode, encode
+from clusterkit.values import loaded_classes
+from clusterkit.values.exceptions.classes import builtin_base, constructor_args, find_class, make
+from clusterkit.values.exceptions.tags import add_tags, remove_tags
+from clusterkit.values.payload import decode, encode
 
 _MAX_SIZE = 256 << 10  # bytes of values
 _MAX_TEXT = 4_000  # characters

@@ -18,13 +18,13 @@ from clusterkit.jobs.declaring.control import FailJob
 from clusterkit.jobs.declaring.json_shapes import check_shape, shape_of
 from clusterkit.jobs.declaring.json_values import from_json
 from clusterkit.jobs.model.history import Step
-from clusterkit.wire.annotations import codec_of, hints_of, without_modules
-from clusterkit.wire.codec import PLAIN
-from clusterkit.wire.field_checks import Check, Mismatch, compile_check
-from clusterkit.wire.loaded_classes import defined_as, find_class, is_unimported
-from clusterkit.wire.payload import PayloadError, decode_plain, encode_stored
-from clusterkit.wire.signatures import UNTYPED, LazyCodec, function_signature
-from clusterkit.wire.stored import decode_stored, field_names
+from clusterkit.values.annotations import codec_of, hints_of, without_modules
+from clusterkit.values.codecs.base import PLAIN
+from clusterkit.values.field_checks import Check, Mismatch, compile_check
+from clusterkit.values.loaded_classes import defined_as, find_class, is_unimported
+from clusterkit.values.payload import PayloadError, decode_plain, encode_stored
+from clusterkit.values.signatures import UNTYPED, LazyCodec, function_signature
+from clusterkit.values.stored import decode_stored, field_names
 
 logger = logging.getLogger("clusterkit.jobs")
 

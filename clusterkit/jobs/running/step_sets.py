@@ -7,7 +7,7 @@ from enum import Enum
 from itertools import islice
 from typing import Any
 
-from clusterkit.wire.stored import field_names
+from clusterkit.values.stored import field_names
 
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _MAX_PARTS, _MAX_VALUES = 100, 1_000  # that are looked at in one container, and in all; large results are uniform

@@ -32,7 +32,7 @@ from clusterkit.jobs.storage.waking import Waking, children_of, group_of
 from clusterkit.runtime import in_batches, wait_for_event, wall_time
 from clusterkit.store.store import Store
 from clusterkit.store.table import Item
-from clusterkit.wire.payload import decode_plain
+from clusterkit.values.payload import decode_plain
 
 T = TypeVar("T")
 

@@ -18,14 +18,14 @@ from typing import Any, NewType, NotRequired, Required, get_args, get_origin, ge
 from zlib import crc32
 
 from clusterkit.keyed.fields.saved_values import field_hints, text_of_hint
-from clusterkit.wire.annotations import hints_of, is_typed_dict, names_in, without_modules
-from clusterkit.wire.codec import Codec, Tagged
-from clusterkit.wire.codec_containers import SetCodec, TypedDictCodec
-from clusterkit.wire.codec_objects import ObjectCodec, is_model
-from clusterkit.wire.codec_values import PlainCodec
-from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.message_types import type_of_class
-from clusterkit.wire.stored import SavedMessage, parts_of
+from clusterkit.values.annotations import hints_of, is_typed_dict, names_in, without_modules
+from clusterkit.values.codecs.base import Codec, Tagged
+from clusterkit.values.codecs.containers import SetCodec, TypedDictCodec
+from clusterkit.values.codecs.objects import ObjectCodec, is_model
+from clusterkit.values.codecs.singles import PlainCodec
+from clusterkit.values.field_checks import Mismatch, shown
+from clusterkit.values.message_types import type_of_class
+from clusterkit.values.stored import SavedMessage, parts_of
 
 _MAX_GUESSES = 5_000  # for one annotation, of about a microsecond each
 

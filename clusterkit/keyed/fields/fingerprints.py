@@ -20,10 +20,10 @@ from typing import Any
 
 import msgpack
 
-from clusterkit.wire.codec import SCALARS, Codec
-from clusterkit.wire.codec_objects import is_model, registered_codec
-from clusterkit.wire.codec_values import value_codec
-from clusterkit.wire.message_types import type_of_class
+from clusterkit.values.codecs.base import SCALARS, Codec
+from clusterkit.values.codecs.objects import is_model, registered_codec
+from clusterkit.values.codecs.singles import value_codec
+from clusterkit.values.message_types import type_of_class
 
 Fingerprint = tuple[bytes, tuple[Any, ...]]
 """The bytes to compare, and the objects whose ids are in them."""

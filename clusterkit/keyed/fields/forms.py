@@ -25,9 +25,9 @@ from zoneinfo import ZoneInfo
 
 from clusterkit.keyed.fields.inferred import FieldClasses, is_data_class
 from clusterkit.keyed.fields.tuple_order import MovedFieldsError, TupleOrder
-from clusterkit.wire.codec import SCALARS
-from clusterkit.wire.codec_objects import is_model, registered_codec
-from clusterkit.wire.field_checks import shown
+from clusterkit.values.codecs.base import SCALARS
+from clusterkit.values.codecs.objects import is_model, registered_codec
+from clusterkit.values.field_checks import shown
 
 Form = list[Any] | None
 

@@ -12,13 +12,13 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.codec import PLAIN, SCALARS, Codec, Tagged
-from clusterkit.wire.codec_containers import DictCodec, ListCodec, SetCodec
-from clusterkit.wire.codec_objects import ObjectCodec, is_model, registered_as, registered_codec
-from clusterkit.wire.codec_values import ValueCodec, home_of
-from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.loaded_classes import class_at, find_class
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged
+from clusterkit.values.codecs.containers import DictCodec, ListCodec, SetCodec
+from clusterkit.values.codecs.objects import ObjectCodec, is_model, registered_as, registered_codec
+from clusterkit.values.codecs.singles import ValueCodec, home_of
+from clusterkit.values.field_checks import Mismatch, shown
+from clusterkit.values.loaded_classes import class_at, find_class
 
 
 class FieldClasses:

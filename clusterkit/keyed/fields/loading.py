@@ -16,13 +16,13 @@ from clusterkit.keyed.fields.definitions import check_fit, is_moved
 from clusterkit.keyed.fields.saved_values import FieldPacker, field_hints, is_same, plain, shape_of, text_of_hint
 from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.wire.codec import PLAIN, SCALARS, Codec, Tagged, convert_at
-from clusterkit.wire.codec_objects import ModelCodec, ObjectCodec, registered_as
-from clusterkit.wire.codec_values import PlainCodec
-from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.loaded_classes import class_at
-from clusterkit.wire.message_types import find_type
-from clusterkit.wire.stored import SavedMessage, follow_moves, tag_of
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged, convert_at
+from clusterkit.values.codecs.objects import ModelCodec, ObjectCodec, registered_as
+from clusterkit.values.codecs.singles import PlainCodec
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.loaded_classes import class_at
+from clusterkit.values.message_types import find_type
+from clusterkit.values.stored import SavedMessage, follow_moves, tag_of
 
 Build = Callable[[dict[str, Any]], Any]
 _COPIED = frozenset({list, dict, set})  # a validator may change them in place

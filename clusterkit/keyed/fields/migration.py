@@ -8,9 +8,9 @@ is loaded.
 from contextlib import suppress
 from typing import Any
 
-from clusterkit.wire.annotations import codec_of, hints_of, names_in
-from clusterkit.wire.codec import PLAIN, Codec, Tagged
-from clusterkit.wire.codec_containers import (
+from clusterkit.values.annotations import codec_of, hints_of, names_in
+from clusterkit.values.codecs.base import PLAIN, Codec, Tagged
+from clusterkit.values.codecs.containers import (
     DictCodec,
     ListCodec,
     RecursiveCodec,
@@ -18,10 +18,10 @@ from clusterkit.wire.codec_containers import (
     TypedDictCodec,
     UnionCodec,
 )
-from clusterkit.wire.codec_objects import ObjectCodec
-from clusterkit.wire.codec_values import PlainCodec, ValueCodec
-from clusterkit.wire.message_types import type_of_class
-from clusterkit.wire.stored import SavedMessage
+from clusterkit.values.codecs.objects import ObjectCodec
+from clusterkit.values.codecs.singles import PlainCodec, ValueCodec
+from clusterkit.values.message_types import type_of_class
+from clusterkit.values.stored import SavedMessage
 
 
 def tree_of(value: Any, codec: Codec) -> Any:

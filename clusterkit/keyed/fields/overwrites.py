@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from clusterkit.keyed.fields.saved_values import parse, plain
-from clusterkit.wire.field_checks import Mismatch
+from clusterkit.values.field_checks import Mismatch
 
 
 def overwritten(before: bytes, after: bytes) -> list[str]:

@@ -23,13 +23,13 @@ from clusterkit.keyed.fields.saved_values import DetailedFields, FieldPacker, fo
 from clusterkit.keyed.fields.survey import Rules, Survey, converts
 from clusterkit.keyed.fields.tuple_order import ORDER, names_of
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.wire.codec import SCALARS, Codec
-from clusterkit.wire.codec_containers import TypedDictCodec
-from clusterkit.wire.codec_objects import registered_codec
-from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.payload import convert, encode_stored
-from clusterkit.wire.payload_checks import is_plain, misfit
-from clusterkit.wire.signatures import LazyCodec
+from clusterkit.values.codecs.base import SCALARS, Codec
+from clusterkit.values.codecs.containers import TypedDictCodec
+from clusterkit.values.codecs.objects import registered_codec
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.payload import convert, encode_stored
+from clusterkit.values.payload_checks import is_plain, misfit
+from clusterkit.values.signatures import LazyCodec
 
 OWN = ""
 """The name of the actor's own class among the shapes."""

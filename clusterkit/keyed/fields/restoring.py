@@ -37,8 +37,8 @@ from clusterkit.keyed.fields.saved_values import (
 )
 from clusterkit.keyed.fields.tuple_order import ORDER, MovedFieldsError, TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.payload_checks import misfit
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.payload_checks import misfit
 
 _DEFINITIONS = "_defined:"  # followed by the name of a field
 _MODULE = "_module:"  # followed by a module that has a type of the annotations

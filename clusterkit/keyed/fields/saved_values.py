@@ -1,6 +1,6 @@
 """Packs the fields of an actor, and parses them again without building any of the user's objects. This is pure.
 
-Saved fields are a payload (`clusterkit.wire.payload`), which every release can read. A payload has no room for the time
+Saved fields are a payload (`clusterkit.values.payload`), which every release can read. A payload has no room for the time
 zones of its datetimes, the annotations of its nested classes, or the difference between a tuple and a list. So
 `DetailedFields` carries these next to it.
 
@@ -19,12 +19,12 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 
-from clusterkit.wire.annotations import hints_of, names_in
-from clusterkit.wire.codec import SECRET, Tagged
-from clusterkit.wire.message_types import type_of, type_of_class
-from clusterkit.wire.payload import MESSAGE_EXT, TYPED_EXT
-from clusterkit.wire.references import REF_NAME
-from clusterkit.wire.stored import SavedMessage, parse_tree
+from clusterkit.values.annotations import hints_of, names_in
+from clusterkit.values.codecs.base import SECRET, Tagged
+from clusterkit.values.message_types import type_of, type_of_class
+from clusterkit.values.payload import MESSAGE_EXT, TYPED_EXT
+from clusterkit.values.references import REF_NAME
+from clusterkit.values.stored import SavedMessage, parse_tree
 
 Shapes = Mapping[str, Mapping[str, int]]
 """For each class, by the name under which it is saved: a checksum of the annotation of each field."""

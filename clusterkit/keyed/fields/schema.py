@@ -26,8 +26,8 @@ from clusterkit.keyed.fields.restoring import StateRestorer, checksums_of
 from clusterkit.keyed.fields.saved_values import is_same
 from clusterkit.keyed.fields.survey import is_mutable
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.wire.annotations import codec_of, hints_of, names_in, written_annotations
-from clusterkit.wire.codec_objects import is_model
+from clusterkit.values.annotations import codec_of, hints_of, names_in, written_annotations
+from clusterkit.values.codecs.objects import is_model
 
 
 class Loaded(NamedTuple):

@@ -21,11 +21,18 @@ from zoneinfo import ZoneInfo
 from clusterkit.keyed.fields.forms import zone_name
 from clusterkit.keyed.fields.inferred import InferredCodec
 from clusterkit.keyed.fields.saved_values import shape_of
-from clusterkit.wire.codec import PLAIN, SCALARS, Codec, all_parts
-from clusterkit.wire.codec_containers import DictCodec, ListCodec, NamedTupleCodec, SetCodec, TupleCodec, TypedDictCodec
-from clusterkit.wire.codec_objects import DataclassCodec, ObjectCodec, is_model, registered_codec
-from clusterkit.wire.codec_values import BytearrayCodec, EnumCodec, FlagCodec, PlainCodec, ValueCodec
-from clusterkit.wire.payload_checks import MAX_DEPTH, MAX_WIDTH, STR_ONLY
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, all_parts
+from clusterkit.values.codecs.containers import (
+    DictCodec,
+    ListCodec,
+    NamedTupleCodec,
+    SetCodec,
+    TupleCodec,
+    TypedDictCodec,
+)
+from clusterkit.values.codecs.objects import DataclassCodec, ObjectCodec, is_model, registered_codec
+from clusterkit.values.codecs.singles import BytearrayCodec, EnumCodec, FlagCodec, PlainCodec, ValueCodec
+from clusterkit.values.payload_checks import MAX_DEPTH, MAX_WIDTH, STR_ONLY
 
 _flat = chain.from_iterable
 _ANY_LIST, _ANY_DICT = ListCodec(PLAIN), DictCodec(dict, PLAIN, PLAIN)

@@ -7,11 +7,11 @@ has moved to another position, the list is loaded as it is: a field may be renam
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from clusterkit.wire.codec import SCALARS, Codec
-from clusterkit.wire.codec_containers import NamedTupleCodec
-from clusterkit.wire.codec_values import home_of
-from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.stored import parts_of, untyped_parts
+from clusterkit.values.codecs.base import SCALARS, Codec
+from clusterkit.values.codecs.containers import NamedTupleCodec
+from clusterkit.values.codecs.singles import home_of
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.stored import parts_of, untyped_parts
 
 ORDER = "_order:"
 """Followed by the name of a field, this is the key of its `names_of` among the forms."""

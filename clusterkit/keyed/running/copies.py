@@ -3,9 +3,9 @@
 from typing import Any
 
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.wire.codec import SCALARS
-from clusterkit.wire.payload import Packed, decode, encode_wide
-from clusterkit.wire.signatures import LazyCodec, Signature
+from clusterkit.values.codecs.base import SCALARS
+from clusterkit.values.payload import Packed, decode, encode_wide
+from clusterkit.values.signatures import LazyCodec, Signature
 
 
 def as_received(value: Any, root: str, codec: LazyCodec, kernel: Kernel) -> Any:

@@ -16,9 +16,9 @@ from clusterkit.actors.signals import reason_text
 from clusterkit.errors import CallError, ClusterError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, Request
 from clusterkit.keyed.running.copies import as_received
-from clusterkit.wire.codec import SCALARS
+from clusterkit.values.codecs.base import SCALARS
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
-from clusterkit.wire.signatures import UNTYPED
 
 if TYPE_CHECKING:
     from clusterkit.keyed.running.activation import Activation

@@ -28,7 +28,7 @@ from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.store import item_of
 from clusterkit.store.stores import StoreFactory
-from clusterkit.wire.payload import decode_plain
+from clusterkit.values.payload import decode_plain
 
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)

@@ -12,7 +12,7 @@ from clusterkit.store.changes import KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.client.backlog import SYNCED, WatchBacklog
 from clusterkit.store.client.pages import KeyScope, KeyUpdate, Page, Scope
 from clusterkit.store.limits import MAX_VALUE, unpack
-from clusterkit.wire.payload_checks import SCALARS, is_plain
+from clusterkit.values.payload_checks import SCALARS, is_plain
 
 
 class Source(Protocol):

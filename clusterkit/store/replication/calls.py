@@ -26,9 +26,9 @@ from clusterkit.store.protocol.messages import Append, Download, Request
 from clusterkit.store.protocol.placement import View
 from clusterkit.store.protocol.wire import pack_request, unpack_reply
 from clusterkit.store.replication.server import SERVER, StoreServer
+from clusterkit.values.payload import decode
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
-from clusterkit.wire.payload import decode
-from clusterkit.wire.signatures import UNTYPED
 
 logger = logging.getLogger("clusterkit.store")
 

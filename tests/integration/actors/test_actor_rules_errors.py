@@ -216,7 +216,7 @@ def test_unpacking_a_remote_exception_imports_no_module() -> None:
     program = (
         "import sys\n"
         "from clusterkit.kernel.exceptions import unpack_exception\n"
-        "from clusterkit.wire.payload import encode\n"
+        "from clusterkit.values.payload import encode\n"
         "told = {'type': 'wave:Error', 'text': 'x', 'traceback': '', 'args': [], 'attrs': {}}\n"
         "error = unpack_exception(encode(told))\n"
         "assert type(error).__name__ == 'RemoteError', error\n"

@@ -3,7 +3,7 @@
 from clusterkit import Node
 from clusterkit.admin.topics import MAX_SUBSCRIBERS, MAX_TOPICS, describe_topics
 from clusterkit.cli.commands.topics import show_topics
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 from tests.conftest import eventually
 
 COOKIE = "the cookie of this test"

@@ -5,9 +5,9 @@ from typing import Any
 from clusterkit import AdminClient, CacheGroup, Node
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin import replies
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.payload import encode
-from clusterkit.wire.signatures import LazyCodec
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.payload import encode
+from clusterkit.values.signatures import LazyCodec
 from tests.support.carts import Cart
 
 COOKIE = "the cookie of the typed replies"

@@ -21,7 +21,7 @@ from clusterkit.cache.web import cache_app
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
-from clusterkit.wire.payload import decode
+from clusterkit.values.payload import decode
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.cache.http_front import VALUES, load, say, serve
 

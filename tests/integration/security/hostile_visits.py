@@ -3,7 +3,7 @@
 import asyncio
 from random import Random
 
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 from clusterkit.wire.record import Kind, RecordWriter, part
 from clusterkit.wire.session import Resume
 from tests.integration.security.hostile import Siege, Visit

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from clusterkit.errors import ProtocolError
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 from clusterkit.wire.proof import Party, prepare_cookies
 from tests.integration.security.hostile import AT_ONCE, besieged, swarm
 from tests.integration.security.hostile_visits import CASTS, a_true_one, spoil

@@ -16,9 +16,9 @@ import pytest
 from clusterkit import AuthFailed, Client, DeadLetter, LinkDown, LinkUp, NameConflict, Node
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import WrongNode
+from clusterkit.values.payload import encode
 from clusterkit.wire import handshake, proof, record
 from clusterkit.wire.messages import Code, pack_error, pack_reply
-from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, Role, prepare_cookies
 from clusterkit.wire.record import Kind, part
 from clusterkit.wire.session import Resume

@@ -22,9 +22,9 @@ from clusterkit.runtime import Tasks, now
 from clusterkit.transport.base import Stream
 from clusterkit.transport.handshaking import initiate
 from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.values.payload import encode
 from clusterkit.wire.handshake import Initiator
 from clusterkit.wire.messages import pack_ring
-from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, RecordKeys, Role, expand, prepare_cookies, sha256
 from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Resume

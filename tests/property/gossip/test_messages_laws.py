@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from clusterkit.errors import ProtocolError
 from clusterkit.gossip.messages import RingMessage, pack, unpack
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 from tests.property.gossip.replication.strategies import U64, messages
 
 

@@ -24,7 +24,7 @@ from clusterkit.jobs.model.records import (
 from clusterkit.jobs.storage.family import Step
 from clusterkit.keyed.model.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 from clusterkit.store.limits import pack, unpack
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 texts, chances, times = st.text(max_size=8), st.floats(0, 1), st.floats(0, 4e9)
 running = precondition(lambda life: life.record.state == RUNNING)

@@ -12,6 +12,7 @@ from clusterkit.gossip.messages import FullState, Hello, HelloAck, News, Pull, p
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
@@ -26,7 +27,6 @@ from clusterkit.wire.handshake import (
     Write,
 )
 from clusterkit.wire.messages import Code, check, pack_call, pack_error, pack_reply
-from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.proof import Party, RecordKeys, opening, prepare_cookies
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Outbox, Resume, Session

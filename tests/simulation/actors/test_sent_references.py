@@ -28,9 +28,9 @@ from clusterkit import (
 )
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.payload import PayloadError, decode, encode, encode_stored
-from clusterkit.wire.signatures import LazyCodec
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.payload import PayloadError, decode, encode, encode_stored
+from clusterkit.values.signatures import LazyCodec
 
 pytestmark = pytest.mark.simulation
 

@@ -40,7 +40,7 @@ from clusterkit.kernel.inbound import GATEWAY
 from clusterkit.runtime import now, rng
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.wire import message_types, payload
+from clusterkit.values import message_types, payload
 from clusterkit.wire.proof import Role
 from tests.support.carts import Cart, actor_ring, key_owned_by
 

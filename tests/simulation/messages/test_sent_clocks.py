@@ -10,7 +10,7 @@ import pytest
 from clusterkit import GenServer, UnsupportedPayload, VectorClock, call, message
 from clusterkit.clocks import DottedVersionVectorSet, HybridClock
 from clusterkit.testing import SimCluster
-from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.values.payload import PayloadError, decode, encode
 from tests.support.carts import actor_ring, key_owned_by
 
 VECTOR = VectorClock({"a": 2}).increment("b", now=1.5)

@@ -10,9 +10,9 @@ import pytest
 from clusterkit import GenServer, UnsupportedPayload, call, cast, message
 from clusterkit.kernel import inbound
 from clusterkit.testing import SimCluster
-from clusterkit.wire import payload_checks, wide
-from clusterkit.wire.payload import PayloadError, decode, encode_wide
-from clusterkit.wire.wide import MAX_WIDTH, Wide
+from clusterkit.values import payload_checks, wide
+from clusterkit.values.payload import PayloadError, decode, encode_wide
+from clusterkit.values.wide import MAX_WIDTH, Wide
 from tests.simulation.client.test_clients import client_of
 
 simulation = pytest.mark.simulation(seed=1)

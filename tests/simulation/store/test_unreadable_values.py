@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit import KeyPut, LocalStore, ValueUnreadable, message
 from clusterkit.testing import SimCluster
-from clusterkit.wire import message_types
+from clusterkit.values import message_types
 
 pytestmark = pytest.mark.simulation(seed=1)
 

@@ -27,7 +27,7 @@ from clusterkit.client.gateway import OPERATIONS
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 pytestmark = pytest.mark.simulation(seeds=2)
 

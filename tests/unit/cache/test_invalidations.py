@@ -17,7 +17,7 @@ from clusterkit.cache.invalidations import (
     packed_size,
     unpack_invalidations,
 )
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 
 class Made:

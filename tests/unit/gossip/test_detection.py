@@ -10,7 +10,7 @@ from clusterkit.gossip.messages import Ask, Asked, News, Probe, RingMessage, Urg
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 TIMERS = Timers(probe_interval=100.0)
 

@@ -59,7 +59,7 @@ from clusterkit.gossip.messages import (
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Verdict
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 from tests.unit.gossip.memberships import WALL, Mesh, node_of, sent
 
 A, B, C, X = (node_of(name) for name in "abcx")

@@ -32,7 +32,7 @@ from clusterkit.gossip.messages import (
 )
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
-from clusterkit.wire.payload import encode
+from clusterkit.values.payload import encode
 
 ACTOR = Actor("a", 7)
 STAMP = WriteStamp(5, "a", 7)

@@ -9,8 +9,8 @@ import pytest
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.metadata import Presence
 from clusterkit.runtime import now
-from clusterkit.wire.message_types import message
-from clusterkit.wire.payload import decode
+from clusterkit.values.message_types import message
+from clusterkit.values.payload import decode
 
 
 @message(name="tests.presence.Place")

@@ -14,8 +14,8 @@ from typing_extensions import TypeAliasType, TypedDict
 from clusterkit import job
 from clusterkit.jobs.declaring.definition import job_type
 from tests.unit.keyed.releases import Release
-from tests.unit.wire.test_model_input import MODELS
-from tests.unit.wire.test_typed_values import SAME
+from tests.unit.values.test_model_input import MODELS
+from tests.unit.values.test_typed_values import SAME
 
 T = TypeVar("T")
 

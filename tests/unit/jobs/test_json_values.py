@@ -17,7 +17,7 @@ from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
 from clusterkit.jobs.storage.inbox import Inbox
-from clusterkit.wire.payload import decode_plain
+from clusterkit.values.payload import decode_plain
 
 ID = UUID(int=7)
 

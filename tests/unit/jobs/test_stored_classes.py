@@ -11,7 +11,7 @@ from clusterkit import FailJob
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.running.step_results import Results
-from clusterkit.wire.payload import PayloadError
+from clusterkit.values.payload import PayloadError
 
 MODELS = """
 import dataclasses, enum, typing

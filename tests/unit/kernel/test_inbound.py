@@ -11,8 +11,8 @@ from clusterkit.kernel.calls import Call
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link
+from clusterkit.values.payload import encode
 from clusterkit.wire.messages import Op
-from clusterkit.wire.payload import encode
 from tests.unit.kernel.pairs import Ears, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=14)

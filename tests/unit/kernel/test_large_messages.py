@@ -10,8 +10,8 @@ from clusterkit.errors import MailboxFull, MessageTooLarge, NodeDown, ProtocolEr
 from clusterkit.kernel import inbound
 from clusterkit.kernel.large_receiver import PIECES
 from clusterkit.kernel.mailbox import Mailbox, Overflow
-from clusterkit.wire.payload import encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.values.payload import encode
+from clusterkit.values.signatures import UNTYPED
 from tests.unit.kernel.pairs import SOON, Pair, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=5)

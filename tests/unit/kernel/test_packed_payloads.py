@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import GenServer, Node, call
 from clusterkit.kernel.address import Address
-from clusterkit.wire.payload import Packed, decode, encode
+from clusterkit.values.payload import Packed, decode, encode
 
 COOKIE = "a cookie for packed payloads"
 

@@ -9,8 +9,8 @@ from clusterkit.kernel import pushback
 from clusterkit.kernel.calls import Question
 from clusterkit.kernel.events import DeadLetter, Refused
 from clusterkit.kernel.mailbox import Inbox
+from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack_call
-from clusterkit.wire.payload import encode
 from tests.unit.kernel.pairs import SOON, Pair, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=12)

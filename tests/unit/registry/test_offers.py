@@ -27,7 +27,7 @@ from clusterkit.registry.offers import (
     required_by,
     unpack,
 )
-from clusterkit.wire.message_types import message
+from clusterkit.values.message_types import message
 
 A = NodeId("a", "10.0.0.1", 7022, 5)
 B = NodeId("b", "10.0.0.2", 7022, 6)

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from clusterkit.topics.batch import pack_batch, pack_message, unpack_batch
 from clusterkit.topics.outbox import OutgoingMessage, TopicBatch
-from clusterkit.wire.payload import decode, encode
+from clusterkit.values.payload import decode, encode
 
 NUMBERS = st.integers(0, 2**63)
 CHANGES = st.lists(st.tuples(st.text(max_size=5), NUMBERS, st.none() | st.text(max_size=5), st.booleans()))

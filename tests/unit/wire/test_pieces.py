@@ -7,11 +7,11 @@ import msgpack
 import pytest
 
 from clusterkit.errors import ProtocolError, UnsupportedPayload
-from clusterkit.wire.codec import Tagged
-from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.values.codecs.base import Tagged
+from clusterkit.values.payload import PayloadError, decode, encode
+from clusterkit.values.segments import Segments
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, Detached, LargeMessage, check_envelope
-from clusterkit.wire.segments import Segments
-from clusterkit.wire.signatures import UNTYPED
 
 MOST = 1 << 16
 LONG = bytes(range(256)) * 257

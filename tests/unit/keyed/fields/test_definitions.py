@@ -14,7 +14,7 @@ from pydantic import create_model, field_validator
 
 from clusterkit import message
 from clusterkit.keyed.fields.definitions import required_keys
-from clusterkit.wire import message_types
+from clusterkit.values import message_types
 from tests.unit.keyed.releases import Release, record
 
 NEVER = {"migrate": lambda *_: 1 / 0}

@@ -12,7 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator, model_valida
 
 from clusterkit import UnsupportedPayload, register_type
 from clusterkit.keyed.fields.saved_values import FieldPacker
-from clusterkit.wire.codec import Tagged
+from clusterkit.values.codecs.base import Tagged
 from tests.unit.keyed.releases import KINDS, Release, record
 
 each_kind = pytest.mark.parametrize("kind", KINDS)

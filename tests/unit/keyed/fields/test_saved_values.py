@@ -14,9 +14,9 @@ from clusterkit import UnsupportedPayload
 from clusterkit.clocks import VectorClock
 from clusterkit.keyed.fields.saved_values import FieldPacker, is_same, text_of_hint
 from clusterkit.keyed.model.snapshot import unpack_snapshot
-from clusterkit.wire.codec import Tagged
-from clusterkit.wire.payload import decode_plain
-from clusterkit.wire.references import REF_NAME
+from clusterkit.values.codecs.base import Tagged
+from clusterkit.values.payload import decode_plain
+from clusterkit.values.references import REF_NAME
 from tests.unit.keyed.releases import KINDS, Release, record
 
 NEW_YORK = ZoneInfo("America/New_York")

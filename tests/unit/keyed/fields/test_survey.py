@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, TypedDict
 import pytest
 
 from clusterkit.keyed.fields.survey import Survey
-from clusterkit.wire.annotations import codec_of
-from clusterkit.wire.payload_checks import MAX_DEPTH, MAX_WIDTH
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.payload_checks import MAX_DEPTH, MAX_WIDTH
 
 
 class Line(TypedDict):

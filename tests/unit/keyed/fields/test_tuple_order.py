@@ -8,8 +8,8 @@ import pytest
 
 from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.model.snapshot import unpack_snapshot
-from clusterkit.wire.codec import Codec
-from clusterkit.wire.codec_containers import ListCodec, UnionCodec
+from clusterkit.values.codecs.base import Codec
+from clusterkit.values.codecs.containers import ListCodec, UnionCodec
 from tests.unit.keyed.releases import Release, record
 
 NONE = {"thing": None}

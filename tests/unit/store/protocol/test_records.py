@@ -19,9 +19,9 @@ from clusterkit.store.protocol.records import (
     unpack_status,
 )
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.values.payload import decode, encode
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import pack
-from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.signatures import UNTYPED
 
 FIRST, SECOND = Term(1, "a/1", "x"), Term(2, "b/2", "y")
 terms = st.sampled_from([FIRST, SECOND])

@@ -1,0 +1,298 @@
+"""Codecs for lists, tuples, sets, dictionaries and unions."""
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from itertools import chain
+from typing import Any
+
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged, convert_at, is_sendable, map_parts
+from clusterkit.values.codecs.singles import PlainCodec
+from clusterkit.values.field_checks import Mismatch
+
+_SEQUENCES = (list, tuple)
+_STR_ONLY = frozenset({str})
+
+
+class ListCodec(Codec):
+    """Lists and other sequences, which arrive as a list."""
+
+    def __init__(self, element: Codec) -> None:
+        self.parts = (element,)
+
+    def pack(self, value: Any) -> Any:
+        """Pack each element. A numpy array becomes a list first."""
+        value = _listed(value)
+        if not isinstance(value, _SEQUENCES) or SCALARS.issuperset(map(type, value)):
+            return value
+        return [convert_at(index, self.codec_at(index).pack, item) for index, item in enumerate(value)]
+
+    def unpack(self, value: Any) -> Any:
+        """Unpack each element."""
+        if type(value) is not list:
+            return super().unpack(value)
+        return [convert_at(index, self.codec_at(index).unpack, item) for index, item in enumerate(value)]
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value is a list whose elements match."""
+        return self.matches_shallowly(value) and all(
+            self.codec_at(index).matches(item) for index, item in enumerate(value)
+        )
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a list."""
+        return type(value) is list
+
+    def codec_at(self, index: int) -> Codec:  # noqa: ARG002 - a tuple has a codec for each place
+        """Return the codec of the element at an index."""
+        return self.parts[0]
+
+
+def _listed(value: Any) -> Any:
+    numpy = sys.modules.get("numpy")
+    return value.tolist() if numpy is not None and isinstance(value, numpy.ndarray) else value
+
+
+class TupleCodec(ListCodec):
+    """Tuples, which are sent as lists. Each place has its own codec, but ``tuple[T, ...]`` has one for all."""
+
+    unpacks = True
+
+    def __init__(self, places: Sequence[Codec], *, is_open: bool) -> None:
+        self.parts = tuple(places)
+        self._is_open = is_open
+
+    def unpack(self, value: Any) -> Any:
+        """Turn a list into a tuple."""
+        made = super().unpack(value)
+        return tuple(made) if type(value) is list else made
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a list of the right length."""
+        return type(value) is list and (self._is_open or len(value) == len(self.parts))
+
+    def codec_at(self, index: int) -> Codec:
+        """Return the codec of the element at an index."""
+        if self._is_open:
+            return self.parts[0]
+        return self.parts[index] if index < len(self.parts) else PLAIN
+
+
+class NamedTupleCodec(TupleCodec):
+    """Named tuples, sent as lists. Trailing fields with defaults may be missing, for the sake of older senders."""
+
+    def __init__(self, kind: Any, places: Sequence[Codec]) -> None:
+        super().__init__(places, is_open=False)
+        self.kind = kind
+
+    def unpack(self, value: Any) -> Any:
+        """Turn a list into the named tuple. A list of a wrong length stays a list."""
+        if not self.matches_shallowly(value):
+            return PLAIN.unpack(value)
+        missing = self.kind._fields[len(value) :]
+        return self.kind._make([*super().unpack(value), *map(self.kind._field_defaults.get, missing)])
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a list of a possible length."""
+        if type(value) is not list:
+            return False
+        longest = len(self.kind._fields)
+        return longest - len(self.kind._field_defaults) <= len(value) <= longest
+
+
+def _hashable(value: Any) -> Any:
+    """Turn a list back into a tuple, because set elements and keys cannot have been lists."""
+    return tuple(map(_hashable, value)) if type(value) is list else value
+
+
+class SetCodec(Codec):
+    """Sets and frozensets."""
+
+    packs = True
+
+    def __init__(self, kind: Callable[[Any], Any] | None, element: Codec) -> None:
+        self.kind = kind  # None: set or frozenset, as it was sent
+        self.parts = (element,)
+
+    def pack(self, value: Any) -> Any:
+        """Turn a set into a tagged list."""
+        if not isinstance(value, AbstractSet):
+            return value
+        tag = "frozenset" if isinstance(value, frozenset) else "set"
+        if type(self.parts[0]) is PlainCodec and SCALARS.issuperset(map(type, value)):
+            return Tagged(tag, list(value))
+        return Tagged(tag, [convert_at(item, self.parts[0].pack, item) for item in value])
+
+    def unpack(self, value: Any) -> Any:
+        """Turn a tagged list into a set. An untagged list stays a list."""
+        if type(value) is not Tagged or value.tag not in _SETS or type(value.value) is not list:
+            return super().unpack(value)
+        elements = [convert_at(index, self.parts[0].unpack, item) for index, item in enumerate(value.value)]
+        try:
+            return (self.kind or _SETS[value.tag])(map(_hashable, elements))
+        except TypeError as error:
+            raise Mismatch(f"invalid set: {error}") from error
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value is a set whose elements match."""
+        is_kind = self.matches_shallowly(value) and self.kind in (None, _SETS[value.tag])
+        return is_kind and ListCodec(self.parts[0]).matches(value.value)
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a set."""
+        return type(value) is Tagged and value.tag in _SETS
+
+
+_SETS: dict[str, Callable[[Any], Any]] = {"set": set, "frozenset": frozenset}
+
+
+class DictCodec(Codec):
+    """Dictionaries. They are sent as a map if all keys are str, and otherwise as a tagged ``[keys, values]``."""
+
+    def __init__(self, kind: Callable[[Any], Any], key: Codec, value: Codec) -> None:
+        self.kind = kind
+        self.packs = not key.matches("")
+        self.unpacks = kind is not dict
+        self.parts = (key, value)
+
+    def pack(self, value: Any) -> Any:
+        """Pack keys and values."""
+        if not isinstance(value, Mapping):
+            return value
+        if _STR_ONLY.issuperset(map(type, value)) and SCALARS.issuperset(map(type, value.values())):
+            return value if isinstance(value, dict) else dict(value)
+        key_codec, value_codec = self.parts
+        keys = [convert_at(key, key_codec.pack, key) for key in value]
+        values = [convert_at(key, value_codec.pack, value[key]) for key in value]
+        if all(isinstance(key, str) for key in keys):
+            return dict(zip(keys, values, strict=True))
+        return Tagged("map", [keys, values])
+
+    def unpack(self, value: Any) -> Any:
+        """Turn a map, or tagged keys and values, into a dictionary."""
+        if type(value) is dict:
+            keys, values = list(value), list(value.values())
+        elif type(value) is Tagged and value.tag == "map":
+            keys, values = map_parts(value.value)
+        else:
+            return super().unpack(value)
+        key_codec, value_codec = self.parts
+        try:
+            made = {
+                _hashable(convert_at(key, key_codec.unpack, key)): convert_at(key, value_codec.unpack, item)
+                for key, item in zip(keys, values, strict=True)
+            }
+        except TypeError as error:
+            raise Mismatch(f"invalid dict: {error}") from error
+        return made if self.kind is dict else self.kind(made)
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value is a dictionary whose keys and values match."""
+        if type(value) is Tagged and value.tag == "map":
+            keys, values = map_parts(value.value)
+        elif type(value) is dict:
+            keys, values = list(value), list(value.values())
+        else:
+            return False
+        return all(map(self.parts[0].matches, keys)) and all(map(self.parts[1].matches, values))
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a dictionary."""
+        return type(value) is dict or (type(value) is Tagged and value.tag == "map")
+
+
+class TypedDictCodec(Codec):
+    """Dictionaries with a codec for each known key, and ``rest`` for the others. ``kind`` is their `TypedDict`."""
+
+    def __init__(self, places: dict[str, Codec], rest: Codec = PLAIN, kind: Any = None) -> None:
+        self.kind = kind
+        self.places = places
+        self.rest = rest
+        self.parts = (*places.values(), rest)
+
+    def pack(self, value: Any) -> Any:
+        """Pack each value."""
+        return self._each(value, "pack") if isinstance(value, dict) else value
+
+    def unpack(self, value: Any) -> Any:
+        """Unpack each value."""
+        return self._each(value, "unpack") if type(value) is dict else super().unpack(value)
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value is a dictionary of known keys whose values match."""
+        return self.matches_shallowly(value) and all(self.places[key].matches(item) for key, item in value.items())
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether the value is a dictionary of known keys."""
+        return type(value) is dict and value.keys() <= self.places.keys()
+
+    def _each(self, value: dict[Any, Any], way: str) -> dict[Any, Any]:
+        return {
+            key: convert_at(key, getattr(self.places.get(key, self.rest), way), item) for key, item in value.items()
+        }
+
+
+class OptionsCodec(TypedDictCodec):
+    """Keyword arguments annotated with a typed dictionary: ``**options: Unpack[Options]``."""
+
+
+class UnionCodec(Codec):
+    """Unions: each value matches one of several codecs."""
+
+    def __init__(self, parts: Sequence[Codec]) -> None:
+        members = (part.parts if isinstance(part, UnionCodec) else (part,) for part in parts)
+        self.parts = tuple(dict.fromkeys(chain.from_iterable(members)))
+        self._containers = sum(bool(part.parts) or isinstance(part, RecursiveCodec) for part in self.parts)
+
+    def pack(self, value: Any) -> Any:
+        """Pack with the first codec whose result is fully sendable, or else the first that changes the value."""
+        changed = (packed for part in self.parts if (packed := part.pack(value)) is not value)
+        first = next(changed, value)
+        if self._containers > 1 and first is not value and is_sendable(first):
+            return first  # trying the others too would double the work at each level of a recursive type
+        return next(filter(is_sendable, [first, *others]), first) if (others := list(changed)) else first
+
+    def unpack(self, value: Any) -> Any:
+        """Unpack with the first codec that matches; if none does, with the first that raises no `Mismatch`."""
+        for part in self.parts:
+            if part.matches(value):
+                return part.unpack(value)
+        failures: list[Mismatch] = []
+        for part in sorted(self.parts, key=lambda part: not part.matches_shallowly(value)):
+            try:
+                return part.unpack(value)
+            except Mismatch as error:
+                failures.append(error)
+        raise max(failures, key=lambda error: len(error.path))
+
+    def matches(self, value: Any) -> bool:
+        """Return whether one of the codecs matches."""
+        return any(part.matches(value) for part in self.parts)
+
+    def matches_shallowly(self, value: Any) -> bool:
+        """Return whether one of the codecs matches."""
+        return any(part.matches_shallowly(value) for part in self.parts)
+
+    def choices(self, value: Any) -> list[Codec]:
+        """Return the members. A union among them is replaced by its own members."""
+        return [choice for part in self.parts for choice in part.choices(value)]
+
+
+class RecursiveCodec(Codec):
+    """A reference to an enclosing codec, for a recursive type. ``parts`` is set once that codec has been built."""
+
+    def pack(self, value: Any) -> Any:
+        """Pack with the codec that this one stands for."""
+        return self.parts[0].pack(value)
+
+    def unpack(self, value: Any) -> Any:
+        """Unpack with the codec that this one stands for."""
+        return self.parts[0].unpack(value)
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value matches, without its parts, which would otherwise be checked at every level."""
+        return self.parts[0].matches_shallowly(value)
+
+    def choices(self, value: Any) -> list[Codec]:
+        """Return the choices of the codec that this one stands for."""
+        return self.parts[0].choices(value)

@@ -1,0 +1,1 @@
+"""Exceptions as data: what is read from one, and how it is made again."""

@@ -1,0 +1,87 @@
+"""Finds the class that stored data names, where no annotation says which class it is.
+
+Only classes that the program has already loaded are found. A stored name never causes an import.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from importlib.machinery import PathFinder
+from importlib.util import find_spec
+from typing import Any
+
+from clusterkit.core.module_names import find_module
+from clusterkit.values.codecs.singles import home_of
+
+
+def class_at(home: str) -> type | None:
+    """Return the class that a loaded module has under a name such as ``shop.models.Line``.
+
+    >>> class_at("importlib.machinery.PathFinder") is PathFinder, class_at("nowhere.Line")
+    (True, None)
+    """
+    parts = home.split(".")
+    for length in range(len(parts) - 1, 0, -1):
+        if isinstance(found := defined_as(".".join(parts[:length]), ".".join(parts[length:])), type):
+            return found
+    return None
+
+
+def defined_as(module: str, name: str) -> Any:
+    """Return what a loaded module has under a qualified name, or None. After a redefinition it is the newest one."""
+    found: Any = find_module(module)
+    for part in name.split("."):
+        found = getattr(found, "__dict__", {}).get(part)  # a module's `__getattr__` may import
+    return found
+
+
+def former_module(home: str, kind: type) -> str:
+    """Return the module in which a class was if ``home`` was its name, or "" if the class has another name."""
+    module = home.removesuffix(f".{kind.__qualname__}")
+    return "" if module == home else module
+
+
+def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type | None:
+    """Return the class that had this name. If it has moved, that is the only loaded class of its name that ``fits``.
+
+    Among several, the one counts that the module ``user`` has defined or imported.
+    """
+    if (found := class_at(home)) is not None:
+        return found
+    named = {home_of(kind): kind for kind in _all_classes() if former_module(home, kind) and fits(kind)}
+    if home in named and find_module(former_module(home, named[home])):  # it is defined in a function, for example
+        return named[home]
+    moved = [
+        class_at(name) or kind
+        for name, kind in named.items()
+        if not name.startswith("clusterkit.") and (class_at(name) or "<locals>" in name)
+    ]
+    moved = [kind for kind in moved if defined_as(user, kind.__qualname__) is kind] or moved
+    return moved[0] if len(moved) == 1 and not is_unimported(former_module(home, moved[0])) else None
+
+
+def _all_classes() -> Iterator[type]:
+    """Yield every class. Of two definitions with the same bases, the later one comes later."""
+    classes: list[type] = [object]
+    seen = set()
+    for kind in classes:
+        subclasses: list[type] = type.__subclasses__(kind)
+        for subclass in subclasses:
+            if id(subclass) not in seen and type(getattr(subclass, "__module__", None)) is str:
+                seen.add(id(subclass))
+                classes.append(subclass)
+                yield subclass
+
+
+def is_unimported(module: str) -> bool:
+    """Return whether a module exists, but has not been imported. Neither it nor its packages are imported for this."""
+    if find_module(module) is not None:
+        return False
+    name, *inner = module.split(".")
+    try:
+        spec = sys.modules[name].__spec__ if name in sys.modules else find_spec(name)
+        for part in inner:
+            path = spec and spec.submodule_search_locations
+            spec = PathFinder.find_spec(part, list(path)) if path else None
+    except (ImportError, ValueError, AttributeError):
+        return False
+    return spec is not None

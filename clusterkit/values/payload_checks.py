@@ -1,0 +1,253 @@
+"""The sender's checks of a payload. They reject whatever the receiver would, with the path of the wrong part."""
+
+from collections.abc import Awaitable
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from typing import Any
+
+import msgpack
+
+from clusterkit.errors import UnsupportedPayload
+from clusterkit.values.codecs.base import Tagged
+from clusterkit.values.dataclass_fields import is_init_var
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.message_types import MessageType, sent_type_of
+from clusterkit.values.segments import NARROW
+from clusterkit.values.signatures import LazyCodec
+from clusterkit.values.wide import MAX_ITEMS
+from clusterkit.values.wide import MAX_WIDTH as MAX_WIDTH  # noqa: PLC0414
+
+MAX_DEPTH = 64
+SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+STR_ONLY = frozenset({str})
+SEQUENCES = (list, tuple)
+_LEAVES = (str, bytes, bytearray, memoryview, int, float)
+_ITEMS: ContextVar[list[int] | None] = ContextVar("items", default=None)
+"""While a wide payload is checked: a list with the number of its elements so far."""
+
+
+def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
+    """Return whether a value is only valid lists, tuples and dicts of scalars. Like `_check_value`, but builds no paths.
+
+    Also returns False if a narrow container holds `bytes` longer than ``limit``.
+    """
+    kind = type(value)
+    if kind is dict and STR_ONLY.issuperset(map(type, value)):
+        value = value.values()
+    elif kind is not list and kind is not tuple:
+        return False
+    if depth > MAX_DEPTH or len(value) > MAX_WIDTH:
+        return False
+    if len(value) > NARROW and SCALARS.issuperset(map(type, value)):
+        return True
+    for item in value:
+        kind = type(item)
+        if len(item) > limit if kind is bytes else kind not in SCALARS and not is_plain(item, limit, depth + 1):
+            return False
+    return True
+
+
+class _NeedsTypeError(Exception):
+    """A value could be sent only if its type were known. ``advice`` holds anywhere, and ``with_types`` where annotations count."""
+
+    def __init__(self, path: str, problem: str, advice: str, with_types: str) -> None:
+        self.path, self.problem, self.advice, self.with_types = path, problem, advice, with_types
+
+
+class _TooWideError(Exception):
+    """A container has more than `MAX_WIDTH` elements. The arguments are its path and its length."""
+
+
+def check_payload(
+    value: Any, root: str, codec: LazyCodec | None, *, may_be_wide: bool = False
+) -> UnsupportedPayload | None:
+    """Raise `UnsupportedPayload` for a value that the receiver would refuse, with advice that fits its ``codec``.
+
+    With ``may_be_wide``, the error for a valid wide payload (`clusterkit.values.wide`) is returned instead.
+    """
+    try:
+        _check_value(value, root, 1)
+    except _TooWideError as error:
+        path, length = error.args
+        refusal = unsupported(f"{path}: {length} elements; the maximum is {MAX_WIDTH}", path)
+        if not may_be_wide:
+            raise refusal from None
+    except _NeedsTypeError as error:
+        advice = error.advice
+        if codec is not None and codec.follows_annotations:
+            advice = f": {why}" if (why := codec.explain(error.path)) else advice + error.with_types
+        raise unsupported(f"{error.path}: {error.problem}{advice}", error.path) from None
+    else:
+        return None
+    token = _ITEMS.set([0])
+    try:
+        check_payload(value, root, codec)
+    finally:
+        _ITEMS.reset(token)
+    return refusal
+
+
+def _check_value(value: Any, path: str, depth: int) -> None:
+    """Check a part of a payload for `check_payload`. Flat containers are checked at C speed."""
+    if type(value) in SCALARS:
+        return
+    if isinstance(value, dict):
+        _check_dict(value, path, depth)
+    elif isinstance(value, SEQUENCES) and not isinstance(value, msgpack.ExtType):
+        _check_width(value, path, depth)
+        if not SCALARS.issuperset(map(type, value)):
+            for index, item in enumerate(value):
+                _check_value(item, f"{path}[{index}]", depth + 1)
+    elif isinstance(value, datetime):
+        _check_datetime(value, path)
+    elif type(value) is Tagged:
+        _check_tagged(value, path, depth)
+    elif (kind := sent_type_of(value)) is not None:
+        _check_message(value, kind, path, depth)
+    else:
+        _check_leaf(value, path)
+
+
+def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
+    _check_width(value, path, depth)
+    if not STR_ONLY.issuperset(map(type, value)):
+        for key in value:
+            if not isinstance(key, str):
+                raise _NeedsTypeError(
+                    path,
+                    f"the key {key!r} is of type {type(key).__name__}",
+                    "; keys must be str",
+                    ", unless the annotation names their type, for example dict[int, str]",
+                )
+    if not SCALARS.issuperset(map(type, value.values())):
+        for key, item in value.items():
+            if type(item) not in SCALARS:
+                _check_value(item, f"{path}[{key!r}]", depth + 1)
+
+
+def _check_tagged(value: Tagged, path: str, depth: int) -> None:
+    _check_width((), path, depth)
+    if value.unset is not None:
+        _count(1 + len(value.unset), path)
+    if value.tag == "map":
+        keys, values = value.value
+        _count(2 + len(values), path)
+        _check_width(keys, path, depth + 2)
+        for key, item in zip(keys, values, strict=True):
+            _check_value(key, f"{path}: the key {key!r}", depth + 3)
+            _check_value(item, f"{path}[{key!r}]", depth + 3)
+    elif type(value.value) is dict:  # of an object: its fields
+        _check_width(value.value, path, depth + 1)
+        for name, item in value.value.items():
+            if type(item) not in SCALARS:
+                _check_value(item, f"{path}.{name}", depth + 2)
+    elif type(value.value) not in SCALARS:
+        _check_value(value.value, path, depth + 1)
+
+
+def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
+    _check_width((), path, depth)
+    fields, unconverted = _read(value, kind, path)
+    _count(len(fields), path)
+    for name, field in fields.items():
+        _check_value(field, f"{path}.{name}", depth + 1)
+    try:
+        kind.check(unconverted)
+    except Mismatch as error:
+        raise misfit(error, path) from error
+
+
+def _read(value: Any, kind: MessageType, path: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the fields of a message, converted for sending and unconverted."""
+    try:
+        fields = kind.read(value)
+        return kind.tagged(fields), fields
+    except Mismatch as error:
+        raise misfit(error, path) from error
+
+
+def misfit(error: Mismatch, path: str) -> UnsupportedPayload:
+    """Make the error for a value that does not fit its annotation."""
+    return unsupported(f"{path}{error.path}: {error.reason}", path + error.path)
+
+
+def _check_leaf(value: Any, path: str) -> None:
+    if isinstance(value, memoryview) and not value.c_contiguous:
+        raise unsupported(f"{path}: the memoryview is not contiguous; send bytes(view)", path)
+    if not isinstance(value, _LEAVES):
+        name = f"{type(value).__module__}.{type(value).__qualname__}"
+        if isinstance(value, Awaitable):
+            raise unsupported(f"{path}: {name} cannot be sent: is an `await` missing?", path)
+        if advice := getattr(type(value), "_clusterkit_unsendable", ""):
+            raise unsupported(f"{path}: {name} cannot be sent: {advice}", path)
+        for field in filter(is_init_var, getattr(type(value), "__dataclass_fields__", {}).values()):
+            problem = f"{name} cannot be sent, because its objects do not keep the InitVar {field.name}"
+            remedy = "make that an ordinary field, or add the class with register_type, and name it in the annotation"
+            raise unsupported(f"{path}: {problem}: {remedy}", path)
+        raise _NeedsTypeError(
+            path,
+            f"{name} cannot be sent here",
+            ": convert it to plain values, or mark the class with @message if it is your own",
+            ", or name exactly this type in the annotation (and add it with register_type if necessary)",
+        )
+
+
+def _check_datetime(value: datetime, path: str) -> None:
+    if value.tzinfo is None:
+        raise _NeedsTypeError(path, f"{value!r} has no time zone", "; add one", ", or annotate it as datetime")
+    try:
+        value.astimezone(UTC)
+    except Exception as error:  # a tzinfo may be a user's code
+        raise unsupported(f"{path}: the datetime cannot be converted to UTC: {error!r}", path) from error
+
+
+def _check_width(value: Any, path: str, depth: int) -> None:
+    if depth > MAX_DEPTH:
+        raise unsupported(f"{path}: nested deeper than {MAX_DEPTH}", path)
+    if _ITEMS.get() is not None:
+        _count(len(value), path)
+    elif len(value) > MAX_WIDTH:
+        raise _TooWideError(path, len(value))
+
+
+def _count(elements: int, path: str) -> None:
+    """Count the elements of a wide payload, as its receiver will."""
+    if (items := _ITEMS.get()) is not None:
+        items[0] += elements
+        if items[0] > MAX_ITEMS:
+            problem = f"the value has more than {MAX_ITEMS:,} elements in all, which is the maximum"
+            raise unsupported(f"{path}: {problem}; send it in parts, or as bytes", path)
+
+
+def blame(value: Any, path: str) -> None:
+    """Raise `UnsupportedPayload` with the path of the scalar that msgpack cannot pack."""
+    if isinstance(value, dict):
+        for key, item in value.items():
+            blame(key, f"{path}[{key!r}]")
+            blame(item, f"{path}[{key!r}]")
+    elif isinstance(value, SEQUENCES):
+        for index, item in enumerate(value):
+            blame(item, f"{path}[{index}]")
+    elif type(value) is Tagged:
+        blame(value.value, path)
+    elif (kind := sent_type_of(value)) is not None:
+        for name, item in _read(value, kind, path)[0].items():
+            blame(item, f"{path}.{name}")
+    else:
+        try:
+            msgpack.packb(value, datetime=True)
+        except (OverflowError, ValueError, TypeError) as error:
+            raise unsupported(f"{path}: {_reason(value, error)}", path) from error
+
+
+def _reason(value: Any, error: Exception) -> str:
+    if isinstance(value, int):
+        return f"the int has {value.bit_length()} bits; the maximum is 64"
+    if isinstance(value, str):
+        return "the str has a lone surrogate, which UTF-8 cannot encode"
+    return str(error)
+
+
+def unsupported(message: str, path: str) -> UnsupportedPayload:
+    """Make the error for a value that cannot be sent."""
+    return UnsupportedPayload(message, path=path)

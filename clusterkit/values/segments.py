@@ -1,0 +1,115 @@
+"""Packs and unpacks a value without copying the long `bytes` in it, because a copy would block the event loop.
+
+Joined together, the segments are the value in msgpack. Each segment is a whole value, the header of a container or a
+bin, or the content of that bin. Only narrow containers near the top are searched. That finds arguments, results and
+array data, and costs other messages little. A `bytearray` is copied, because it may change while it is being sent.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Any, Self
+
+from clusterkit.values.codecs.base import Tagged
+from clusterkit.values.wide import Wide
+
+TYPED_EXT = 2
+NARROW = 15  # elements of a container whose head is one byte
+_DEEP = 5  # levels that are searched: enough for an array in a dataclass among the arguments
+_MAP, _ARRAY, _BIN_32, _EXT_32 = 0x80, 0x90, 0xC6, 0xC9
+_SEARCHED = frozenset({bytes, list, tuple, dict, Tagged})
+
+
+def holds_long(value: Any, limit: int, depth: int = _DEEP) -> bool:
+    """Return whether `segments_of` finds `bytes` of more than ``limit`` in a value."""
+    kind = type(value)
+    if kind is bytes:
+        return len(value) > limit
+    if kind not in _SEARCHED or not depth:
+        return False
+    if kind is Tagged:
+        return holds_long(value.value, limit, depth - 1)
+    if len(value) <= NARROW:
+        for item in value.values() if kind is dict else value:
+            if type(item) in _SEARCHED and holds_long(item, limit, depth - 1):
+                return True
+    return False
+
+
+def segments_of(value: Any, limit: int, pack: Callable[[Any], bytes]) -> list[bytes]:
+    """Return a value as segments; ``pack`` packs the parts without long `bytes`."""
+    if not holds_long(value, limit):
+        return [pack(value)]
+    if type(value) is bytes:
+        return [_head(_BIN_32, len(value)), value]
+    if type(value) is Tagged:
+        content = segments_of([value.tag, value.value, *([] if value.unset is None else [value.unset])], limit, pack)
+        return [_head(_EXT_32, sum(map(len, content))) + bytes((TYPED_EXT,)), *content]
+    kind, parts = (_MAP, chain(*value.items())) if type(value) is dict else (_ARRAY, value)
+    return [bytes((kind | len(value),)), *(segment for part in parts for segment in segments_of(part, limit, pack))]
+
+
+def _head(kind: int, size: int) -> bytes:
+    return bytes((kind,)) + size.to_bytes(4, "big")
+
+
+class Detached(bytes):
+    """The empty bin that stands for a payload too long for one message. The payload is its ``segments``, joined."""
+
+    segments: Sequence[bytes]
+
+    @classmethod
+    def of(cls, segments: Sequence[bytes]) -> Self:
+        """Make the placeholder of a payload."""
+        detached = cls()
+        detached.segments = segments
+        return detached
+
+
+class Segments:
+    """A payload that arrived in segments. `clusterkit.values.payload.decode` takes it in place of its `bytes`.
+
+    >>> payload = Segments([b"ab", b"c"])
+    >>> len(payload), bytes(payload)
+    (3, b'abc')
+    """
+
+    def __init__(self, segments: Sequence[bytes]) -> None:
+        self._segments = segments
+
+    def __len__(self) -> int:
+        return sum(map(len, self._segments))
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self._segments)
+
+    def read(self, unpack: Callable[[bytes], Any], typed: Callable[[Any], Any]) -> Any:
+        """Return the value. ``unpack`` reads whole values, and ``typed`` wraps the content of a typed value.
+
+        Raises `ValueError`. Errors from the two functions propagate.
+        """
+        rest = iter(self._segments)
+        value = _read(rest, unpack, typed)
+        if next(rest, None) is not None:
+            raise ValueError("there are segments after the value")
+        return value
+
+
+def _read(rest: Iterator[bytes], unpack: Callable[[bytes], Any], typed: Callable[[Any], Any]) -> Any:
+    if not (segment := next(rest, b"")):
+        raise ValueError("the segments end inside of the value")
+    first, size = segment[0], len(segment)
+    if size == 1 and first & 0xF0 == _ARRAY:
+        return [_read(rest, unpack, typed) for _ in range(first & 0x0F)]
+    if size == 1 and first & 0xF0 == _MAP:
+        return {_read(rest, unpack, typed): _read(rest, unpack, typed) for _ in range(first & 0x0F)}
+    if size == 6 and first == _EXT_32 and segment[5] == TYPED_EXT:
+        return typed(_read(rest, unpack, typed))
+    if size == 5 and first == _BIN_32:
+        if _head(_BIN_32, len(content := next(rest, b""))) != segment:
+            raise ValueError("a segment does not have the length of its bin")
+        return content
+    return unpack(segment)
+
+
+PACKED = (bytes, Segments, Wide)
+"""The types of a payload that has arrived and is not unpacked yet."""

@@ -1,0 +1,205 @@
+"""The codecs for a handler's arguments and result, built from its annotations.
+
+Both sides have the actor's class, so both build the same codecs. The caller packs the arguments and unpacks the result,
+and the actor does the reverse. Codecs are built on first use, when all names in annotations can be resolved.
+"""
+
+import inspect
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, get_args
+
+from clusterkit.values.annotations import codec_of, codecs_in, hints_of, names_in, unresolved_in
+from clusterkit.values.codecs.base import PLAIN, Codec, all_parts
+from clusterkit.values.codecs.containers import ListCodec, OptionsCodec, TypedDictCodec
+
+
+class LazyCodec:
+    """The codec of a handler's arguments or result, made at first use.
+
+    If it comes from a function, ``unresolved(path)`` describes the annotation of a value if that could not be resolved.
+    """
+
+    __slots__ = ("_inner", "_make", "_packs", "_unresolved", "is_plain", "is_result")
+
+    def __init__(
+        self, make: Callable[[], Codec], *, is_result: bool = False, unresolved: Callable[[str], str] | None = None
+    ) -> None:
+        self._make = make
+        self._unresolved = unresolved
+        self._inner: Codec | None = None
+        self._packs = False
+        self.is_plain = False  # the codec is built and leaves plain values unchanged; every message reads this
+        self.is_result = is_result
+
+    @property
+    def inner(self) -> Codec:
+        """The codec."""
+        if self._inner is None:
+            self._inner = self._make()
+            parts = list(all_parts(self._inner))
+            self._packs = any(part.packs for part in parts)
+            self.is_plain = not any(part.unpacks for part in parts)
+        return self._inner
+
+    @property
+    def packs(self) -> bool:
+        """Whether any codec in it packs."""
+        return self.inner is not None and self._packs
+
+    @property
+    def unpacks(self) -> bool:
+        """Whether any codec in it unpacks."""
+        return self.inner is not None and not self.is_plain
+
+    @property
+    def is_untyped(self) -> bool:
+        """Whether this is a result without an annotation: tagged values arrive as plain ones."""
+        return self.is_result and self.inner is PLAIN
+
+    @property
+    def follows_annotations(self) -> bool:
+        """Whether an annotation could give a type to its values. One cannot for a store, a topic or a call by name."""
+        return self._unresolved is not None or self.inner is not PLAIN
+
+    def explain(self, path: str) -> str:
+        """Return which annotation on the way to a value has no effect, and what to do; empty if there is none."""
+        found = "" if self._unresolved is None else self._unresolved(path)
+        fields = {*re.findall(r"\w+", path)[1:]}
+        for part in () if found else all_parts(self.inner):
+            if isinstance(kind := getattr(part, "kind", None), type):
+                unresolved = unresolved_in(kind, names_in(kind))
+                found = found or next((text for name, text in unresolved.items() if name in fields), "")
+        return found and (
+            f"{found} cannot be resolved, because it has a name that its module does not define at run time: import that"
+            " name outside `if TYPE_CHECKING:` and outside any function"
+        )
+
+
+class Signature:
+    """The codecs of one handler: of positional arguments, of keyword arguments, and of the result."""
+
+    __slots__ = ("_codecs", "_make", "arguments", "named", "result")
+
+    def __init__(self, make: Callable[[], "Codecs"], unresolved: Callable[[str], str] | None = None) -> None:
+        self._make = make
+        self._codecs: Codecs | None = None
+        self.arguments = LazyCodec(lambda: self._made()[0], unresolved=unresolved)
+        self.named = LazyCodec(lambda: self._made()[1], unresolved=unresolved)
+        self.result = LazyCodec(lambda: self._made()[2], is_result=True, unresolved=unresolved)
+
+    def _made(self) -> "Codecs":
+        if self._codecs is None:
+            self._codecs = self._make()
+        return self._codecs
+
+
+Codecs = tuple[Codec, Codec, Codec]
+
+
+def _arrange(function: Any, codecs: Mapping[str, Codec], first: int = 1) -> Codecs:
+    """Return the codecs of positional arguments, keyword arguments and result, from parameter ``first`` on."""
+    code = inspect.unwrap(function).__code__
+    names, end = code.co_varnames, code.co_argcount + code.co_kwonlyargcount
+    has_rest, has_options = bool(code.co_flags & inspect.CO_VARARGS), bool(code.co_flags & inspect.CO_VARKEYWORDS)
+    rest = codecs.get(names[end], PLAIN) if has_rest else PLAIN
+    options = codecs.get(names[end + has_rest], PLAIN) if has_options else PLAIN
+    named = {name: codecs.get(name, PLAIN) for name in names[first:end]}
+    if isinstance(options, OptionsCodec):
+        named |= options.places
+    arguments = ArgumentsCodec([named[name] for name in names[first : code.co_argcount]], rest)
+    return arguments, TypedDictCodec(named, options), codecs.get("return", PLAIN)
+
+
+class ArgumentsCodec(ListCodec):
+    """Positional arguments: each has a codec, and all of ``*args`` share the last."""
+
+    def __init__(self, places: list[Codec], rest: Codec) -> None:
+        self.parts = (*places, rest)
+
+    def codec_at(self, index: int) -> Codec:
+        """Return the codec of the argument at an index."""
+        return self.parts[min(index, len(self.parts) - 1)]
+
+
+def signature_of(function: Any) -> Signature:
+    """Return the signature of a function, without regard to its class."""
+    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of)), partial(_unresolved, function, {}, 1))
+
+
+def function_signature(function: Any) -> Signature:
+    """Return the signature of a plain function, which has no ``self``."""
+    return Signature(
+        lambda: _arrange(function, _codecs(function, {}, codec_of), first=0), partial(_unresolved, function, {}, 0)
+    )
+
+
+def method_signature(cls: type, attribute: str) -> Signature:
+    """Return the signature of a class's method. Missing annotations come from the method that it overrides."""
+
+    def make() -> Codecs:
+        codecs: dict[str, Codec] = {}
+        known = codecs_in(cls)
+        for base, function in reversed(_versions(cls, attribute)):
+            codecs |= _codecs(function, names_in(base), known.get(base, codec_of))
+        return _arrange(getattr(cls, attribute), codecs)
+
+    def unresolved(path: str) -> str:
+        versions = ((function, names_in(base)) for base, function in _versions(cls, attribute))
+        return next(filter(None, (_unresolved(*version, 1, path) for version in versions)), "")
+
+    return Signature(make, unresolved)
+
+
+def _versions(cls: type, attribute: str) -> list[tuple[type, Any]]:
+    """Return a method and those that it overrides, with their classes. Other attributes of that name are left out."""
+    found = ((base, vars(base)[attribute]) for base in cls.__mro__ if attribute in vars(base))
+    return [(base, function) for base, function in found if hasattr(inspect.unwrap(function), "__code__")]
+
+
+def _unresolved(function: Any, names: dict[str, Any], first: int, path: str) -> str:
+    """Describe the annotation for a path such as ``args[0].id``, if it could not be resolved."""
+    code = inspect.unwrap(function).__code__
+    parameters, end = code.co_varnames, code.co_argcount + code.co_kwonlyargcount
+    has_rest, name = bool(code.co_flags & inspect.CO_VARARGS), "return"
+    if match := re.match(r"args\[(\d+)", path):
+        index = first + int(match[1])
+        name = parameters[index] if index < code.co_argcount else parameters[end] if has_rest else ""
+    elif match := re.match(r"kwargs\['(\w+)", path):
+        options = parameters[end + has_rest] if code.co_flags & inspect.CO_VARKEYWORDS else ""
+        name = match[1] if match[1] in parameters[:end] else options
+    elif path.startswith(("args", "kwargs")):
+        return ""
+    return unresolved_in(function, names | _names_of(function)).get(name, "")
+
+
+def _codecs(function: Any, names: dict[str, Any], codec: Callable[[Any], Codec]) -> dict[str, Codec]:
+    hints = hints_of(function, names | _names_of(function))
+    if "return" in hints and is_streaming(function):  # its results are the items
+        hints["return"] = next(iter(get_args(hints["return"])), Any)
+    return {name: codec(hint) for name, hint in hints.items()}
+
+
+def is_streaming(function: Any) -> bool:
+    """Return whether a function is an async generator, or a plain ``def`` that wraps one."""
+    if inspect.iscoroutinefunction(function):
+        return False
+    return inspect.isasyncgenfunction(function) or inspect.isasyncgenfunction(inspect.unwrap(function))
+
+
+def _names_of(function: Any) -> dict[str, Any]:
+    """Return the names in a function's closure, and its own type variables."""
+    names = {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
+    function = inspect.unwrap(function)
+    cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+    for name, cell in cells:
+        try:
+            names[name] = cell.cell_contents
+        except ValueError:  # not assigned yet
+            continue
+    return names
+
+
+UNTYPED = Signature(lambda: (PLAIN, PLAIN, PLAIN))
+"""The signature of a handler whose class the caller does not know."""
