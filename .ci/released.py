@@ -47,8 +47,19 @@ def check_interface(release: Path) -> bool:
     return not problems
 
 
+def replace_private_names(release: Path) -> None:
+    """Change the lines of the release's tests that reach for a private name which is gone."""
+    for name, replacements in PLAN["replaced"].items():
+        text = (release / name).read_text(encoding="utf-8")
+        for old, new in replacements.items():
+            if old not in text:
+                sys.exit(f"{name} does not contain {old!r}")
+            text = text.replace(old, new)
+        (release / name).write_text(text, encoding="utf-8")
+
+
 def run_tests(release: Path, part: str) -> bool:
-    """Run one part of the release's tests, unchanged. Return whether they pass."""
+    """Run one part of the release's tests. Return whether they pass."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", str((os.cpu_count() or 1) + 2)]
     command += ["-m", PLAN[part]["marks"], *PLAN[part]["paths"]]
     command += [f"--deselect={test}" if "::" in test else f"--ignore={test}" for test in PLAN["excluded"]]
@@ -64,6 +75,7 @@ def main(parts: list[str]) -> bool:
         shutil.rmtree(release / "clusterkit")
         shutil.copytree(ROOT / "clusterkit", release / "clusterkit")
         (release / ".git").symlink_to(ROOT / ".git")  # its tests take still earlier releases from git
+        replace_private_names(release)
         results += [run_tests(release, part) for part in parts if part != "interface"]
         return all(results)
 

@@ -25,6 +25,7 @@ from clusterkit.actors.ending import log_fields
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -59,13 +60,14 @@ class StopDeadline:
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         self._timers = [self._loop.call_at(deadline, self._begin_overtime)]
-        self._next_tick: asyncio.TimerHandle | None = None
+        self._next_tick = ResettableTimer(self._loop)
         self._received: dict[Process, int] = {}  # how many messages each had accepted at the deadline
         self._drop_at: dict[Process, float] = {}  # for each that has been asked to stop, in loop time
 
     def cancel(self) -> None:
         """Do nothing more."""
-        for timer in filter(None, [*self._timers, self._next_tick]):
+        self._next_tick.cancel()
+        for timer in self._timers:
             timer.cancel()
 
     def _begin_overtime(self) -> None:
@@ -82,7 +84,7 @@ class StopDeadline:
 
     def _tick(self) -> None:
         time = max(self._loop.time(), self._deadline)
-        self._next_tick = self._loop.call_later(_TICK, self._tick)
+        self._next_tick.call_later(_TICK, self._tick)
         running = in_stop_order(self._actors())
         for process in self._to_ask(running, time - self._deadline):
             if process.parent is None:

@@ -21,6 +21,7 @@ from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ClusterError, RemoteError, ServerDown
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.kernel.turns import AMBIENT
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import encode
 from clusterkit.wire.signatures import UNTYPED, LazyCodec
@@ -65,7 +66,7 @@ class StreamSource:
         self._error: BaseException | None = None  # follows the items, once it is over
         self._is_closed = False  # the reader is gone, or is sent nothing more
         self._is_generating = True  # the task may still be cancelled
-        self._recheck: asyncio.TimerHandle | None = None
+        self._recheck = ResettableTimer(kernel.loop)
         self._monitor = kernel.monitors.watch(address_of(kernel, reader), lambda _: self._drop_reader())
         self._inbox, self.end = open_end(kernel)
         self._listen()
@@ -235,7 +236,8 @@ class StreamSource:
             link = self._pulls[0].link
             if self._items and link is not None and link.session.size > self._kernel.config.outbox_size // 2:
                 # A full outbox would drop the reply, and many streams must leave room for other messages.
-                self._recheck = self._recheck or self._kernel.loop.call_later(_RECHECK, self._answer_again)
+                if not self._recheck.is_set:
+                    self._recheck.call_later(_RECHECK, self._answer)
                 return
             self._send(self._pulls.popleft())
 
@@ -254,10 +256,6 @@ class StreamSource:
             self._kernel.fail(pull, Code.RAISED, error, maybe=True)
             self._is_closed = self._is_over = True
             self._cancel()
-
-    def _answer_again(self) -> None:
-        self._recheck = None
-        self._answer()
 
     def _drop_reader(self) -> None:
         self._is_closed = self._is_over = True

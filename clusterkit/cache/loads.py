@@ -18,10 +18,12 @@ from clusterkit.cache.results import Source
 from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
 from clusterkit.core.checks import Duration, check_count, check_seconds
 from clusterkit.core.foreign_errors import printable
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import LoadFailed, NoSuchServer, UnknownKey, UnsupportedPayload
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.exceptions import pack_exception
 from clusterkit.runtime import Tasks, Threads, now
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.cache")
 
@@ -67,7 +69,7 @@ class Load:
 
     waiting: list[asyncio.Future[Outcome]] = field(default_factory=list)
     callbacks: list[Callback] = field(default_factory=list)
-    timer: asyncio.TimerHandle | None = None
+    timer: ResettableTimer = field(default_factory=ResettableTimer)
 
 
 @dataclass(slots=True)
@@ -164,7 +166,7 @@ class Loads:
         self._store = store
         self.has_loader = loader is not None
         self._loader = loader
-        self._quiet_until = 0.0
+        self._warnings = WarningLimit(interval=_LOG_INTERVAL)
         self._is_async = iscoroutinefunction(loader) or iscoroutinefunction(
             getattr(type(loader), "__call__", None)  # noqa: B004 - a loader may be an object with __call__
         )
@@ -187,8 +189,8 @@ class Loads:
         """Load a key for another node. The callback gets the outcome, and before that None if the load is slow."""
         load = self._load(key, brief=brief)
         load.callbacks.append(callback)
-        if load.timer is None:
-            load.timer = asyncio.get_running_loop().call_later(self._slow_after, self._report_slow, load)
+        if not load.timer.is_set:
+            load.timer.call_later(self._slow_after, self._report_slow, load)
 
     def forget(self, invalidation: Invalidation) -> None:
         """Let new callers start a new load of the invalidated keys."""
@@ -208,7 +210,6 @@ class Loads:
         return load
 
     def _report_slow(self, load: Load) -> None:
-        load.timer = None
         callbacks, load.callbacks = load.callbacks, []
         for callback in callbacks:
             callback(None)
@@ -220,8 +221,7 @@ class Loads:
         finally:
             if self._running.get(key) is load:
                 del self._running[key]
-            if load.timer is not None:
-                load.timer.cancel()
+            load.timer.cancel()
             for future in load.waiting:
                 if not future.done():
                     future.set_result(outcome)
@@ -272,8 +272,8 @@ class Loads:
 
     def _failed(self, key: str, error: BaseException) -> Outcome:
         self.counts.errors += 1
-        if self._loader is not None and now() >= self._quiet_until:
-            self._quiet_until, fields = now() + _LOG_INTERVAL, {"cache": self._group, "key": key}
+        if self._loader is not None and self._warnings.allows(now=now()):
+            fields = {"cache": self._group, "key": key}
             text = "the loader of cache %r failed for the key %.200r: %s"
             logger.warning(text, self._group, key, _text_of(error), exc_info=printable(error), extra=fields)
         if (stale := self._store.find_stale(key, now())) is not None:

@@ -22,6 +22,7 @@ from clusterkit.cache.store import CacheStore
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError, NoSuchServer
 from clusterkit.runtime import Tasks, now
+from clusterkit.system.timer import ResettableTimer
 
 Call = Callable[[NodeId, str, tuple[Any, ...], float], Awaitable[Any]]
 Instance = tuple[int, int]  # the node's incarnation, and the number of its `CacheGroup`
@@ -55,7 +56,7 @@ class Propagation:
         self._forget = forget
         self._peers = peers
         self._timeout = timeout
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._asked = 0  # nodes that were asked for all recent invalidations
         self._answered = 0  # how many of them answered
         self._behind: dict[str, int] = {}  # by node: the `seq` after which it may lack invalidations
@@ -70,8 +71,7 @@ class Propagation:
 
     async def aclose(self) -> None:
         """Stop sending."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         self.informed.set()
         await self._tasks.aclose()
         for name in list(self._waiting):
@@ -110,7 +110,7 @@ class Propagation:
         self._known[name] = instance
         if not self._asked and self.informed.is_set():
             self.informed.clear()
-            self._timer = asyncio.get_running_loop().call_later(self._timeout, self.informed.set)
+            self._timer.call_later(self._timeout, self.informed.set)
         if self._caught_up.get(name) != instance[0]:
             self._unsynced[name] = None
         self._tasks.spawn(self._exchange(name, instance), f"meet {name}")
@@ -132,8 +132,7 @@ class Propagation:
 
     def ring_changed(self) -> None:
         """Start again, in another ring."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         self.informed.set()
         self._asked = self._answered = 0
 

@@ -13,6 +13,7 @@ from typing import Any
 from clusterkit.contrib.access import Access
 from clusterkit.contrib.pieces import PIECE, split
 from clusterkit.core.event_queue import Lagged
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import entropy, now
@@ -111,21 +112,20 @@ class Listener:
             self._attempt.set_result(error)
 
     async def _keep_listening(self) -> None:
-        has_failed = False
+        warnings = WarningLimit()
         while True:
             cluster = None
             try:
                 await self._listen(cluster := await self._access.cluster())
-                has_failed = False
+                warnings.reset()
             except UsageError as error:  # the node is closed, as at the exit of the process
                 if cluster is None or not self._access.has_replaced(cluster):
                     self._current = None
                     self._settle(error)
                     return
             except ClusterError as error:
-                if not has_failed:
+                if warnings.allows():
                     logger.warning("cannot listen to %s, and will keep trying: %s", self._topic, error)
-                has_failed = True
                 self._settle(error)
             self._current = None
             if cluster is None or not self._access.has_replaced(cluster):

@@ -8,6 +8,17 @@ Reference: M. Brooker, "Exponential Backoff and Jitter" (2015).
 
 from clusterkit.core.rng import Rng
 
+_MAX_DOUBLINGS = 64  # more would pass every limit, and finally overflow
+
+
+def delay_after(failures: int, first: float, limit: float) -> float:
+    """Return the delay without jitter, for a caller that stores its count of earlier ``failures``.
+
+    >>> [delay_after(failures, first=1.0, limit=5.0) for failures in (0, 1, 2, 3, 10_000)]
+    [1.0, 2.0, 4.0, 5.0, 5.0]
+    """
+    return min(limit, first * 2.0 ** min(failures, _MAX_DOUBLINGS))
+
 
 class Backoff:
     """The delays between tries of one operation, in seconds. Without ``rng`` there is no jitter.
@@ -24,16 +35,17 @@ class Backoff:
     [1.0, 2.0, 3.0, 3.0]
     """
 
-    def __init__(self, first: float, limit: float, rng: Rng | None = None) -> None:
+    def __init__(self, first: float, limit: float, rng: Rng | None = None, *, factor: float = 2.0) -> None:
         self._first = min(first, limit)
         self._limit = limit
         self._rng = rng
+        self._factor = factor
         self._cap = self._first
 
     def next(self) -> float:
-        """Draw the delay before the next try and double the cap of the one after."""
+        """Draw the delay before the next try and multiply the cap of the one after by the factor."""
         delay = self._cap if self._rng is None else self._rng.uniform(0.0, self._cap)
-        self._cap = min(self._limit, self._cap * 2)
+        self._cap = min(self._limit, self._cap * self._factor)
         return delay
 
     def reset(self) -> None:

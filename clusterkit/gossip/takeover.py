@@ -10,6 +10,7 @@ import asyncio
 import logging
 
 from clusterkit.core.backoff import Backoff
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import StateError
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.events import LinkDown
@@ -31,7 +32,7 @@ class Takeover:
         self._directory = ring.state_directory
         self._shared = ring.state_directory.shared
         self._has_changed = asyncio.Event()
-        self._failure = ""
+        self._warnings = WarningLimit(size=1)
         self._unfollow = [ring.presence.follow(self._ring_changed), ring.on(LinkDown, self._ring_changed)]
         self._tasks = Tasks(f"directory/{name}", parent)
         self._tasks.spawn(self._run(), "takeover")
@@ -69,9 +70,8 @@ class Takeover:
         try:
             await (directory.take_over() if is_wanted else directory.let_go())
         except StateError as error:
-            if str(error) != self._failure:
+            if self._warnings.allows(str(error)):
                 logger.error("node %s cannot take over or release its state directory: %s", self._name, error)
-            self._failure = str(error)
         if directory.keeps and is_wanted:
             logger.info("node %s has taken over the state directory %s", self._name, shared.path)
         if shared.note != note:

@@ -11,6 +11,7 @@ import logging
 from contextlib import suppress
 
 from clusterkit.core.backoff import Backoff
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.sites import SiteFile
 from clusterkit.errors import ListenError, StateError
@@ -42,7 +43,7 @@ class Workers:
         self._unmet = dict(place.earlier)
         self._is_announced = False
         self._ports: set[int] = set()  # at which this worker answers
-        self._failure = ""
+        self._warnings = WarningLimit(size=1)
         self._has_changed = asyncio.Event()
         self._tasks = Tasks(f"workers/{kernel.id.name}")
         self._unfollow = ring.on(LinkDown, lambda _: self._has_changed.set())
@@ -93,11 +94,10 @@ class Workers:
             self._has_changed.clear()
             try:
                 await self._look()
-                self._failure = ""
+                self._warnings.reset()
             except StateError as error:
-                if str(error) != self._failure:
+                if self._warnings.allows(str(error)):
                     logger.error("new workers may not find node %s: %s", self._kernel.id.name, error)
-                self._failure = str(error)
             if await wait_for_event(self._has_changed, on_beat(backoff.next())):
                 backoff.reset()
                 await asyncio.sleep(_SOON)

@@ -4,12 +4,14 @@ Most requests finish long before their deadline, so a timer for each would be wa
 10 ms tick share a slot. Adding or discarding an item is one dict operation, and a small heap gives the next slot.
 """
 
-from asyncio import AbstractEventLoop, TimerHandle
+from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from math import floor
 from typing import Generic, TypeVar
+
+from clusterkit.system.timer import ResettableTimer
 
 T = TypeVar("T")
 
@@ -32,8 +34,7 @@ class Deadlines(Generic[T]):
         self._slots: dict[int, dict[T, None]] = {}  # by tick
         self._ticks: list[int] = []  # a heap of the keys of `_slots`
         self._cleanup_size = _MIN_CLEANUP_SLOTS
-        self._timer: TimerHandle | None = None
-        self._timer_tick: int | None = None
+        self._timer = ResettableTimer(loop)
 
     def add(self, item: T, deadline: float) -> dict[T, None]:
         """Add an item with a finite deadline on the loop's clock, and return its slot."""
@@ -61,17 +62,12 @@ class Deadlines(Generic[T]):
         return slot
 
     def _set_timer(self) -> None:
-        tick = self._ticks[0] if self._ticks else None
-        if self._timer is not None:
-            if tick == self._timer_tick:
-                return
+        if not self._ticks:
             self._timer.cancel()
-        self._timer, self._timer_tick = None, tick
-        if tick is not None:
-            self._timer = self._loop.call_at(tick / _TICKS_PER_SECOND, self._expire_due, context=self._context)
+        elif (at := self._ticks[0] / _TICKS_PER_SECOND) != self._timer.at:
+            self._timer.call_at(at, self._expire_due, context=self._context)
 
     def _expire_due(self) -> None:
-        self._timer = None
         now = self._loop.time()
         try:
             while self._ticks and self._ticks[0] / _TICKS_PER_SECOND <= now:

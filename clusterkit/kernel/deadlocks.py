@@ -29,6 +29,7 @@ from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.kernel.waits import Waiting, awaits, is_uncertain, waiting_of
 from clusterkit.runtime import Tasks, now
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
@@ -115,7 +116,7 @@ class DeadlockDetector:
         self._kernel = kernel
         self._tasks = Tasks(f"deadlocks/{kernel.id.name}")
         self._watched: dict[Inbox, Stall | None] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._awaited: dict[int, tuple[Inbox, dict[str, float]]] = {}  # by serial number; see `note_wait`
         self._suspects: set[Inbox] = set()  # whose chains are about to be checked
         self._is_closed = False
@@ -140,11 +141,11 @@ class DeadlockDetector:
         self._arm()
 
     def _arm(self) -> None:
-        if self._timer is None and not self._is_closed:
-            self._timer = self._kernel.loop.call_later(_INTERVAL, self._check)
+        if not self._timer.is_set and not self._is_closed:
+            self._timer.call_later(_INTERVAL, self._check)
 
     def _check(self) -> None:
-        self._timer, time = None, now()
+        time = now()
         self._awaited = {serial: noted for serial, noted in self._awaited.items() if max(noted[1].values()) > time}
         for inbox, stall in list(self._watched.items()):
             turn = _turn_of(inbox)
@@ -317,8 +318,7 @@ class DeadlockDetector:
     async def aclose(self) -> None:
         """Stop watching and searching."""
         self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         await self._tasks.aclose()
 
 

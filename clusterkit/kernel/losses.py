@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from clusterkit.core.backoff import Backoff
 from clusterkit.core.text import one_line
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.wire.messages import Code
@@ -30,7 +31,8 @@ class _Tally:
     """The losses of one kind since its last line in the log."""
 
     timer: asyncio.TimerHandle
-    interval: float = _FIRST_INTERVAL
+    intervals: Backoff
+    interval: float  # the one that the timer is measuring
     count: int = 0
     reason: str = ""  # of the latest one
 
@@ -75,7 +77,9 @@ class LossLog:
             _log_count(kind, tally)
 
     def _begin(self, kind: _Kind) -> None:
-        self._tallies[kind] = _Tally(self._loop.call_later(_FIRST_INTERVAL, self._end_interval, kind))
+        intervals = Backoff(_FIRST_INTERVAL, _LAST_INTERVAL, factor=_GROWTH)
+        first = intervals.next()
+        self._tallies[kind] = _Tally(self._loop.call_later(first, self._end_interval, kind), intervals, first)
 
     def _end_interval(self, kind: _Kind) -> None:
         tally = self._tallies[kind]
@@ -83,7 +87,7 @@ class LossLog:
             del self._tallies[kind]
             return
         _log_count(kind, tally)
-        tally.count, tally.interval = 0, min(tally.interval * _GROWTH, _LAST_INTERVAL)
+        tally.count, tally.interval = 0, tally.intervals.next()
         tally.timer = self._loop.call_later(tally.interval, self._end_interval, kind)
 
 

@@ -25,6 +25,7 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NAME
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import CALL, Request
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_cancel
 from clusterkit.wire.proof import Role
@@ -60,7 +61,7 @@ class _Waiting:
     """In order of arrival. Each call has a timer."""
     count: int = 0
     size: int = 0
-    grace: asyncio.TimerHandle | None = None  # runs for `GRACE` seconds after the peer's notice
+    grace: ResettableTimer = field(default_factory=ResettableTimer)  # runs for `GRACE` seconds after the peer's notice
     backlog: int = 0  # how many more of the messages that the notice announced may enter a full mailbox
 
 
@@ -72,7 +73,7 @@ class Starting:
         self._deliver = deliver
         self._peers: dict[Link, _Waiting] = {}
         self._steps = 0  # how many of `Node.open` and `GossipRing.join` are running
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._stopped: set[str] = set()
         self._deferred: list[tuple[str | int, Callable[[], None]]] = []
         self._is_closed = False
@@ -81,7 +82,7 @@ class Starting:
 
     @property
     def _is_starting(self) -> bool:
-        return bool(self._steps) or self._timer is not None
+        return bool(self._steps) or self._timer.is_set
 
     @contextmanager
     def during(self) -> Iterator[None]:
@@ -100,14 +101,9 @@ class Starting:
             self._extend()
 
     def _extend(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         if not self._is_closed:
-            self._timer = self._kernel.loop.call_later(SET_UP, self._end_set_up)
-
-    def _end_set_up(self) -> None:
-        self._timer = None
-        self._refuse_overdue()
+            self._timer.call_later(SET_UP, self._refuse_overdue)
 
     @staticmethod
     def announce_restart(link: Link) -> None:
@@ -117,11 +113,12 @@ class Starting:
     def restarted(self, link: Link, backlog: int) -> None:
         """Handle the notice `RESTARTED`."""
         waiting = self._peers.setdefault(link, _Waiting())
-        if waiting.grace is None and not self._is_closed:
-            waiting.grace, waiting.backlog = self._kernel.loop.call_later(GRACE, self._end_grace, waiting), backlog
+        if not waiting.grace.is_set and not self._is_closed:
+            waiting.backlog = backlog
+            waiting.grace.call_later(GRACE, self._end_grace, waiting)
 
     def _end_grace(self, waiting: _Waiting) -> None:
-        waiting.grace, waiting.backlog = None, 0
+        waiting.backlog = 0
         self._refuse_overdue()
 
     def _expects(self, to: str | int) -> bool:
@@ -130,7 +127,7 @@ class Starting:
     def _may_wait(self, link: Link, to: str | int, request: Request) -> bool:
         if self._is_closed or self._kernel.links.leaving or link.role is not Role.NODE or not _is_programs(to):
             return False
-        has_grace = link in self._peers and self._peers[link].grace is not None
+        has_grace = link in self._peers and self._peers[link].grace.is_set
         return self._expects(to) or (has_grace and request.kind != CALL)
 
     # -- in
@@ -202,10 +199,9 @@ class Starting:
     def close(self) -> None:
         """Refuse all waiting messages."""
         self._is_closed = True
-        for timer in (self._timer, *(waiting.grace for waiting in self._peers.values())):
-            if timer is not None:
-                timer.cancel()
-        self._timer = None
+        self._timer.cancel()
+        for waiting in self._peers.values():
+            waiting.grace.cancel()
         self._refuse_overdue()
 
     def _refuse_overdue(self) -> None:
@@ -214,7 +210,7 @@ class Starting:
                 for request in list(requests):
                     if not self._may_wait(link, to, request):
                         self._release(link, to, request)
-            if waiting.grace is None and not waiting.count:
+            if not waiting.grace.is_set and not waiting.count:
                 del self._peers[link]
         if not self._is_starting:
             self._stopped.clear()

@@ -5,12 +5,12 @@ production they all need the same three things: the clock, a queue for events ca
 machine's next deadline.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Generic, Protocol, TypeVar
 
 from clusterkit.runtime import now
+from clusterkit.system.timer import ResettableTimer
 
 Event = TypeVar("Event")
 Effect = TypeVar("Effect")
@@ -47,8 +47,7 @@ class Stepper(Generic[Event, Effect]):
         self._on_deadline = on_deadline
         self._events: deque[Event] = deque()
         self._is_stepping = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0  # the timer handles of some loops do not expose their time
+        self._timer = ResettableTimer()
 
     def step(self, event: Event) -> None:
         """Handle an event. Errors from the machine propagate."""
@@ -72,14 +71,7 @@ class Stepper(Generic[Event, Effect]):
 
     def _arm(self) -> None:
         at = None if self.is_closed else self._next_deadline()
-        if self._timer is not None:
-            if at == self._timer_at:
-                return
+        if at is None:
             self._timer.cancel()
-            self._timer = None
-        if at is not None:
-            self._timer, self._timer_at = asyncio.get_running_loop().call_at(at, self._timer_fired), at
-
-    def _timer_fired(self) -> None:
-        self._timer = None
-        self._on_deadline()
+        elif at != self._timer.at:
+            self._timer.call_at(at, self._on_deadline)

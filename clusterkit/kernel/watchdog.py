@@ -28,6 +28,7 @@ from typing import Any, Literal
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
 from clusterkit.runtime import Daemon, is_simulated, machine_time, on_beat, processor_time
 from clusterkit.system.logs import MULTILINE
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.watchdog")
 
@@ -89,7 +90,7 @@ class Watchdog:
         self._find = find
         self._loop = asyncio.get_running_loop()
         self._ident = threading.get_ident()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer(self._loop)
         self._used = 0.0  # processor time at the last tick
         self._daemon: Daemon | None = None
         # Shared with the thread:
@@ -130,9 +131,7 @@ class Watchdog:
         if self._daemon is not None and others:
             others[0]._begin()
         self._share(others)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         if self._daemon is not None:
             self._daemon.stop()
             self._daemon = None
@@ -143,7 +142,7 @@ class Watchdog:
         self._used = processor_time()
         delay = on_beat(self._interval)
         self._due = machine_time() + delay
-        self._timer = self._loop.call_later(delay, self._tick)
+        self._timer.call_later(delay, self._tick)
 
     def _tick(self) -> None:
         due, late = self._due, machine_time() - self._due

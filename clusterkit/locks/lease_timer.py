@@ -14,6 +14,7 @@ from collections.abc import Callable
 from math import inf
 
 from clusterkit.runtime import is_simulated, waking_time
+from clusterkit.system.timer import ResettableTimer
 
 _TICK = 1.0  # seconds
 
@@ -27,7 +28,7 @@ class LeaseTimer:
         self._share = share
         self._on_expiry = on_expiry
         self._deadline = -inf  # on that clock
-        self._timer: asyncio.TimerHandle | None = None  # set while an expiry is still to be reported
+        self._timer = ResettableTimer()  # set while an expiry is still to be reported
 
     @property
     def left(self) -> float:
@@ -47,7 +48,7 @@ class LeaseTimer:
 
     def check(self) -> None:
         """Report an expiry now that the timer has not noticed yet, because the process or the machine was paused."""
-        if self._timer is not None and not self.is_valid:
+        if self._timer.is_set and not self.is_valid:
             self._watch()
 
     def _watch(self) -> None:
@@ -56,12 +57,10 @@ class LeaseTimer:
             return
         if (left := self.left) > 0:
             delay = left if is_simulated() else min(left, _TICK)
-            self._timer = asyncio.get_running_loop().call_later(delay, self._watch)
+            self._timer.call_later(delay, self._watch)
         else:
             self._on_expiry()
 
     def stop(self) -> None:
         """Report no expiry until the next `extend`."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()

@@ -10,7 +10,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from traceback import walk_tb
 from typing import TypeAlias, cast
 
@@ -20,6 +20,7 @@ from clusterkit.errors import ArgumentError, LockLost, UsageError
 from clusterkit.locks.lock import Lock
 from clusterkit.locks.needs_loop import starts_tasks
 from clusterkit.runtime import Tasks, Threads
+from clusterkit.system.logs import warn_once
 
 Job: TypeAlias = Callable[[], object] | Callable[[Lock], object]
 """An async or plain function without arguments, or one that takes the lock."""
@@ -93,9 +94,9 @@ def _is_async(job: Callable[[], object]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
-@lru_cache(maxsize=256)  # once for each function
 def _warn_of_loop(function: str) -> None:
-    logger.warning(
+    warn_once(
+        logger,
         "once runs the plain function %s on the event loop, because its code seems to need it."
         " Pass thread=False to confirm that, or thread=True if the function blocks",
         function,

@@ -1,10 +1,10 @@
 """The limits that all clients of one Portal share: connections, memory, and the time to send a frame."""
 
-import asyncio
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from clusterkit.runtime import now
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.transport.capacity import Budget, Occupancy, connection_limit, throttled_logger
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ class PortalLimits:
         self._received: Budget[PortalSession] = Budget(MAX_RECEIVED, lambda client: client.received)
         self._unsent: Budget[PortalSession] = Budget(MAX_UNSENT, lambda client: client.unsent)
         self._deadlines: OrderedDict[PortalSession, float] = OrderedDict()  # of unfinished frames, earliest first
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
 
     def admit(self, client: "PortalSession") -> None:
         """Count a new connection. If there are too many, drop an unused one, or this one if none is unused."""
@@ -53,11 +53,10 @@ class PortalLimits:
             evicted.drop("closing", "this Portal has no more memory for unread answers")
 
     def _set_timer(self) -> None:
-        if self._timer is None and self._deadlines:
-            self._timer = asyncio.get_running_loop().call_at(next(iter(self._deadlines.values())), self._expire)
+        if not self._timer.is_set and self._deadlines:
+            self._timer.call_at(next(iter(self._deadlines.values())), self._expire)
 
     def _expire(self) -> None:
-        self._timer = None
         while self._deadlines and next(iter(self._deadlines.values())) <= now():
             client = self._deadlines.popitem(last=False)[0]
             logger.warning("closed a connection whose frame was not complete after %g s", FRAME_TIMEOUT)
@@ -70,6 +69,5 @@ class PortalLimits:
         self._received.discard(client)
         self._unsent.discard(client)
         self._deadlines.pop(client, None)
-        if self._timer is not None and not self._deadlines:
+        if not self._deadlines:
             self._timer.cancel()
-            self._timer = None

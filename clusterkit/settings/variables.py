@@ -9,6 +9,7 @@ from typing import Any
 
 from clusterkit.errors import ConfigError
 from clusterkit.settings.fields import FIELDS, VARIABLES, SettingsFile, read_file
+from clusterkit.system import logs
 
 logger = logging.getLogger("clusterkit.node")
 
@@ -31,16 +32,13 @@ KNOWN = frozenset(
 _OF_SERVICE = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)")
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
-_reported: set[str] = set()
 entries_of_command: set[str] = set()
 """The entries of the file that the command of this process has read as its own options."""
 
 
 def warn_once(message: str) -> None:
     """Log a warning, unless this process has logged it before."""
-    if message not in _reported:
-        _reported.add(message)
-        logger.warning("%s", message)
+    logs.warn_once(logger, "%s", message)
 
 
 def report_unknown(environ: Mapping[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""Keeps users' text from forging lines in a log or sending commands to the terminal that shows it.
+"""Keeps logs readable: users' text cannot forge lines or send commands to a terminal, and advice is given only once.
 
 Keys, names and exception messages reach almost every log call, so the loggers clean each record instead of each call
 cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception also
@@ -10,9 +10,11 @@ Error trackers group records by ``record.msg``, so it stays constant, and only i
 import logging
 import re
 import traceback
+from collections.abc import Hashable, Mapping
 from contextlib import suppress
 
 from clusterkit.core.text import without_controls
+from clusterkit.core.warning_limit import WarningLimit
 
 LOGGERS = (
     "",
@@ -36,6 +38,19 @@ LOGGERS = (
 MULTILINE = {"clusterkit_multiline": True}
 _FIELDS = ("job", "job_id", "task", "step", "actor", "alarm", "cache", "key")  # in ``extra``, with users' text
 _CONVERSION = re.compile(r"%[-+#.\d]*([a-zA-Z])")
+PROCESS_WARNINGS = WarningLimit(size=10_000)  # of `warn_once`
+
+
+def warn_once(
+    logger: logging.Logger,
+    message: str,
+    *args: Hashable,
+    key: Hashable = None,
+    extra: Mapping[str, object] | None = None,
+) -> None:
+    """Log a warning, unless this process has logged that message with the same ``key``, or else the same arguments."""
+    if PROCESS_WARNINGS.allows((message, args if key is None else key)):
+        logger.warning(message, *args, extra=extra, stacklevel=2)
 
 
 def protect_loggers() -> None:

@@ -21,6 +21,7 @@ from clusterkit.kernel.calls import Question
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import rng, until
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.outbox import TopicOutbox
@@ -47,7 +48,7 @@ class TopicPeer:
         self.request: Question | None = None
         """The call that carries the batch in flight."""
 
-        self.retry: asyncio.TimerHandle | None = None
+        self.retry = ResettableTimer()
         """The timer of the next attempt, after a call has failed."""
 
         self.backoff = backoff
@@ -123,9 +124,7 @@ class TopicPeer:
         if self.request is not None:
             self.request.withdraw()
             self.request = None
-        if self.retry is not None:
-            self.retry.cancel()
-            self.retry = None
+        self.retry.cancel()
 
 
 class BatchSender:
@@ -184,7 +183,7 @@ class BatchSender:
     # -- one batch
 
     def _send(self, peer: TopicPeer) -> None:
-        if peer.request is not None or peer.retry is not None or peer.is_down or not peer.has_topics:
+        if peer.request is not None or peer.retry.is_set or peer.is_down or not peer.has_topics:
             return
         kernel, outbox = self._kernel, peer.outbox
         if kernel.links.get(peer.name) is None:
@@ -211,11 +210,7 @@ class BatchSender:
             request.fail(CallTimeout("a batch of topic messages was not answered in time"))
 
     def _retry_later(self, peer: TopicPeer) -> None:
-        peer.retry = self._loop.call_later(peer.backoff.next(), self._retry, peer)
-
-    def _retry(self, peer: TopicPeer) -> None:
-        peer.retry = None
-        self._send(peer)
+        peer.retry.call_later(peer.backoff.next(), self._send, peer)
 
     def replied(self, peer: TopicPeer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
         """Handle the reply to a batch, or an error. ``contacts`` is the peer's count from when the batch was sent."""

@@ -19,6 +19,7 @@ from typing import Any
 
 from clusterkit.errors import CrossedDials, InvalidChecksum, ProtocolError
 from clusterkit.runtime import Tasks, clock, now
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.transport.base import Stream
 from clusterkit.transport.handshaking import close_stream
 from clusterkit.wire.channel import Channel, Deliver, Effect, Goodbye, LinkCut, Ponged, Reason, Resumed
@@ -99,8 +100,8 @@ class Connection:
         self.share_at = SHARE
         self.closed = False  # cut, or ended
         self._cut: Ended | None = None  # why this side cut it
-        self._watch: asyncio.TimerHandle | None = None
-        self._ack: asyncio.TimerHandle | None = None
+        self._watch = ResettableTimer(self._loop)
+        self._ack = ResettableTimer(self._loop)
         self._pongs: dict[int, asyncio.Future[None]] = {}
 
     # -- lifecycle
@@ -160,10 +161,10 @@ class Connection:
             self.flushing, self.busy = flushing, busy
         self.held, self.share_at = 0, SHARE
         self._flush(time)
-        if self._watch is None and channel.inside_record:
+        if not self._watch.is_set and channel.inside_record:
             self._look(time)
-        if self._ack is None and (ack_at := channel.ack_at) is not None:
-            self._ack = self._loop.call_at(ack_at, self._ack_due)
+        if not self._ack.is_set and (ack_at := channel.ack_at) is not None:
+            self._ack.call_at(ack_at, self._ack_due)
 
     def _over(self) -> "_Over":
         """Return why nothing more is received. If another connection replaced this one, the peer resends on that."""
@@ -190,9 +191,8 @@ class Connection:
     def _stop(self) -> None:
         self.closed = True
         self.open = False
-        for timer in (self._watch, self._ack):
-            if timer is not None:
-                timer.cancel()
+        self._watch.cancel()
+        self._ack.cancel()
         for waiter in self._pongs.values():
             waiter.cancel()
 
@@ -254,7 +254,7 @@ class Connection:
         if self.bytes_out >= self._check_at:
             self._check_at = self.bytes_out + _CHECKED
             self._stalled = stream.unsent > _HIGH_WATER
-        if self._stalled or self._watch is None:
+        if self._stalled or not self._watch.is_set:
             self._look(time)  # a blocked write must make progress from now on
         if self._stalled:
             self._tasks.spawn(self._drain(), "drain")
@@ -279,19 +279,16 @@ class Connection:
     # -- timers
 
     def _ack_due(self) -> None:
-        self._ack = None
         if self.channel.ack_at is None or self.closed:
             return
         if (at := self.channel.ack_at) > self._now():
-            self._ack = self._loop.call_at(at, self._ack_due)
+            self._ack.call_at(at, self._ack_due)
             return
         self.channel.acknowledge()
         self._flush(self._now())
 
     def _look(self, time: float) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
-            self._watch = None
+        self._watch.cancel()
         try:
             again = self.channel.watch(time, self.stream.unsent)
         except LinkCut as error:
@@ -299,12 +296,11 @@ class Connection:
             self.cut(str(error), silent=True)
             return
         if again is not None and not self.closed:
-            self._watch = self._loop.call_at(again, self._looked)
+            self._watch.call_at(again, self._looked)
         if self.channel.wants_write:
             self.flush_soon()
 
     def _looked(self) -> None:
-        self._watch = None
         if not self.closed:
             self._look(self._now())
 

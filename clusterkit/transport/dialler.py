@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from clusterkit.core.identity import NodeId
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import (
     AuthFailed,
     ClusterError,
@@ -21,6 +22,7 @@ from clusterkit.errors import (
     WrongRing,
 )
 from clusterkit.runtime import Tasks, now
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.transport.base import Stream
 from clusterkit.transport.redial import (
     CallDown,
@@ -62,9 +64,9 @@ class Dialler:
         self._tasks = tasks
         self._verdict = ""  # why the ring declared the peer down
         self._dial: asyncio.Task[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._closed = False
-        self._has_warned = False  # that the peer does not accept our cookie
+        self._warnings = WarningLimit()  # that the peer does not accept our cookie
 
     @property
     def wanted(self) -> bool:
@@ -100,11 +102,9 @@ class Dialler:
         self._set_timer()
 
     def _set_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         if (at := self._redial.next_deadline) is not None and not self._closed:
-            self._timer = asyncio.get_running_loop().call_at(at, self.step, RedialTick())
+            self._timer.call_at(at, self.step, RedialTick())
 
     def judge(self, why: str | None) -> bool:
         """Record the ring's verdict: why the peer is down, or None. Returns True if the peer is newly down."""
@@ -124,7 +124,7 @@ class Dialler:
     def opened(self) -> None:
         """Record that a connection opened, whichever side dialled."""
         self.challenged_at = None
-        self._has_warned = False
+        self._warnings.reset()
         self.step(Opened())
 
     def cancel(self) -> None:
@@ -165,8 +165,7 @@ class Dialler:
             self._link.observer.refused(self._link, error)
             self.step(Parted(str(error)))  # the peer may still dial this node
             return
-        if isinstance(error, AuthFailed) and not self._has_warned:
-            self._has_warned = True
+        if isinstance(error, AuthFailed) and self._warnings.allows():
             logger.warning("node %s does not accept this node's cookie: %s", self._link.peer, error)
         refused = isinstance(error, ConnectionRefusedError)
         self.step(DialFailed(refused=refused, why=str(error) or type(error).__name__))

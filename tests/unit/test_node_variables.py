@@ -11,6 +11,7 @@ from clusterkit.config import Timers
 from clusterkit.settings import node as node_module
 from clusterkit.settings import variables as variables_module
 from clusterkit.settings.node import resolve_settings
+from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.testing import LocalCluster, ProcessCluster, isolated
 from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
@@ -21,7 +22,7 @@ A, B = "a@10.0.0.1:7022", "b@10.0.0.1:7023"
 
 @pytest.fixture(autouse=True)
 def _as_in_a_new_process(monkeypatch):
-    monkeypatch.setattr(variables_module, "_reported", set())
+    PROCESS_WARNINGS.reset()
     monkeypatch.setattr(node_module, "_owners", {})
 
 

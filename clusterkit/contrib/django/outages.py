@@ -11,10 +11,10 @@ Rules:
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from math import inf
 from typing import TypeVar
 
 from clusterkit.contrib.access import StoreAccess
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, JoinError, OperationError, ProtocolError
 from clusterkit.runtime import machine_time
 from clusterkit.sync import loop
@@ -44,7 +44,7 @@ class Outages:
         self._slow_failures = 0  # in a row
         self._is_probing = False
         self._has_skipped = False  # since the last probe began
-        self._log_at = -inf
+        self._warnings = WarningLimit(interval=_LOG_INTERVAL)
 
     def call(self, function: Callable[[], T], fallback: T) -> T:
         """Return the result of a function that uses the store, or ``fallback``."""
@@ -92,8 +92,7 @@ class Outages:
                 self._is_probing = False
 
     def _log(self, error: ClusterError) -> None:
-        if machine_time() >= self._log_at:
-            self._log_at = machine_time() + _LOG_INTERVAL
+        if self._warnings.allows(now=machine_time()):
             name = self._store.name
             logger.warning("the cache %r is unavailable, so reads miss and writes are dropped: %s", name, error)
 

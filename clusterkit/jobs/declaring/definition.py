@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple, TypeVar, overload
 
 from clusterkit.actors.parameters import signature_of
 from clusterkit.core.checks import Duration
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.declaring.fingerprints import fingerprint_of
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList, from_json, is_marked, mark_json
@@ -321,7 +322,7 @@ class JobType:
         """The limit that the worker applies to the whole function; 0.0 for none."""
         self.is_async = inspect.iscoroutinefunction(function)
         self._codecs = UNTYPED if function is None else function_signature(function)
-        self._warned_options: set[str] = set()
+        self._warnings = WarningLimit()
 
     def check_same_function(self, former: "JobType") -> None:
         """Raise `ConfigError` if another function has this name. A second import or a notebook may define it again."""
@@ -415,8 +416,7 @@ class JobType:
                 f"{option}= is an option of enqueue and also a parameter of {self.name}: pass the parameter by position,"
                 " or use submit(job, args, kwargs)"
             )
-        if self._any_keywords and option not in parameters and option not in self._warned_options:
-            self._warned_options.add(option)
+        if self._any_keywords and option not in parameters and self._warnings.allows(option):
             logger.warning(
                 "enqueue has taken %s= as its own option, so job %s does not get it in **%s. Use submit(job, args, kwargs,"
                 " **options), which keeps arguments and options apart",

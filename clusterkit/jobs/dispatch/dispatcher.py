@@ -42,6 +42,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import Tasks, now, wait_for_event, wall_time
 from clusterkit.store.sql.database import database_of
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -98,7 +99,7 @@ class Dispatcher:
         self._wanted_until = 0.0
         self._needs_review = asyncio.Event()
         self._needs_settling = asyncio.Event()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._is_running = self._is_serving = self._is_closed = False
         self.is_settling = False
         """Whether it is working through ended children, and so may be about to wake their parents."""
@@ -246,14 +247,8 @@ class Dispatcher:
             delay = mirror.backlog.advance(wall, time)
         self._follower.load_soon()
         at = time + min(delay, MAX_SLEEP) + 0.001  # loops round to milliseconds
-        if self._timer is None or at < self._timer.when():
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = self._kernel.loop.call_at(at, self._wake)
-
-    def _wake(self) -> None:
-        self._timer = None
-        self._serve_soon()
+        if at < self._timer.at:
+            self._timer.call_at(at, self._serve_soon)
 
     @staticmethod
     def _deal(request: _Request, mirror: Mirror, wall: float, time: float) -> bool:
@@ -318,8 +313,7 @@ class Dispatcher:
     async def aclose(self) -> None:
         """Stop following the store."""
         self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         for request in self._requests:
             request.answer()
         await self._tasks.aclose()

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from clusterkit.actors.host import Host
 from clusterkit.core.identity import is_loopback
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.gossip.members import State
 from clusterkit.jobs.model.records import WorkerRecord, member_of
 from clusterkit.locks.database import DatabaseRegisters, incarnation_in
@@ -31,7 +32,7 @@ class Liveness:
         self.sessions = None if self._database is None else DatabaseRegisters(self._database)
         self._has_exited: dict[str, bool] = {}
         self._forget_at = 0.0
-        self._warned: set[tuple[str, str]] = set()  # other rings and job names
+        self._warnings = WarningLimit(size=10_000)  # by other ring and job name
 
     def own_id(self) -> str:
         """Return the id for a worker of this member."""
@@ -75,8 +76,7 @@ class Liveness:
         for worker, record in workers.items():
             ring = rings.get((member_of(worker), incarnation_in(worker)), "")
             for name in record.jobs if ring else ():
-                if name in ours and (ring, name) not in self._warned:
-                    self._warned.add((ring, name))
+                if name in ours and self._warnings.allows((ring, name)):
                     logger.warning(
                         "the rings %r and %r share a database and both run the job %r, so each also takes the other's"
                         " jobs: unless that is intended, give each ring its own database, or rename one of the jobs",

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Mapping
 from math import inf
 
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ValueUnreadable
 from clusterkit.jobs.dispatch.liveness import Liveness
 from clusterkit.jobs.model.backlog import Backlog
@@ -50,7 +51,7 @@ class Mirror:
         self._renewing: set[str] = set()  # the workers that have written their leases since the mirror was synced
         self._renewed_at: dict[str, float] = {}
         self._died_at: dict[str, float] = {}
-        self._has_warned = False
+        self._warnings = WarningLimit()
 
     def apply(self, key: str, packed: bytes | None) -> bool:
         """Take a change of one of `KINDS`, and return whether it calls for a review.
@@ -78,9 +79,8 @@ class Mirror:
 
     def warn(self, problem: object) -> None:
         """Log the first record of an unknown format."""
-        if not self._has_warned:
+        if self._warnings.allows():
             logger.warning("%s. This member leaves such records alone", problem)
-        self._has_warned = True
 
     def _put(self, kind: str, name: str, value: object) -> None:
         if kind == WORKER:

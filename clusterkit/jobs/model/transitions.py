@@ -12,6 +12,7 @@ record, which the caller writes only over the version that it has read. So only 
 
 from typing import NamedTuple
 
+from clusterkit.core.backoff import delay_after
 from clusterkit.jobs.model.records import (
     AHEAD,
     CANCELLED,
@@ -33,7 +34,6 @@ from clusterkit.jobs.model.records import (
     member_of,
 )
 
-_MAX_DOUBLINGS = 64
 _MAX_VERSIONS = 16  # that a job remembers as unfit
 _TENTATIVE_TTL = 60.0  # seconds
 _JITTER = 0.25  # the share by which a delay may be longer
@@ -54,7 +54,7 @@ def retry_delay(record: JobRecord, chance: float) -> float:
     >>> [retry_delay(JobRecord("f", backoff=1.0, max_backoff=5.0, attempts=n), 0.0) for n in (1, 2, 3, 4)]
     [1.0, 2.0, 4.0, 5.0]
     """
-    delay = record.backoff * 2.0 ** min(max(record.attempts - 1, 0), _MAX_DOUBLINGS)
+    delay = delay_after(max(record.attempts - 1, 0), record.backoff, record.max_backoff)
     return min(record.max_backoff, delay * (1 + _JITTER * chance))
 
 

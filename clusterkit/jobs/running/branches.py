@@ -19,6 +19,7 @@ from sortedcontainers import SortedList
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.model.step_order import QUIET, Entry, StepOrder, Turn
 from clusterkit.runtime import wall_time
+from clusterkit.system.timer import ResettableTimer
 
 _ITERATIONS = 10  # of the loop, in which a branch gets from one call to the next even if the loop is late
 _POLL, _POLL_PER_WAIT = 0.25, 0.005  # seconds between two looks at the waits while steps keep the job running
@@ -63,7 +64,7 @@ class Branches:
         self._deadlines: SortedList[Entry] = SortedList()
         self._polled_at = self._changed_at = wall_time()
         self._iterations = 0  # that are left before the next decision
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._is_steady = False  # whether nothing has changed during these iterations
         self._closed_with: type[BaseException] | None = None
 
@@ -74,7 +75,7 @@ class Branches:
             if loop is None or (loop is not self.loop and self.calls):
                 return False
             if loop is not self.loop:  # a plain function may run one loop after another
-                self.loop, self.locks, self._iterations, self._timer = loop, {}, 0, None
+                self.loop, self.locks, self._iterations, self._timer = loop, {}, 0, ResettableTimer(loop)
             self.is_ordered |= bool(self.calls)
             self.calls.append(None)
         return True
@@ -135,8 +136,7 @@ class Branches:
         """Raise an exception in all calls that wait here, now or later. Any thread may call this."""
 
         def end() -> None:
-            if self._timer is not None:
-                self._timer.cancel()
+            self._timer.cancel()
             for future in self._futures.values():
                 if error is asyncio.CancelledError:
                     future.cancel()
@@ -166,13 +166,12 @@ class Branches:
         if self._iterations:
             loop.call_soon(self._iterate, loop)
             return
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         if self._futures and self._closed_with is None:
             if (delay := self._decide()) <= 0:
                 self._decide_soon()
             elif delay < inf:
-                self._timer = loop.call_later(max(delay, _SHORTEST), self._decide_soon)
+                self._timer.call_later(max(delay, _SHORTEST), self._decide_soon)
 
     def _decide(self) -> float:
         """Do the next thing, and return the seconds until there may be another."""

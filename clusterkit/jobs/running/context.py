@@ -21,6 +21,7 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.running import steps
 from clusterkit.jobs.running.stray_threads import warn_if_stray
+from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -166,9 +167,9 @@ def _never_ran(job: RunningJob) -> str:
     return f"{job._lost_call} was called but never ran, because a plain def cannot await it: {_USE_SYNC}"
 
 
-@cache
 def _warn_of_async_node(job_name: str) -> None:
-    logger.warning(
+    warn_once(
+        logger,
         "job %s uses current_job().node in a thread without an event loop, where calls of its async methods do nothing: %s."
         " Reading attributes such as its id is harmless",
         *(job_name, _USE_SYNC),

@@ -21,7 +21,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass
-from functools import cache
 from typing import Any, Protocol, TypeVar
 
 from clusterkit.core.foreign_errors import name_of
@@ -35,6 +34,7 @@ from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_fai
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
 from clusterkit.runtime import Tasks, wall_time
+from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -431,9 +431,9 @@ class Run:
             tick = min(tick * 1.2, _LONGEST_TICK)
 
 
-@cache
 def _warn_of_incomplete(job: str, kind: str, lost: str) -> None:
-    logger.warning(
+    warn_once(
+        logger,
         "job %s waits after a step has raised %s, and later runs get that exception without most of its %s. If the job"
         " reads them, catch the exception inside the step, and return or raise what the job needs",
         *(job, kind, lost),

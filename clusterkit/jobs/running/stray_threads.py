@@ -13,11 +13,12 @@ import threading
 from types import FrameType
 from weakref import WeakSet
 
+from clusterkit.system.logs import PROCESS_WARNINGS
+
 logger = logging.getLogger("clusterkit.jobs")
 
 _watches: set["ThreadWatch"] = set()
 _begun_in_jobs: WeakSet[threading.Thread] = WeakSet()
-_warned_of: set[tuple[str, int]] = set()
 
 
 class ThreadWatch:
@@ -38,8 +39,8 @@ class ThreadWatch:
 def warn_if_stray(caller: FrameType) -> None:
     """Warn, once for each line of the program, if the current thread has no job but may belong to one."""
     place = caller.f_code.co_filename, caller.f_lineno
-    if place not in _warned_of and _may_belong_to_job(thread := threading.current_thread()):
-        _warned_of.add(place)
+    thread = threading.current_thread()
+    if place not in PROCESS_WARNINGS and _may_belong_to_job(thread) and PROCESS_WARNINGS.allows(place):
         logger.warning(
             "current_job() in %s (%s:%d) is the stand-in for unit tests, whose id is empty and whose steps are not stored,"
             " because the thread %r does not have the context of a job. If a job uses this thread, call current_job() in"

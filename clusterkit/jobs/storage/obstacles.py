@@ -11,6 +11,8 @@ from itertools import islice
 from math import inf
 from typing import NamedTuple
 
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError
 from clusterkit.jobs.model.backlog import lane_of
 from clusterkit.jobs.model.info import fits_none, takers
@@ -18,6 +20,7 @@ from clusterkit.jobs.model.records import WAITING, JobRecord, WorkerRecord
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import children_of
 from clusterkit.runtime import Tasks, now, wall_time
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -64,9 +67,10 @@ class Obstacles:
         self._table = table
         self._tasks = tasks
         self._read_workers = read_workers
-        self._waits: dict[object, tuple[str, float, float]] = {}  # the job, the time of the next look, its interval
-        self._timer: asyncio.TimerHandle | None = None
-        self._logged: set[tuple[str, str]] = set()
+        self._waits: dict[object, tuple[str, float, Backoff]] = {}  # the job, its next look, and the intervals
+        self._timer = ResettableTimer()
+        self._is_looking = False  # the timer is set, or a look is under way
+        self._warnings = WarningLimit()
         self._reading = asyncio.Lock()
         self._workers: Workers = {}
         self._paused: set[str] = set()
@@ -74,8 +78,8 @@ class Obstacles:
 
     def add(self, wait: object, job_id: str) -> None:
         """Log the obstacle of a job if the wait lasts."""
-        self._waits[wait] = job_id, now() + _INTERVAL, _INTERVAL
-        if self._timer is None:
+        self._waits[wait] = job_id, now() + _INTERVAL, Backoff(_INTERVAL, _LONGEST_INTERVAL)
+        if not self._is_looking:
             self._look_later()
 
     def remove(self, wait: object) -> None:
@@ -84,8 +88,7 @@ class Obstacles:
 
     def close(self) -> None:
         """Stop looking."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     async def describe(self, job_id: str) -> str:
         """Return the obstacle of a job for a message; empty if it has none, or if the store does not answer soon."""
@@ -122,25 +125,26 @@ class Obstacles:
         return obstacle_of(record, self._workers, self._paused)
 
     def _look_later(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(_INTERVAL + 0.001, self._begin_look, context=self._tasks.context)
+        self._is_looking = True
+        self._timer.call_later(_INTERVAL + 0.001, self._begin_look, context=self._tasks.context)
 
     def _begin_look(self) -> None:
         if self._waits:
             self._tasks.spawn(self._look(), "obstacles")
         else:
-            self._timer = None
-            self._logged.clear()
+            self._is_looking = False
+            self._warnings.reset()
 
     async def _look(self) -> None:
         began, ids = now(), []
         for wait in list(islice((wait for wait, (_, at, _) in self._waits.items() if at <= began), _MAX_JOBS)):
-            job_id, _, interval = self._waits.pop(wait)  # it goes to the end, so that the others get their turn
-            self._waits[wait] = job_id, began + interval, min(2 * interval, _LONGEST_INTERVAL)
+            job_id, _, intervals = self._waits.pop(wait)  # it goes to the end, so that the others get their turn
+            self._waits[wait] = job_id, began + intervals.next(), intervals
             ids.append(job_id)
         with suppress(ClusterError):
             for job_id, stored in (await self._table.read_many([*dict.fromkeys(ids)]) if ids else {}).items():
-                if (found := await self._find(stored.record, began)) and found[:2] not in self._logged:
-                    self._logged.add((found.kind, found.name))
+                if (found := await self._find(stored.record, began)) and self._warnings.allows(
+                    (found.kind, found.name)
+                ):
                     logger.warning("this program is waiting for job %r, but %s", job_id, found.text)
         self._look_later()

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
+from clusterkit.core.backoff import Backoff
 from clusterkit.errors import NoQuorum, UsageError
 from clusterkit.jobs.model.records import JOB, RUNNING, TENTATIVE, WAITING, JobRecord, job_key, state_in
 from clusterkit.jobs.storage.expiry import Expiry
@@ -20,6 +21,7 @@ from clusterkit.jobs.storage.obstacles import Obstacles
 from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import Tasks, entropy, wait_for_event, wall_time
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent, Synced
+from clusterkit.system.timer import ResettableTimer
 
 _GENERATED = re.compile("[0-9a-f]{22}")
 _GROUP = 256  # ids
@@ -54,7 +56,7 @@ class _Group:
         self.error: Exception | None = None
         self.waiters: dict[str, list[Waiter]] = {}  # by key
         self.task: asyncio.Task[None] | None = None
-        self.timer: asyncio.TimerHandle | None = None
+        self.timer = ResettableTimer()
 
     def apply(self, change: StoreEvent) -> None:
         if isinstance(change, KeyPut | KeyDeleted):
@@ -131,7 +133,7 @@ class JobWatches:
             if not group.waiters[key]:
                 del group.waiters[key]
             if not group.waiters and group.error is None:
-                group.timer = asyncio.get_running_loop().call_later(_LINGER, self._end, prefix)
+                group.timer.call_later(_LINGER, self._end, prefix)
 
     async def find(self, job_id: str) -> Stored | None:
         """Return a job as `Expiry.read` does, also one that is committed to an outbox. Raises `NoQuorum`."""
@@ -153,17 +155,15 @@ class JobWatches:
         if (group := self._groups.get(prefix)) is None:
             group = self._groups[prefix] = _Group()
             group.task = self._tasks.spawn(self._watch(prefix, group), "watch")
-        if group.timer is not None:
-            group.timer.cancel()
+        group.timer.cancel()
         return group
 
     async def _poll(self, group: _Group) -> None:
         """Let the readers of a group read again, until that has cost as many requests as a watch of a large ring."""
-        budget, pause = self._watch_cost() - _CHEAP, _FIRST_POLL
+        budget, pauses = self._watch_cost() - _CHEAP, Backoff(_FIRST_POLL, _LAST_POLL, factor=1.5)
         while budget > 0 and not any(waiter.wants_all for waiters in group.waiters.values() for waiter in waiters):
-            await asyncio.sleep(pause)
+            await asyncio.sleep(pauses.next())
             budget -= sum(map(len, group.waiters.values()))
-            pause = min(pause * 1.5, _LAST_POLL)
             group.wake_all()
 
     async def _watch(self, prefix: str, group: _Group) -> None:
@@ -187,9 +187,9 @@ class JobWatches:
         group = self._groups.pop(prefix)
         group.error = error or _closed()
         group.wake_all()
-        for pending in (group.timer, group.task):
-            if pending is not None:
-                pending.cancel()
+        group.timer.cancel()
+        if group.task is not None:
+            group.task.cancel()
 
     def close(self) -> None:
         """Let all readers raise `UsageError`."""

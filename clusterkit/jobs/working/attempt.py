@@ -24,6 +24,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, Conflict, NoQuorum, StoreError
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
@@ -39,6 +40,7 @@ from clusterkit.jobs.working.lease import RETRY, ClusterLimit, WorkerLease, limi
 from clusterkit.jobs.working.slots import Seat, Slots
 from clusterkit.jobs.working.step_store import StepStore
 from clusterkit.runtime import wall_time
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -130,7 +132,7 @@ class Attempt:
 
         self.steps: StepStore | None = None
         self._execution: Execution | None = None  # from the start of the function until it has really ended
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
 
         # What the worker and the function ask of it, in any phase. `_news` wakes it.
         self.is_stopping = False
@@ -331,7 +333,7 @@ class Attempt:
 
     async def _write(self, record: JobRecord) -> bool:
         """Write the job's next record, and return False if the job is no longer this attempt's."""
-        is_logged = False
+        warnings = WarningLimit()
         while True:
             try:
                 self._version = await self._place.table.write(self.id, record, self._version, is_plain=self._is_plain)
@@ -345,9 +347,8 @@ class Attempt:
                         continue
                     return False
             except (NoQuorum, StoreError) as error:
-                if not is_logged and isinstance(error, StoreError):  # the lease reports a missing quorum
+                if isinstance(error, StoreError) and warnings.allows():  # the lease reports a missing quorum
                     logger.warning("job %s cannot be written, and its worker keeps trying: %s", self.id, error)
-                    is_logged = True
                 await asyncio.sleep(RETRY)
                 continue
             self._record = record
@@ -403,9 +404,7 @@ class Attempt:
                 await self._release_slot()
             await self._attend(execution)
         finally:
-            if self._timer is not None:
-                self._timer.cancel()
-                self._timer = None
+            self._timer.cancel()
         ending = await self._ending_of(execution)
         self.phase = Phase.RAN
         return ending
@@ -438,7 +437,7 @@ class Attempt:
         return transitions.release
 
     def _start_timer(self, timeout: float) -> None:
-        self._timer = self._loop.call_later(timeout, self.interrupt, TIMED_OUT)
+        self._timer.call_later(timeout, self.interrupt, TIMED_OUT)
 
     def _steps(self) -> StepStore:
         self.steps = StepStore(self._place.table, self, self._place.runner.max_payload)

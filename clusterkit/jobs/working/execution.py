@@ -12,6 +12,7 @@ from clusterkit import hooks
 from clusterkit.actors.host import Host
 from clusterkit.core.foreign_errors import name_of, printable
 from clusterkit.core.trackers import isolated
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError
 from clusterkit.jobs.declaring.control import asks_for_retry
 from clusterkit.jobs.declaring.definition import JobType
@@ -25,6 +26,7 @@ from clusterkit.jobs.working.gil import GilWatch
 from clusterkit.jobs.working.step_store import StepStore
 from clusterkit.kernel.telemetry import JOB_START, JOB_STOP
 from clusterkit.runtime import Tasks, Threads, is_simulated, now, wall_time
+from clusterkit.system.logs import warn_once
 
 if TYPE_CHECKING:
     from clusterkit.jobs.forked.processes import Processes
@@ -35,7 +37,6 @@ logger = logging.getLogger("clusterkit.jobs")
 LINGERING = 1.0  # seconds after which a function that ignores its cancellation is logged
 _MAX_THREADS = 10_000  # the pools of the worker are the real limit
 _IDLE_THREAD = 10.0  # seconds
-_warned_hooks: set[str] = set()  # hooks belong to the process
 
 Ending = Callable[[JobRecord], JobRecord]
 """The transition that records the outcome of an attempt."""
@@ -102,7 +103,7 @@ class Execution:
         self._steps: StepStore | None = None
         self._error: BaseException | None = None
         self._foresee = foresee
-        self._logged: tuple[bool, str] | None = None  # whether the job was said to have failed finally, and why
+        self._warnings = WarningLimit(size=1)
         self._timeout: Ending | None = None
         self._context = isolated(runner.tasks.context)  # the function's own, or a copy from inside its hooks
         self._surroundings: Surroundings | None = None  # of a child
@@ -274,9 +275,8 @@ class Execution:
     def _log(self, record: JobRecord, error: BaseException | None) -> None:
         """Log the failure that a record describes, once."""
         job, is_final, text = self._job, record.state == FAILED, record.error
-        if self._logged == (is_final, text):
+        if not self._warnings.allows((is_final, text)):
             return
-        self._logged = is_final, text
         details: dict[str, Any] = {"exc_info": None if error is None else printable(error), "extra": _fields(job)}
         name = title(job.name, job.task)
         if is_final:
@@ -316,15 +316,15 @@ class Execution:
 
 
 def _warn_of_hook(hook: str, job: RunningJob) -> None:
-    if hook not in _warned_hooks:
-        _warned_hooks.add(hook)
-        logger.warning(
-            "job %s (%s) has begun to wait, and has left the hook %s with a BaseException. If that rolls back a transaction,"
-            " the work of finished steps is lost, because they do not run again. Open the transaction around each step with"
-            " hooks.around(hook, kinds=['step']), or choose on_wait='return' for an ordinary exit or on_wait='raise'",
-            *(job.id, title(job.name, job.task), hook),
-            extra=_fields(job),
-        )
+    warn_once(
+        logger,
+        "job %s (%s) has begun to wait, and has left the hook %s with a BaseException. If that rolls back a transaction,"
+        " the work of finished steps is lost, because they do not run again. Open the transaction around each step with"
+        " hooks.around(hook, kinds=['step']), or choose on_wait='return' for an ordinary exit or on_wait='raise'",
+        *(job.id, title(job.name, job.task), hook),
+        key=hook,
+        extra=_fields(job),
+    )
 
 
 def _fields(job: RunningJob) -> dict[str, object]:

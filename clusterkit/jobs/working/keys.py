@@ -2,7 +2,6 @@
 
 import logging
 from functools import partial
-from weakref import WeakSet
 
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.jobs.declaring.definition import JobType
@@ -10,11 +9,11 @@ from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.records import JobRecord
 from clusterkit.jobs.running.context import storable
 from clusterkit.jobs.running.django import in_request_thread
+from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 
 _MAX_ERROR = 500  # characters
-_warned: WeakSet[JobType] = WeakSet()
 
 
 async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> JobRecord:
@@ -41,10 +40,11 @@ async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> Job
 
 def warn_of_missing_unique_key(kind: JobType, record: JobRecord) -> None:
     """Warn once if a job of a unique function was enqueued by a producer that did not know that."""
-    if not (record.unique or record.schedule or record.parent or kind in _warned):
-        _warned.add(kind)
-        logger.warning(
+    if not (record.unique or record.schedule or record.parent):
+        warn_once(
+            logger,
             "a job named %s was enqueued without its unique key, by name or by earlier code, so it may be a duplicate."
             " Enqueue the function itself, or give submit() unique=True or a unique_key",
             kind.name,
+            key=kind,
         )

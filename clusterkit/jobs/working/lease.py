@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, Conflict
 from clusterkit.jobs.declaring.definition import JobOptions
 from clusterkit.jobs.model.records import (
@@ -71,19 +72,20 @@ class WorkerLease:
 
     async def keep(self) -> None:
         """Renew the lease until cancelled."""
-        is_failing = False
+        warnings = WarningLimit()
         try:
             while True:
                 self._changed.clear()
                 self._timer.check()
                 try:
                     await self.renew()
-                    is_failing = False
+                    warnings.reset()
+                    pause = self.interval
                 except ClusterError as error:
-                    if not is_failing:
+                    if warnings.allows():
                         logger.warning("worker %s cannot renew its lease, and keeps trying: %s", self.worker, error)
-                    is_failing = True
-                await wait_for_event(self._changed, RETRY if is_failing else self.interval)
+                    pause = RETRY
+                await wait_for_event(self._changed, pause)
         finally:
             self._timer.stop()
 

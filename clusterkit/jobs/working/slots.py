@@ -13,6 +13,7 @@ import asyncio
 from collections import deque
 
 from clusterkit.runtime import now
+from clusterkit.system.timer import ResettableTimer
 
 _LOOK_BACK, _MAX_WAIT = 0.1, 0.25  # seconds
 _MIN_AHEAD, _MAX_AHEAD = 10, 200  # jobs
@@ -29,7 +30,7 @@ class Slots:
         self._free = concurrency
         self._waiting: deque[asyncio.Future[bool]] = deque()
         self._ends: deque[float] = deque(maxlen=_MAX_AHEAD)  # when the last functions ended
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._batch: list[float] = []  # in a serial pool, when the functions of the last reply ended
 
     def room(self) -> int:
@@ -62,7 +63,8 @@ class Slots:
             turn.set_result(True)
         else:
             self._waiting.append(turn)
-            self._timer = self._timer or loop.call_later(_MAX_WAIT, self._look, turn)
+            if not self._timer.is_set:
+                self._timer.call_later(_MAX_WAIT, self._look, turn)
         return turn
 
     def release(self, *, had_slot: bool) -> None:
@@ -83,14 +85,12 @@ class Slots:
         """Turn all away if the one that was last in line a moment ago is still waiting."""
         if not last.done():
             self.turn_away()
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(_MAX_WAIT, self._look, self._waiting[-1]) if self._waiting else None
+        if self._waiting:
+            self._timer.call_later(_MAX_WAIT, self._look, self._waiting[-1])
 
     def turn_away(self) -> None:
         """Refuse the attempts that wait for a slot."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         while self._waiting:
             if not (turn := self._waiting.popleft()).done():
                 turn.set_result(False)

@@ -13,6 +13,7 @@ from math import inf
 from signal import Signals
 from typing import Literal, TypeAlias
 
+from clusterkit.core.backoff import delay_after
 from clusterkit.portal.scheduler.tasks import Task
 
 State: TypeAlias = Literal["waiting", "running", "stopping", "done", "failed", "stopped"]
@@ -108,7 +109,7 @@ class Lifecycle:
             return
         self.restarts += 1
         self.state = "waiting"
-        self.due = now + min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (self._early_ends - 1))
+        self.due = now + delay_after(self._early_ends - 1, FIRST_PAUSE, LONGEST_PAUSE)
 
 
 _SIGNALS = {number.value: number.name for number in Signals}

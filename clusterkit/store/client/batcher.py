@@ -11,6 +11,7 @@ from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import Tasks, clock
 from clusterkit.store.client.pending import OutcomeWaiter
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome
+from clusterkit.system.timer import ResettableTimer
 
 _MAX_BATCH = 1_000  # operations in one message
 _MAX_DELAY = 0.01  # seconds that operations wait for the reply to the previous message
@@ -59,7 +60,7 @@ class Batcher:
         self._number = 0
         self._is_busy = self._is_sending = False
         self._was_shared = False  # whether the last message had several operations
-        self._delay_timer: asyncio.TimerHandle | None = None  # sends the next message if the reply is slow
+        self._delay_timer = ResettableTimer(self._loop)  # sends the next message if the reply is slow
         self._deadlines: Deadlines[Recipient] = Deadlines(self._loop, _time_out, self._context)
 
     @property
@@ -76,20 +77,17 @@ class Batcher:
                 self._loop.call_soon(self._send, context=self._context)
             else:
                 self._send()
-        elif self._delay_timer is None and self._number in self._sent:
-            self._delay_timer = self._loop.call_later(_MAX_DELAY, self._send, context=self._context)
+        elif not self._delay_timer.is_set and self._number in self._sent:
+            self._delay_timer.call_later(_MAX_DELAY, self._send, context=self._context)
 
     def close(self) -> None:
         """Fail all waiting operations."""
-        if self._delay_timer is not None:
-            self._delay_timer.cancel()
+        self._delay_timer.cancel()
         for done in self._deadlines.clear():
             _time_out(done)
 
     def _send(self) -> None:
-        if self._delay_timer is not None:
-            self._delay_timer.cancel()
-            self._delay_timer = None
+        self._delay_timer.cancel()
         batch = self._take()
         self._is_busy = bool(batch)
         if not batch:
@@ -98,7 +96,7 @@ class Batcher:
         self._number += 1
         self._sent[self._number] = batch
         if self._waiting:
-            self._delay_timer = self._loop.call_later(_MAX_DELAY, self._send, context=self._context)
+            self._delay_timer.call_later(_MAX_DELAY, self._send, context=self._context)
         operations, deadlines, _, _ = zip(*batch, strict=True)
         self._is_sending = True
         try:

@@ -12,6 +12,7 @@ from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Header, Save
 from clusterkit.store.protocol.replica import Replica
 from clusterkit.store.replication.replica_file import ReplicaFile
+from clusterkit.system.timer import ResettableTimer
 
 _IDLE = 10.0  # seconds that the thread waits for more work
 _CLOSE_TIMEOUT = 10.0  # seconds for the last transactions
@@ -66,7 +67,7 @@ class Journal:
         self._needs_flush = self._is_flushing = self._is_closed = False
         self._waiting: Save | None = None  # for the end of a flush
         self._file = disk if isinstance(disk, ReplicaFile) else None  # None once it must not be tidied
-        self._tidy_timer: asyncio.TimerHandle | None = None
+        self._tidy_timer = ResettableTimer(self._loop)
         self._plan_tidying()
 
     def save(self, save: Save) -> None:
@@ -84,12 +85,11 @@ class Journal:
             self._begin(Save({}, {}))
 
     def _plan_tidying(self) -> None:
-        if self._tidy_timer is None and self._file is not None and self._file.is_untidy:
-            self._tidy_timer = self._loop.call_later(_TIDY_DELAY, self._tidy, context=self._context)
+        if not self._tidy_timer.is_set and self._file is not None and self._file.is_untidy:
+            self._tidy_timer.call_later(_TIDY_DELAY, self._tidy, context=self._context)
 
     def _tidy(self) -> None:
         """Let the file give space back. If a transaction is running, its end plans another attempt."""
-        self._tidy_timer = None
         if self._file is not None and self._idle.is_set():
             self._is_flushing = True
             self._begin(partial(self._file.tidy, self._now() + self.offset))
@@ -147,8 +147,7 @@ class Journal:
             self._is_closed = True
             self._on_saved = lambda _: None  # a transaction that is still running must not begin another one
             file, self._file = self._file, None
-            if self._tidy_timer is not None:
-                self._tidy_timer.cancel()
+            self._tidy_timer.cancel()
         if file is not None and file.is_untidy and self._idle.is_set():
             await self._threads.run(partial(_tidy_and_close, file, self._now() + self.offset))
         else:

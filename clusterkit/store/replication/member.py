@@ -43,6 +43,7 @@ from clusterkit.store.replication.calls import StoreCalls
 from clusterkit.store.replication.journal import Disk, Journal
 from clusterkit.store.replication.presence import StorePresence, ViewRefresh
 from clusterkit.store.replication.replica_file import ReplicaFile
+from clusterkit.system.timer import ResettableTimer
 from clusterkit.wire.channel import OVERHEAD
 
 logger = logging.getLogger("clusterkit.store")
@@ -85,8 +86,8 @@ class StoreMember:
         self._now = clock()
         self._offset = 0.0
         self._journal: Journal | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = inf
+        self._timer = ResettableTimer(self._loop)
+        self._timer_at = inf  # on the machine's clock, which is the loop's plus the offset
         self._pending: dict[Callable[..., object], Callable[[], object]] = {}  # tokens, each with what fails it
         self.is_closed = False
         self._refresh = ViewRefresh(node, tasks, self._ring_changed)
@@ -332,14 +333,13 @@ class StoreMember:
             listener(report)
 
     def _arm(self, at: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         if not self.is_closed:
             self._timer_at = at
-            self._timer = self._loop.call_at(at - self._offset, self._tick, context=self._tasks.context.copy())
+            self._timer.call_at(at - self._offset, self._tick, context=self._tasks.context.copy())
 
     def _tick(self) -> None:
-        at, self._timer_at, self._timer = self._timer_at, inf, None
+        at, self._timer_at = self._timer_at, inf
         self._run(Tick(), max(at, self.now()))  # a loop may fire a timer slightly early
 
     # -- the end

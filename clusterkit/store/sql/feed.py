@@ -14,6 +14,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.runtime import on_beat
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
@@ -22,6 +23,7 @@ from clusterkit.store.protocol.entries import Term, from_fields
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database, key_range
 from clusterkit.store.sql.mark import Mark
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -109,7 +111,7 @@ class Feed:
         self._database = database
         self._prefix = prefix
         self._on_unused = on_unused
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer()
         self._watchers: dict[Any, None] = {}
         self._position: Mark | None = None  # up to which the watchers have all changes
         self._reading = asyncio.Lock()
@@ -165,7 +167,7 @@ class Feed:
 
         It rests after a read if its only watcher asks for that, and it ``may_rest``.
         """
-        is_failing = False
+        warnings = WarningLimit()
         self._poll()
         while True:
             await self.news.wait()
@@ -174,11 +176,10 @@ class Feed:
             self.news.clear()
             try:
                 await self._catch_up()
-                is_failing = False
+                warnings.reset()
             except (NoQuorum, StoreError) as error:
-                if not is_failing:
+                if warnings.allows():
                     logger.warning("the watchers of store %r are waiting: %s", self._prefix[:-1], error)
-                is_failing = True
             if len(self._watchers) == 1 and (watcher := next(iter(self._watchers))).rest:
                 rest, watcher.rest = watcher.rest, 0.0
                 await asyncio.sleep(rest if may_rest() else 0)
@@ -187,7 +188,7 @@ class Feed:
         if is_due:
             self.news.set()
         if not self.is_closed:
-            self._timer = asyncio.get_running_loop().call_later(on_beat(_POLL), partial(self._poll, is_due=True))
+            self._timer.call_later(on_beat(_POLL), partial(self._poll, is_due=True))
 
     async def _catch_up(self) -> None:
         async with self._reading:
@@ -212,8 +213,7 @@ class Feed:
     def close(self) -> None:
         """Stop `follow`, and the iteration of each watcher."""
         self.is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         self.news.set()
         for watcher in self._watchers:
             watcher.wake()

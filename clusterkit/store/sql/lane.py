@@ -19,6 +19,7 @@ from clusterkit.errors import ClusterError, Executed, NoQuorum, StoreError, Usag
 from clusterkit.runtime import Tasks, now, rng
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql.dialect import Unavailable
+from clusterkit.system.timer import ResettableTimer
 
 R = TypeVar("R")
 
@@ -63,9 +64,8 @@ class Lane(Generic[R]):
         self._waiting: deque[QueuedOperation] = deque()
         self._is_running = False
         self._failure = ""
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = inf
-        self._holding: asyncio.TimerHandle | None = None
+        self._timer = ResettableTimer(self._loop)
+        self._holding = ResettableTimer(self._loop)
 
     def add(self, operation: KeyOperation, timeout: float, hold: float = 0.0) -> asyncio.Future[R]:
         """Queue an operation. If the future is cancelled before its batch begins, the operation is left out.
@@ -74,13 +74,13 @@ class Lane(Generic[R]):
         """
         queued = QueuedOperation(operation, self._loop.time() + timeout, self._loop.create_future())
         self._waiting.append(queued)
-        if queued.deadline < self._timer_at:
+        if queued.deadline < self._timer.at:
             self._set_timer(queued.deadline)
         if not self._is_running:
             if not hold:
                 self._start()
-            elif self._holding is None:
-                self._holding = self._loop.call_later(hold, self._start)
+            elif not self._holding.is_set:
+                self._holding.call_later(hold, self._start)
         return queued.future
 
     def add_many(self, operations: Sequence[KeyOperation], timeout: float) -> list[asyncio.Future[R]]:
@@ -98,9 +98,7 @@ class Lane(Generic[R]):
 
     def stop_holding(self) -> None:
         """Begin no batch for the operations that are held. The owner calls this before it ends the lane's task."""
-        if self._holding is not None:
-            self._holding.cancel()
-            self._holding = None
+        self._holding.cancel()
 
     async def _work(self) -> None:
         delays = None
@@ -153,10 +151,10 @@ class Lane(Generic[R]):
         return True
 
     def _set_timer(self, at: float) -> None:
-        if self._timer is not None:
+        if at < inf:
+            self._timer.call_at(at, self._time_out)
+        else:
             self._timer.cancel()
-        self._timer_at = at
-        self._timer = self._loop.call_at(at, self._time_out) if at < inf else None
 
     def _time_out(self) -> None:
         """Fail the waiting operations whose time is over."""

@@ -5,7 +5,7 @@ import trustme
 
 from clusterkit import Config, ConfigError, Node, connect, sync
 from clusterkit.contrib.access import Access
-from clusterkit.settings import variables
+from clusterkit.system.logs import PROCESS_WARNINGS
 from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import COOKIE, QUICK
 
@@ -23,7 +23,7 @@ OF_MEMBERS = {
 @pytest.fixture(autouse=True)
 def _own_environment(tmp_path, monkeypatch):
     isolate_group(tmp_path, monkeypatch)
-    monkeypatch.setattr(variables, "_reported", set())
+    PROCESS_WARNINGS.reset()
 
 
 @pytest.mark.parametrize("name", OF_MEMBERS)

@@ -13,9 +13,8 @@ from functools import partial
 import pytest
 
 from clusterkit import ConfigError, FailJob, Node, RetryJob, current_job, hooks, job
-from clusterkit.jobs.running import stray_threads
-from clusterkit.jobs.working import execution
 from clusterkit.locks import Fence
+from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.web import lifespan
 from tests.conftest import eventually
 
@@ -36,8 +35,7 @@ class Throttled(RetryJob):
 
 @pytest.fixture
 async def node(start_node, monkeypatch):
-    monkeypatch.setattr(execution, "_warned_hooks", set())
-    monkeypatch.setattr(stray_threads, "_warned_of", set())
+    PROCESS_WARNINGS.reset()
     return await start_node("worker")
 
 

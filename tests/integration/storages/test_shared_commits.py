@@ -81,7 +81,7 @@ async def test_an_outcome_that_waits_is_not_visible_until_its_hold_ends(site):
     producer = await producer_of(site)
     handle = await site.run(site.plain, producer)
     assert (await handle.info()).state == (await site.node.jobs.handle(handle.id).info()).state == "running"
-    site.node.database._writes._holding._run()
+    site.node.database._writes._start()
     await eventually(lambda: ["done"] in site.commits)
     assert await handle.result(10) == 1
 

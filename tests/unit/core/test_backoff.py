@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from clusterkit.core.backoff import Backoff
+from clusterkit.core.backoff import Backoff, delay_after
 
 
 class Highest(Random):
@@ -42,3 +42,14 @@ def test_equal_seeds_give_equal_delays() -> None:
 
 def test_delay_never_exceeds_the_maximum_even_if_the_first_delay_does() -> None:
     assert Backoff(10.0, 5.0, Highest()).next() <= 5.0
+
+
+def test_the_factor_sets_the_growth() -> None:
+    backoff = Backoff(1.0, 60.0, factor=4)
+    assert [backoff.next() for _ in range(5)] == [1.0, 4.0, 16.0, 60.0, 60.0]
+
+
+def test_a_stored_count_gives_the_same_delays_and_never_overflows() -> None:
+    backoff = Backoff(0.5, 100.0)
+    assert [delay_after(failures, 0.5, 100.0) for failures in range(12)] == [backoff.next() for _ in range(12)]
+    assert delay_after(10**6, 0.5, 100.0) == 100.0

@@ -67,7 +67,7 @@ class Watched:
 
     def tick(self, late: float, worked: float = 0.0) -> None:
         """Let the loop tick late, with ``worked`` seconds of processor time used meanwhile."""
-        assert self.dog._timer is not None
+        assert self.dog._timer.is_set
         self.dog._timer.cancel()
         self.dog._due, self.dog._used = machine_time() - late, processor_time() - worked
         self.dog._tick()
@@ -351,9 +351,9 @@ async def test_nodes_on_one_loop_share_a_thread_and_a_warning_but_each_gets_the_
 async def test_close_stops_the_thread_and_the_timer() -> None:
     with watched() as it:
         assert watchdogs() == [THREAD]
-        assert (timer := it.dog._timer) is not None
+        assert it.dog._timer.is_set
     it.dog.close()
-    assert (watchdogs(), timer.cancelled()) == ([], True)
+    assert (watchdogs(), it.dog._timer.is_set) == ([], False)
 
 
 def test_time_between_two_runs_of_a_loop_is_not_a_stall(caplog: pytest.LogCaptureFixture) -> None:
