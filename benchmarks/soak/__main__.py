@@ -1,6 +1,7 @@
 """A soak test: five member processes use every feature while three of them restart in turn.
 
     python -m benchmarks.soak --minutes 60
+    python -m benchmarks.soak --storage PostgreSQL
     python -m benchmarks.soak --minutes 6 --rate 4 --restart-every 10 --census    # to hunt for a leak
 
 The members a and b never restart, and their resources must be flat after the warm-up, which is the first third of the
@@ -18,7 +19,9 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from contextlib import ExitStack
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +36,7 @@ from clusterkit.core.identity import parse_host_port
 from clusterkit.testing import Processes
 from clusterkit.testing.processes import ChildProcess
 
+TABLES = {"ring": "soak", "SQLite": "soak-sqlite", "PostgreSQL": "soak-postgresql"}  # by storage
 STEADY = ("a", "b")
 RESTARTING = ("c", "d", "e")  # c is a lock voter, so it keeps its name
 SAMPLES = 48
@@ -42,9 +46,10 @@ TIMEOUT = 600.0  # seconds for a member to start, stop or take a sample, and for
 
 
 class Soak:
-    """The member processes, and what they have reported."""
+    """The member processes, and what they have reported. Without a ``database``, each has a state directory."""
 
-    def __init__(self, processes: Processes, folder: Path, rate: float, *, census: bool) -> None:
+    def __init__(self, processes: Processes, folder: Path, rate: float, *, census: bool, database: str = "") -> None:
+        self._database = database
         self._processes = processes
         self._folder = folder
         self._rate = rate
@@ -72,6 +77,7 @@ class Soak:
             "address": f"{name}@{self._addresses.get(name, '127.0.0.1:0')}",
             "seeds": [self._addresses["a"]] if place != "a" else [],
             "state_dir": str(self._folder / name),
+            "database": self._database,
             "rate": self._rate,
             "census": self._census,
         }
@@ -98,7 +104,8 @@ class Soak:
         if new_name is not None:
             if kill:
                 await persist(partial(self._remove, name))
-            shutil.rmtree(self._folder / name)
+            if not self._database:
+                shutil.rmtree(self._folder / name)
             self._names[place] = new_name
         await (await self._start(place)).reported("working", timeout=TIMEOUT)
         while not (await persist(partial(self._ask, "store", "status")))["can_stop"]:
@@ -140,6 +147,8 @@ def judge_resources(samples: dict[str, list[Report]]) -> tuple[str, bool]:
     """Return the table of resources, and whether all are flat. For a member that grows, also list what grew most."""
     rows, growing = [], set()
     for (key, measure), name in itertools.product(MEASURES.items(), samples):
+        if key not in samples[name][-1]["sample"]:
+            continue
         trend = verdict.trends(samples[name], "sample")[key]
         figures = [f"{value:{sign}z,.{measure.digits}f}" for value, sign in zip(trend, "--+", strict=True)]
         rows.append([f"{measure.label}, member {name}", *figures, "flat" if trend.is_flat(measure) else "grows"])
@@ -171,10 +180,10 @@ def judge_errors(soak: Soak) -> tuple[str, bool]:
     return "\n".join(lines), not unexpected
 
 
-async def run(options: argparse.Namespace, folder: Path) -> tuple[str, bool]:
+async def run(options: argparse.Namespace, folder: Path, database: str) -> tuple[str, bool]:
     """Run the test, and return the results and whether it passed."""
     async with Processes(logs=folder, fork=False) as processes:
-        soak = Soak(processes, folder, options.rate, census=options.census)
+        soak = Soak(processes, folder, options.rate, census=options.census, database=database)
         await soak.start()
         start, duration = time.time(), 60 * options.minutes
         async with asyncio.timeout(duration + TIMEOUT), asyncio.TaskGroup() as tasks:
@@ -203,6 +212,7 @@ def main() -> None:
     """Read the arguments, run the test, and exit with its verdict."""
     parser = report.parser(__doc__)
     add, positive = parser.add_argument, report.duration
+    add("--storage", choices=list(TABLES), default="ring", help="where the state is kept (default: %(default)s)")
     add("--minutes", type=positive, default=60, help="the length of the run (default: %(default)s)")
     add("--rate", type=positive, default=1, help="a factor for the rate of all steps")
     add("--restart-every", type=positive, default=45, metavar="SECONDS", help="the time between two restarts")
@@ -211,11 +221,15 @@ def main() -> None:
     options = parser.parse_args()
     if options.keep is not None and options.keep.exists():
         parser.error(f"{options.keep} exists already")
-    with tempfile.TemporaryDirectory(prefix="soak-") as temporary:
-        folder = options.keep or Path(temporary)
+    with ExitStack() as stack:
+        temporary = os.environ["CLUSTERKIT_LOCAL_DIR"] = stack.enter_context(tempfile.TemporaryDirectory())
+        folder = options.keep or Path(temporary, "soak")
         folder.mkdir(parents=True, exist_ok=True)
-        results, passed = asyncio.run(run(options, folder))
-    report.publish("soak", results, options)
+        database = f"sqlite:///{folder.resolve()}/soak.db" if options.storage == "SQLite" else ""
+        if options.storage == "PostgreSQL":
+            database = stack.enter_context(import_module("tests.support.postgres").run_postgres()).new_database()
+        results, passed = asyncio.run(run(options, folder, database))
+    report.publish(TABLES[options.storage], results, options)
     sys.exit(0 if passed else 1)
 
 

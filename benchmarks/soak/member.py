@@ -34,6 +34,7 @@ SMALLER_LIMITS = {
     "clusterkit.store.protocol.replica.MAX_LOG": 8,
     "clusterkit.store.replication.replica_file._MAX_LOG": 64 << 10,
     "clusterkit.store.replication.replica_file._MAX_TERMS": 400,
+    "clusterkit.store.sql.assumptions._MAX_ROWS": 50,
     "clusterkit.store.updates._MAX_RECENT": 50,
     "clusterkit.gossip.fanout._SEEN": 100,
     "clusterkit.gossip.upkeep._KEPT_NAMES": 2,
@@ -98,15 +99,19 @@ def memory_use() -> dict[str, float]:
     }
 
 
-def report_sample(workload: Workload, folder: Path, numbers: Iterator[int], *, with_census: bool) -> None:
-    """Measure this process. A census blocks the event loop and needs megabytes, so it disturbs later samples."""
-    process, files = psutil.Process(), disk_use(folder)
+def report_sample(workload: Workload, folder: Path | None, numbers: Iterator[int], *, with_census: bool) -> None:
+    """Measure this process, and its state directory if it has one.
+
+    A census blocks the event loop and needs megabytes, so it disturbs later samples.
+    """
+    process, files = psutil.Process(), disk_use(folder) if folder else {}
     sample = memory_use() | {
         "files": process.num_fds(),
         "tasks": len(asyncio.all_tasks()),
         "threads": process.num_threads(),
-        "disk": sum(files.values()) / (1 << 20),
     }
+    if folder:
+        sample["disk"] = sum(files.values()) / (1 << 20)
     details = (census() if with_census else {}) | {f"bytes of {name}": size for name, size in files.items()}
     label = {f"sample {next(numbers)}": True}  # the main program waits for this key
     report(**label, sample=sample, details=details, at=time.time(), steps=workload.completed, cpu=time.process_time())
@@ -130,8 +135,11 @@ async def run(settings: dict[str, Any]) -> None:
         patch(name, limit).start()
     patch.dict(InvalidationLog.__init__.__kwdefaults__, max_count=50).start()
     patch.dict(Membership.__init__.__kwdefaults__, removal_ttl=120).start()
-    folder = Path(settings["state_dir"])
-    async with Node(settings["address"], cookie=COOKIE, config=Config(voters=VOTERS), state_dir=folder) as node:
+    folder = None if settings["database"] else Path(settings["state_dir"])
+    storage: dict[str, Any] = {"database": settings["database"]}
+    if folder:
+        storage = {"config": Config(voters=VOTERS), "state_dir": folder}
+    async with Node(settings["address"], cookie=COOKIE, **storage) as node:
         workload = Workload(node)
         sample = partial(report_sample, workload, folder, count(), with_census=settings["census"])
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, sample)

@@ -223,6 +223,8 @@ class Workload:
             self.cancel_a_job: 45,
             self.run_steps_and_children: 45,
             self.run_limited_jobs: 30,
+            self.run_a_unique_job: 30,
+            self.save_a_schedule: 30,
             self.run_a_job_in_a_process: 30,
             self.use_the_cache: 4,
             self.use_the_django_cache: 15,
@@ -376,6 +378,20 @@ class Workload:
         handles = await self.node.jobs.enqueue_many(serve, [(new_name(),)] * 2)
         # Both at once: if a worker is killed, the first job may end after the result of the second has expired.
         expect(await asyncio.gather(*(handle.result() for handle in handles)), [request_id.get()] * 2)
+
+    async def run_a_unique_job(self) -> None:
+        """Wait for a job with a new unique key."""
+        handle = await self.node.jobs.submit(double, args=[1], unique_key=new_name())
+        expect(await handle.result(), 2)
+
+    async def save_a_schedule(self) -> None:
+        """Run a saved schedule for a moment. If this member is killed meanwhile, another one removes the schedule."""
+        name = f"saved-{time.time():.0f}-{new_name()}"
+        await self.node.jobs.save_schedule(name, double, every=2, args=[1], missed="skip")
+        await asyncio.sleep(3)
+        for schedule in await self.node.jobs.schedules("saved-"):
+            if schedule.name == name or int(schedule.name.split("-")[1]) < time.time() - LIFETIME:
+                await self.node.jobs.remove_schedule(schedule.name)
 
     async def run_a_job_in_a_process(self) -> None:
         """Wait for a job in a child process, which is replaced after a few jobs."""
