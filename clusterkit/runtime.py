@@ -19,7 +19,6 @@ import logging
 import os
 import random
 import socket
-import sys
 import threading
 import time
 from collections import deque
@@ -29,6 +28,7 @@ from itertools import islice
 from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from clusterkit.core.foreign_errors import printable
+from clusterkit.introspection.loops import running_loop
 from clusterkit.system.forks import run_in_children
 from clusterkit.system.signals import wait_for_signal  # noqa: F401 - programs import it from here
 
@@ -107,7 +107,7 @@ _SYSTEM = _System()
 
 def environment() -> Environment:
     """Return the environment of the running loop, or the real one."""
-    return cast("Environment", getattr(asyncio._get_running_loop(), "environment", _SYSTEM))  # noqa: SLF001 - it may be None
+    return cast("Environment", getattr(running_loop(), "environment", _SYSTEM))
 
 
 def now() -> float:
@@ -119,13 +119,6 @@ def clock() -> Callable[[], float]:
     """Return a faster equivalent of `now` for hot paths: `time.monotonic` itself, unless the loop has its own clock."""
     read = asyncio.get_running_loop().time
     return time.monotonic if getattr(read, "__func__", None) is asyncio.BaseEventLoop.time else read
-
-
-# Returns the task that a loop is running, or None. Before Python 3.12, `asyncio.current_task` is not written in C.
-_CURRENT_TASKS = vars(asyncio.tasks).get("_current_tasks") if sys.version_info < (3, 12) else None
-task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
-    asyncio.current_task if _CURRENT_TASKS is None else _CURRENT_TASKS.get
-)
 
 
 def is_simulated() -> bool:

@@ -11,7 +11,6 @@ Rules:
 from __future__ import annotations
 
 import asyncio
-from asyncio import _get_running_loop
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -24,6 +23,7 @@ from clusterkit.actors.signals import SHUTDOWN, AlarmInfo
 from clusterkit.actors.timers import Timer
 from clusterkit.core.checks import Duration
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.introspection.loops import running_loop
 from clusterkit.kernel.exceptions import ControlFlow
 from clusterkit.kernel.mailbox import From, Mailbox
 from clusterkit.values.annotations import written_annotations
@@ -405,7 +405,7 @@ def running(actor: GenServer) -> Process:
 def on_its_loop(actor: GenServer) -> Process:
     """Return the `Process` that runs an actor. Raises `UsageError` outside its event loop, such as in a thread."""
     process = running(actor)
-    if _get_running_loop() is not process.kernel.loop:
+    if running_loop() is not process.kernel.loop:
         raise UsageError(
             "this method must run on the node's event loop: in a handler with thread=True, use on_loop(lambda: ...)"
         )

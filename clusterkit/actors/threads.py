@@ -20,6 +20,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from clusterkit.errors import UsageError
+from clusterkit.introspection.loops import running_loop
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.in_context import InContext
 from clusterkit.runtime import Tasks, Threads
@@ -166,7 +167,7 @@ def on_loop(work: Any) -> Any:
 
     Raises `UsageError` outside of such handlers, and `asyncio.CancelledError` if the actor was cancelled.
     """
-    if (bridge := _here.bridge) is None or asyncio._get_running_loop() is not None:  # noqa: SLF001 - documented for this
+    if (bridge := _here.bridge) is None or running_loop() is not None:
         if asyncio.iscoroutine(work):
             work.close()
         raise UsageError("on_loop is for handlers that run in a thread (thread=True); on an event loop use `await`")

@@ -15,6 +15,7 @@ from clusterkit.admin.status_rows import Row
 from clusterkit.admin.topics import SUBSCRIBER
 from clusterkit.admin.views import find_process
 from clusterkit.core.text import counted, span
+from clusterkit.introspection.frames import waiting_places
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.keyed.holder import ClassHolder, shown_key
 from clusterkit.keyed.placement.owners import SERVER_PREFIX
@@ -88,13 +89,8 @@ class StuckHandlers(Row):
 
 def _position(task: asyncio.Task[Any] | None) -> str:
     """Return the innermost line of the user's code at which a task is waiting."""
-    position = ""
-    awaited: Any = task and task.get_coro()
-    while (frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)) is not None:
-        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARIES:
-            position = f" at {PurePath(frame.f_code.co_filename).name}:{frame.f_lineno}"
-        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
-    return position
+    places = [place for place in waiting_places(task and task.get_coro()) if place.package not in _LIBRARIES]
+    return f" at {PurePath(places[-1].file).name}:{places[-1].line}" if places else ""
 
 
 class HeldLocks(Row):

@@ -14,6 +14,8 @@ from contextvars import Context, ContextVar
 from functools import cache
 from typing import Any, Final, NamedTuple
 
+from clusterkit.introspection.libraries import contents_of_scope, empty_scope_like, is_request_scope
+
 SENTRY: Final = "sentry_sdk"
 _INSTRUMENTATION = "opentelemetry.instrumentation.utils"
 _NOTHING = nullcontext()
@@ -40,13 +42,13 @@ def detach() -> None:
     """Give the current context, which is a node's, scopes that belong to no request.
 
     They keep what the program has set at start-up, such as tags. But a node may also open during the first request that
-    needs it. Sentry's integrations name the scope of a request, and a program gives it a user.
+    needs it.
     """
     if (sentry := active_sentry()) is None:
         return
     scopes = sentry.get_isolation_scope().fork(), sentry.get_current_scope().fork()
-    if any(getattr(scope, "_name", None) or getattr(scope, "_user", None) for scope in scopes):
-        scopes = _empty_like(scopes[0]), _empty_like(scopes[1])
+    if any(map(is_request_scope, scopes)):
+        scopes = empty_scope_like(scopes[0]), empty_scope_like(scopes[1])
     for scope in scopes:
         scope.clear_breadcrumbs()
         scope.span = None
@@ -54,18 +56,12 @@ def detach() -> None:
     isolate()
 
 
-def _empty_like(scope: Any) -> Any:
-    empty = type(scope)(getattr(scope, "_type", None))
-    empty.client = scope.client
-    return empty
-
-
 def isolate() -> None:
     """Give the current context new scopes for as long as it lives."""
     if (sentry := active_sentry()) is None:
         return
     if (base := _BASE.get()) is None:  # Sentry was set up after the node had opened
-        base = _empty_like(sentry.get_isolation_scope()), _empty_like(sentry.get_current_scope())
+        base = empty_scope_like(sentry.get_isolation_scope()), empty_scope_like(sentry.get_current_scope())
     _fork(sentry, *base)
 
 
@@ -128,8 +124,7 @@ class Tracked(NamedTuple):
         if with_sentry and (sentry := active_sentry()) is not None:
             scope = sentry.get_isolation_scope().fork()
             scope.update_from_scope(sentry.get_current_scope())
-            event = {part: getattr(scope, f"_{part}", None) for part in ("user", "tags", "contexts", "extras")}
-            event["breadcrumbs"] = list(getattr(scope, "_breadcrumbs", ()))
+            event = contents_of_scope(scope)
         return cls(span, event)
 
     def restore(self) -> None:
@@ -151,7 +146,8 @@ def starting_tags() -> dict[str, str] | None:
     if (sentry := active_sentry()) is None:
         return None
     scopes = sentry.get_global_scope(), *(_BASE.get() or ())
-    return {str(name): str(value) for scope in scopes for name, value in getattr(scope, "_tags", {}).items()}
+    tags = [contents_of_scope(scope)["tags"] or {} for scope in scopes]
+    return {str(name): str(value) for some in tags for name, value in some.items()}
 
 
 def adopt(tags: dict[str, str] | None) -> None:

@@ -272,6 +272,7 @@ MOVED = {
     "locks.files": "disk.sqlite",
     "locks.history": "locks.locks",
     "locks.jobs": "locks.once",
+    "locks.needs_loop": "introspection.bytecode",
     "locks.ticket": "locks.session",
     "logs": "system.logs",
     "moved": "importing.moved",

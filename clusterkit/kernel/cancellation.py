@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from clusterkit.runtime import task_of
+from clusterkit.introspection.loops import task_of
 
 R = TypeVar("R")
 _MARK = "_clusterkit_cancels"  # on an error: the id of the task, and its count before the request

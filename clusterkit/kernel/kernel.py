@@ -37,6 +37,7 @@ from clusterkit.errors import (
     UsageError,
 )
 from clusterkit.hooks import Headers
+from clusterkit.introspection.loops import task_of
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.bursts import Bursts
 from clusterkit.kernel.call_errors import for_client, no_link, too_late
@@ -57,7 +58,7 @@ from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback, send_when_r
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
 from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
-from clusterkit.runtime import clock, entropy, task_of, wall_time
+from clusterkit.runtime import clock, entropy, wall_time
 from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link

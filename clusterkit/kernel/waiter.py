@@ -18,7 +18,7 @@ from contextvars import Context, copy_context
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from clusterkit.runtime import task_of
+from clusterkit.introspection.loops import task_of
 
 _enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
 _leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)

@@ -25,6 +25,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Literal
 
+from clusterkit.introspection.frames import current_frame, frame_of_thread, place_of, stack_of
+from clusterkit.introspection.loops import run_callback
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
 from clusterkit.runtime import Daemon, is_simulated, machine_time, on_beat, processor_time
 from clusterkit.system.logs import MULTILINE
@@ -40,7 +42,6 @@ _SHORTEST = 0.005  # minimum seconds between ticks; a tick takes about 20 us
 _IDLE = 0.25  # a process that used the CPU for less than this fraction of the time was not running
 _FRAMES = 16  # innermost calls in a report
 _MAX_TEXT = 4096  # characters of a stack
-_LOOP_CODE = asyncio.Handle._run.__code__  # frames outside this one belong to the loop
 _OURS = str(Path(__file__).parents[1]) + os.sep
 _STANDARD = str(Path(asyncio.__file__).parents[1]) + os.sep
 _OF_CLUSTERKIT = "this is clusterkit's own code, not the program's: the machine is probably busy"
@@ -200,7 +201,7 @@ class Watchdog:
             return self._limit
         if overslept > self._interval and idle:
             return self._interval  # the whole process was stopped, and the loop may continue at any moment
-        frame = sys._current_frames().get(self._ident)
+        frame = frame_of_thread(self._ident)
         if not self._loop.is_running() or _waits_for_sockets(frame) or is_in_debugger(frame):
             self._paused = due  # nothing blocks the loop: check again if it does not continue
             return self._limit
@@ -242,7 +243,7 @@ _WATCHED: dict[tuple[asyncio.AbstractEventLoop, float], tuple[Watchdog, ...]] = 
 
 def _waits_for_sockets(frame: FrameType | None) -> bool:
     """Return whether the loop is between callbacks, and will continue as soon as it gets the CPU."""
-    return frame is not None and frame.f_globals.get("__name__") == "selectors"
+    return frame is not None and place_of(frame).module == "selectors"
 
 
 def _is_ours(calls: Sequence[traceback.FrameSummary]) -> bool:
@@ -259,12 +260,8 @@ def _innermost(frame: FrameType | None) -> tuple[traceback.FrameSummary, ...]:
 
     Source lines are read later: reading a file would release the GIL, and the loop could continue in the meantime.
     """
-    calls: list[traceback.FrameSummary] = []
-    while frame is not None and frame.f_code is not _LOOP_CODE and len(calls) < _FRAMES:
-        code = frame.f_code
-        calls.append(traceback.FrameSummary(code.co_filename, frame.f_lineno, code.co_qualname, lookup_line=False))
-        frame = frame.f_back
-    return tuple(reversed(calls))
+    places = reversed(stack_of(frame, inside=run_callback.__code__)[:_FRAMES])
+    return tuple(traceback.FrameSummary(place.file, place.line, place.function, lookup_line=False) for place in places)
 
 
 # -- debuggers: a loop that is paused in one is not blocked
@@ -279,11 +276,7 @@ def _is_debuggers(module: object) -> bool:
 
 def is_in_debugger(frame: FrameType | None) -> bool:
     """Return whether a debugger is on the stack. May be called from any thread."""
-    while frame is not None:
-        if _is_debuggers(frame.f_globals.get("__name__")):
-            return True
-        frame = frame.f_back
-    return False
+    return any(_is_debuggers(place.module) for place in stack_of(frame))
 
 
 def has_debugger() -> bool:
@@ -291,4 +284,4 @@ def has_debugger() -> bool:
     monitoring = getattr(sys, "monitoring", None)  # from Python 3.12 on
     if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
         return True
-    return _is_debuggers(getattr(sys.gettrace(), "__module__", None)) or is_in_debugger(sys._getframe())
+    return _is_debuggers(getattr(sys.gettrace(), "__module__", None)) or is_in_debugger(current_frame())

@@ -1,7 +1,7 @@
 """How `Locks.once` runs its job: an async function on the event loop, a plain function in a thread.
 
 A job is called only once, so the place is chosen beforehand, with the option ``thread``. Earlier releases had no such
-option, and ran ``lambda: asyncio.gather(...)`` on the loop. Calls without it therefore consult `needs_loop`.
+option, and ran ``lambda: asyncio.gather(...)`` on the loop. Calls without it therefore consult `starts_tasks`.
 """
 
 import asyncio
@@ -11,14 +11,14 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from traceback import walk_tb
 from typing import TypeAlias, cast
 
 from clusterkit.actors.parameters import signature_of
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ArgumentError, LockLost, UsageError
+from clusterkit.introspection.bytecode import starts_tasks
+from clusterkit.introspection.frames import places_of
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.needs_loop import starts_tasks
 from clusterkit.runtime import Tasks, Threads
 from clusterkit.system.logs import warn_once
 
@@ -127,8 +127,7 @@ async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks, *
 
 def _is_for_lack_of_a_loop(error: RuntimeError) -> bool:
     """Return whether an error is the one that `asyncio.get_running_loop` or `asyncio.get_event_loop` raises."""
-    frame, _ = list(walk_tb(error.__traceback__))[-1]
-    is_asyncios = frame.f_code.co_name == "get_event_loop"
+    is_asyncios = places_of(error)[-1].name == "get_event_loop"
     return type(error) is RuntimeError and (is_asyncios or error.args == ("no running event loop",))
 
 

@@ -18,8 +18,9 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
 from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.introspection.loops import task_of
 from clusterkit.kernel.events import StoreConflict
-from clusterkit.runtime import Tasks, clock, entropy, environment, in_thread, now, task_of, uninterrupted
+from clusterkit.runtime import Tasks, clock, entropy, environment, in_thread, now, uninterrupted
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome, OutcomeWaiter, PendingOperation, report_to
 from clusterkit.store.client.places import key_places

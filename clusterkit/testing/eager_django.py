@@ -4,7 +4,6 @@ A ``TestCase`` never commits, so no other connection sees its rows. Django keeps
 has to reach the thread in which its caller's queries run. Nothing here imports Django unless the program has done so.
 """
 
-import asyncio
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future
@@ -15,6 +14,7 @@ from importlib import import_module
 from typing import Any, TypeAlias
 
 from clusterkit.core.contexts import contextmanager
+from clusterkit.introspection.loops import running_loop
 from clusterkit.runtime import Tasks
 
 Start: TypeAlias = Callable[[Callable[[], object]], None]
@@ -39,7 +39,7 @@ def orm_thread(tasks: Tasks) -> Start | None:
 
 def with_connections_of(start: Start | None) -> AbstractContextManager[None]:
     """Stand in for `clusterkit.jobs.running.django.like_a_request`. The connections are the caller's, so none is closed."""
-    is_on_loop = asyncio._get_running_loop() is not None  # noqa: SLF001
+    is_on_loop = running_loop() is not None
     return _querying_through(start) if start is not None and is_on_loop and _is_set_up() else nullcontext()
 
 

@@ -27,12 +27,13 @@ import struct
 import subprocess
 import sys
 import termios
-import threading
 import traceback
 from collections.abc import Mapping, Sequence
 from functools import cache
 from types import ModuleType
 from typing import Any, NoReturn, TextIO
+
+from clusterkit.introspection.interpreter import join_threads, run_exit_functions
 
 AVAILABLE = sys.platform == "linux"
 """Other systems cannot fork a process that has loaded their frameworks, or lack SOCK_SEQPACKET sockets."""
@@ -224,8 +225,8 @@ def _run(arguments: list[str]) -> int:
     except BaseException as error:  # noqa: BLE001 - as the interpreter does
         sys.excepthook(type(error), error, error.__traceback__)
         code = -signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1
-    threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - as multiprocessing ends its children
-    atexit._run_exitfuncs()  # noqa: SLF001
+    join_threads()  # as multiprocessing ends its children
+    run_exit_functions()
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()

@@ -9,6 +9,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from clusterkit.errors import ClusterError
+from clusterkit.introspection.frames import waiting_places
+from clusterkit.introspection.loops import descriptors_of, timers_of
 
 _TURNS = 20  # enough for a cancelled task, its transport and the transport's callback
 
@@ -36,23 +38,12 @@ def find_leaks(runner: asyncio.Runner) -> list[str]:
 def _left(loop: asyncio.AbstractEventLoop) -> list[str]:
     tasks = [f"task {task}" for task in waiting_tasks(loop)]
     timers = [f"timer at {timer.when():.6f} s: {timer!r}" for timer in _timers(loop) if not timer.cancelled()]
-    return [*tasks, *timers, *_descriptors(loop), *getattr(loop, "open", {}).values()]
+    return [*tasks, *timers, *descriptors_of(loop), *getattr(loop, "open", {}).values()]
 
 
 def _timers(loop: asyncio.AbstractEventLoop) -> Iterable[asyncio.TimerHandle]:
     own = getattr(loop, "timers", None)
-    return own() if own else getattr(loop, "_scheduled", ())
-
-
-def _descriptors(loop: asyncio.AbstractEventLoop) -> list[str]:
-    selector = getattr(loop, "_selector", None)
-    if selector is None or selector.get_map() is None:
-        return []
-    wake_up = loop._ssock.fileno()  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
-    watched = [f"descriptor {key.fd}: {key.fileobj!r}" for key in selector.get_map().values() if key.fd != wake_up]
-    # A transport that neither reads nor writes at the moment is in no selector.
-    transports = sorted(getattr(loop, "_transports", {}).items())
-    return watched + [f"transport {transport!r}" for _, transport in transports if not transport.is_closing()]
+    return own() if own else timers_of(loop)
 
 
 def waiting_tasks(loop: asyncio.AbstractEventLoop) -> list[str]:
@@ -62,10 +53,7 @@ def waiting_tasks(loop: asyncio.AbstractEventLoop) -> list[str]:
 
 def _where(work: Any) -> str:
     """Return the innermost line of a suspended coroutine that is not part of asyncio."""
-    place = f"the start of {getattr(work, '__qualname__', work)}"
-    while getattr(work, "cr_frame", None) is not None:
-        code = work.cr_frame.f_code
-        if "/asyncio/" not in code.co_filename:
-            place = f"{code.co_filename}:{work.cr_frame.f_lineno} in {code.co_qualname}"
-        work = work.cr_await
-    return place
+    places = [place for place in waiting_places(work) if "/asyncio/" not in place.file]
+    if not places:
+        return f"the start of {getattr(work, '__qualname__', work)}"
+    return f"{places[-1].file}:{places[-1].line} in {places[-1].function}"

@@ -30,8 +30,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, TypeVarTuple
 from clusterkit.core.checks import Duration, to_seconds
 from clusterkit.core.foreign_errors import add_note
 from clusterkit.errors import ClusterError, UsageError
+from clusterkit.introspection.loops import context_of, mark_scheduled, run_callback
 from clusterkit.testing.leaks import check_leaks, waiting_tasks
-from clusterkit.testing.machine import Machine, context_of, here, machine_of
+from clusterkit.testing.machine import Machine, here, machine_of
 
 if TYPE_CHECKING:
     from collections import deque
@@ -191,7 +192,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
             raise RuntimeError("the simulation's loop is closed")
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         heapq.heappush(self._timers, (when, self._chance(), next(self._number), timer))
-        timer._scheduled = True  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
+        mark_scheduled(timer, is_scheduled=True)
         return timer
 
     def timers(self) -> Iterator[asyncio.TimerHandle]:
@@ -209,8 +210,8 @@ class SimulationLoop(asyncio.BaseEventLoop):
         self._count_turn()
         for _ in range(len(ready)):
             handle = ready.popleft()
-            if not (handle._cancelled or (self._halted and self._hold(handle))):  # noqa: SLF001
-                handle._run()  # noqa: SLF001
+            if not (handle.cancelled() or (self._halted and self._hold(handle))):
+                run_callback(handle)
         handle = None  # type: ignore[assignment]  # an exception must not keep the last handle alive
 
     def _jump(self) -> None:
@@ -230,7 +231,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
 
     def _pop_timer(self) -> asyncio.TimerHandle:
         timer = heapq.heappop(self._timers)[-1]
-        timer._scheduled = False  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
+        mark_scheduled(timer, is_scheduled=False)
         return timer
 
     def _drop_cancelled(self) -> None:

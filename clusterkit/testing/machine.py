@@ -15,6 +15,8 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from clusterkit.introspection.loops import context_of
+
 T = TypeVar("T")
 _HERE: "ContextVar[Machine | None]" = ContextVar("clusterkit.testing.machine", default=None)
 
@@ -60,9 +62,3 @@ def here() -> Machine | None:
 def machine_of(handle: asyncio.Handle) -> Machine | None:
     """Return the machine whose code created a handle."""
     return context_of(handle).get(_HERE)
-
-
-def context_of(handle: asyncio.Handle) -> Context:
-    """Return the context of a handle. asyncio has a public method for it since Python 3.12."""
-    context: Context = handle._context  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
-    return context

@@ -20,9 +20,9 @@ from typing import Any, NamedTuple, NoReturn
 
 from clusterkit import hooks
 from clusterkit.core.trackers import isolated
+from clusterkit.introspection.heap import instances
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.forked.exporting import Exporting
-from clusterkit.jobs.forked.heap import instances
 from clusterkit.jobs.forked.logs import forward
 from clusterkit.jobs.forked.nursery import flush_output, reap_children
 from clusterkit.jobs.forked.packed_errors import PackedError

@@ -26,11 +26,12 @@ from math import inf
 from typing import NamedTuple
 
 from clusterkit.errors import ClusterError
+from clusterkit.introspection.heap import instances
+from clusterkit.introspection.libraries import forget_django_connections
 from clusterkit.jobs.forked.child import Program
-from clusterkit.jobs.forked.heap import instances
-from clusterkit.jobs.forked.inheritance import Unfinished, disinherit
+from clusterkit.jobs.forked.inheritance import Unfinished, repair_after_fork
 from clusterkit.jobs.forked.nursery import Nurseries, Nursery
-from clusterkit.jobs.running.django import delaying_requests, forget_connections
+from clusterkit.jobs.running.django import delaying_requests
 from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -258,8 +259,8 @@ class Forking:
 
 def _prepare(*, collect: bool) -> bytes:
     gc.unfreeze()  # so that all objects can be found
-    forget_connections()
-    found = disinherit()
+    forget_django_connections()
+    found = repair_after_fork()
     gc.freeze()  # keeps memory shared, and the program's garbage from closing its files and connections
     if collect:
         gc.enable()

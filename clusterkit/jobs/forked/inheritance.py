@@ -6,36 +6,25 @@ nothing would ever finish their work: a lock stays held, and SQLite's record of 
 docs/contributing/design/jobs.md says what is found, and what is not.
 """
 
-import asyncio
 import fcntl
-import gc
 import logging
 import os
 import signal
 import sqlite3
 import sys
 import threading
-import weakref
-from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from types import CellType, CoroutineType, FunctionType, GeneratorType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from clusterkit.disk.inherited import FileId, id_of, is_own, open_files
-from clusterkit.jobs.forked.heap import instances
+from clusterkit.introspection.forks import forget_event_loop, release_imports, release_locks, renew_thread_pools
+from clusterkit.introspection.heap import instances
 from clusterkit.jobs.forked.refusal import header_of, refusal
 
 _DATABASE = b"SQLite format 3\0"
 _IS_WAL = slice(19, 20), b"\2"  # see "The Database Header" in https://sqlite.org/fileformat.html
 _STUCK = 3  # seconds after which a library is taken to wait for a thread that does not exist
-_MAX_DEPTH = 6  # containers between a lock and its owner
-_LOCK: type = type(threading.Lock())
-_RLOCK: type = type(threading.RLock())
-_CONTAINERS = (dict, list, tuple, CellType, threading.Condition, threading.Event)
-_RESET_ANYWAY = ("clusterkit", "threading", "_thread", "concurrent", "asyncio")  # packages whose locks no job waits for
-_OF_THREADS = ("_threads", "_work_queue", "_idle_semaphore", "_shutdown_lock")  # attributes of a thread pool
-_KEPT: list[object] = []  # so that no finalizer touches what the worker uses
 
 
 class Unfinished(NamedTuple):
@@ -49,15 +38,15 @@ class Unfinished(NamedTuple):
         return ", and ".join([*parts, *(f"{name} was held" for name in self.locks)][:5])
 
 
-def disinherit() -> Unfinished:
+def repair_after_fork() -> Unfinished:
     """Release the locks that were held, and refuse the SQLite files that were in use. Return what they were.
 
     SIGALRM ends the process if a lock inside a C library was held, which nothing can release.
     """
-    _forget_event_loop()
-    _renew_thread_pools()
+    forget_event_loop()
+    renew_thread_pools()
     _drop_file_locks()
-    locks = (*_release_locks(), *_release_imports())
+    locks = (*release_locks(), *release_imports())
     handler = signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(_STUCK)
     _enter_libraries()
@@ -69,27 +58,6 @@ def disinherit() -> Unfinished:
     return Unfinished(tuple(files.values()), tuple(dict.fromkeys(locks)))
 
 
-def _forget_event_loop() -> None:
-    """Leave the thread without an event loop, as Python itself does from version 3.12."""
-    asyncio._set_running_loop(None)  # noqa: SLF001 - it is in `asyncio.__all__`
-    sys.set_asyncgen_hooks(None, None)
-    policy = getattr(asyncio.events, "_event_loop_policy", None)
-    if policy is not None and (local := getattr(policy, "_local", None)) is not None:
-        _KEPT.append(vars(local).copy())
-        vars(local).clear()
-
-
-def _renew_thread_pools() -> None:
-    """Let each ``ThreadPoolExecutor`` start new threads. It would give its work to those that only the worker has."""
-    if (module := sys.modules.get("concurrent.futures.thread")) is not None:
-        kind = vars(module)["ThreadPoolExecutor"]
-        for pool in instances(kind):
-            if (state := vars(pool)).get("_threads"):
-                _KEPT.append(state.copy())
-                fresh = vars(kind())
-                state.update({name: fresh[name] for name in _OF_THREADS if name in fresh})
-
-
 def _drop_file_locks() -> None:
     """Replace the descriptors that share a lock with the worker, which could otherwise never release it by closing."""
     for descriptor, _ in open_files():
@@ -99,88 +67,6 @@ def _drop_file_locks() -> None:
                 os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
                 os.dup2(own, descriptor, inheritable=False)
                 os.close(own)
-
-
-# -- locks
-
-
-def _release_locks() -> Iterator[str]:
-    """Release the locks that a job could reach. Those that threads wait on in a condition have no such owner."""
-    kinds = (_LOCK, _RLOCK, asyncio.Lock, threading.Semaphore, threading.BoundedSemaphore)
-    alive = {id(getattr(thread, "_tstate_lock", None)) for thread in threading.enumerate()}  # held while they run
-    found = gc.get_referrers(*kinds)  # objects refer to their class
-    held = tuple(lock for lock in found if type(lock) in kinds and id(lock) not in alive and _is_held(lock))
-    found.clear()
-    for lock, name in _owned(held):
-        if isinstance(lock, asyncio.Lock):
-            lock.__init__()  # type: ignore[misc]
-        elif isinstance(lock, threading.Semaphore):
-            lock.__init__(getattr(lock, "_initial_value", 1))  # type: ignore[misc]
-        else:
-            lock._at_fork_reinit()  # noqa: SLF001 - as the standard library does with its own
-        yield name
-
-
-def _is_held(lock: Any) -> bool:
-    if isinstance(lock, threading.Semaphore):
-        return bool(vars(lock).get("_value", 1) < vars(lock).get("_initial_value", 1))
-    if not hasattr(lock, "_is_owned"):
-        return bool(vars(lock).get("_locked") if isinstance(lock, asyncio.Lock) else lock.locked())
-    if lock._is_owned() or not lock.acquire(blocking=False):  # noqa: SLF001 - `threading.Condition` uses it too
-        return True
-    lock.release()
-    return False
-
-
-def _owned(locks: tuple[Any, ...]) -> Iterator[tuple[Any, str]]:
-    """Yield the locks that belong to a module, class, function or object of the program, each with a description."""
-    for lock in locks:
-        if type(lock) in (_LOCK, _RLOCK) and weakref.KeyedRef in map(type, weakref.getweakrefs(lock)):
-            yield lock, "a lock in a weak dictionary"
-    objects = locks
-    level = {id(lock): {place} for place, lock in enumerate(locks)}  # the locks that each object leads to
-    for _ in range(_MAX_DEPTH):
-        found = gc.get_referrers(*objects) if objects else []
-        above: dict[int, set[int]] = {}
-        for referrer in found:
-            if referrer is not objects and referrer is not locks:
-                inside = {place for part in gc.get_referents(referrer) for place in level.get(id(part), ())}
-                if (owner := _describe(referrer, level)) is None:
-                    above |= {id(referrer): inside} if _is_container(referrer) else {}
-                elif owner.partition(".")[0] not in _RESET_ANYWAY:
-                    yield from ((locks[place], f"the lock of {owner}") for place in inside)
-        level, objects = above, tuple(referrer for referrer in found if id(referrer) in above)
-        found.clear()
-
-
-def _is_container(value: object) -> bool:
-    return issubclass(type(value), _CONTAINERS) or type(value).__module__ == "queue"
-
-
-def _describe(holder: Any, parts: Collection[int]) -> str | None:
-    """Return the dotted name of something that owns locks, given their ids. Return None for a container, or for part of a running call."""
-    kind = type(holder)
-    if kind is dict and "__spec__" in holder:
-        names = [name for name, value in holder.items() if id(value) in parts]
-        return ".".join(map(str, [holder.get("__name__"), *names[:1]]))
-    if kind is FunctionType or issubclass(kind, type):
-        return f"{holder.__module__}.{holder.__qualname__}"
-    if (
-        _is_container(holder)
-        or kind in (CoroutineType, GeneratorType)
-        or kind.__module__ in ("builtins", "collections")
-    ):
-        return None
-    return None if kind.__module__ == "functools" else f"{kind.__module__}.{kind.__qualname__}"
-
-
-def _release_imports() -> Iterator[str]:
-    """Forget the imports that other threads have begun. A job that needs such a module would wait for them."""
-    locks = vars(sys.modules["_frozen_importlib"]).get("_module_locks", {})
-    for name, reference in list(locks.items()):
-        if getattr(reference(), "owner", None) not in (None, threading.get_ident()):
-            del locks[name]
-            yield f"the import lock of {name}"
 
 
 def _enter_libraries() -> None:

@@ -17,8 +17,6 @@ when one crashes. Pebble and billiard can, but they signal only the child itself
 """
 
 import asyncio
-import atexit
-import concurrent.futures.thread
 import os
 import select
 import signal
@@ -28,11 +26,13 @@ import subprocess
 import sys
 import traceback
 from collections.abc import Callable
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
+from clusterkit.introspection.forks import fork
+from clusterkit.introspection.interpreter import forget_exit_functions, run_exit_functions
 from clusterkit.runtime import Tasks, in_thread
 from clusterkit.system.forks import keep_from_children, no_fork, open_descriptors
 from clusterkit.system.keeper import adopt_orphans, arm
@@ -131,7 +131,7 @@ class Nurseries:
             no_fork.hold()  # the slow part of a fork
             try:
                 _kept = keep()
-                pid = _fork() or _run_and_exit(
+                pid = fork() or _run_and_exit(
                     lambda: _Server(theirs, main).serve(partial(_prepare_fork, theirs, prepare))
                 )
             finally:
@@ -177,7 +177,7 @@ def _prepare_fork(requests: socket.socket, prepare: Callable[[], bytes]) -> None
     os.setsid()  # a signal for the program's process group must not reach it
     _disconnect_inherited_sockets(requests.fileno())
     report = prepare()
-    atexit._clear()  # noqa: SLF001 - those functions are the program's
+    forget_exit_functions()  # they are the program's
     with suppress(OSError):  # the program has closed it meanwhile
         requests.sendall(len(report).to_bytes(4) + report)
 
@@ -205,7 +205,7 @@ def _run_child(channel: int, main: Callable[[int], None]) -> None:
     os.register_at_fork(after_in_child=_obey_signals)
     os.set_inheritable(channel, False)
     main(channel)
-    atexit._run_exitfuncs()  # noqa: SLF001 - those that were registered in this process
+    run_exit_functions()  # those that were registered in this process
     flush_output()
 
 
@@ -227,19 +227,6 @@ def flush_output() -> None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):  # the program may have closed or replaced it
             stream.flush()
-
-
-def _fork() -> int:
-    """Fork, and let thread pools ignore the lock that Python holds meanwhile.
-
-    OpenTelemetry's SDK uses a pool in its fork hook. If that runs before the hook that frees the lock, the child hangs.
-    """
-    pools = vars(concurrent.futures.thread)
-    lock, pools["_global_shutdown_lock"] = pools.get("_global_shutdown_lock"), nullcontext()
-    try:
-        return os.fork()
-    finally:
-        pools["_global_shutdown_lock"] = lock
 
 
 def _run_and_exit(work: Callable[[], None]) -> NoReturn:
@@ -294,7 +281,7 @@ class _Server:
             return
         channel, control = descriptors
         try:
-            pid = _fork() or _run_and_exit(partial(self._become_child, channel, control))
+            pid = fork() or _run_and_exit(partial(self._become_child, channel, control))
         except OSError:  # out of memory or processes: only this request fails
             os.close(control)
         else:

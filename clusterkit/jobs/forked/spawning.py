@@ -7,7 +7,6 @@ worker, imports the program as it describes, answers with `Started`, and then se
 import multiprocessing.spawn
 import os
 import pickle
-import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Any, NamedTuple, Self
 from clusterkit import hooks
 from clusterkit.core.trackers import adopt, starting_tags
 from clusterkit.errors import ConfigError
+from clusterkit.introspection.interpreter import interpreter_flags
 from clusterkit.jobs.declaring.definition import JobType, job_type
 from clusterkit.jobs.declaring.importable import Importable, importable, main_module
 from clusterkit.jobs.forked.child import Program, Started
@@ -166,8 +166,7 @@ def _command(function: str, descriptor: int) -> list[str]:
     python = os.fsdecode(multiprocessing.spawn.get_executable() or "")
     if not python or "uwsgi" in Path(python).name:  # a server that embeds Python gives its own program
         python = str(Path(sys.prefix, "bin", "python3"))
-    flags = vars(subprocess)["_args_from_interpreter_flags"]()
-    return [python, *flags, "-c", _BOOT, function, str(descriptor), *map(str, sys.path)]
+    return [python, *interpreter_flags(), "-c", _BOOT, function, str(descriptor), *map(str, sys.path)]
 
 
 def run_nursery(descriptor: int) -> None:

@@ -9,13 +9,13 @@ loop, and all branches wait when no call has begun or ended for a moment.
 
 import asyncio
 import threading
-from asyncio import _get_running_loop as _running_loop
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
 from sortedcontainers import SortedList
 
+from clusterkit.introspection.loops import may_have_ready_callbacks, running_loop
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.model.step_order import QUIET, Entry, StepOrder, Turn
 from clusterkit.runtime import wall_time
@@ -70,7 +70,7 @@ class Branches:
 
     def open(self) -> bool:
         """Count a call of the function's own, and return whether it can take turns. If so, it is in `calls`."""
-        loop = _running_loop()
+        loop = running_loop()
         with self._lock:
             if loop is None or (loop is not self.loop and self.calls):
                 return False
@@ -86,7 +86,7 @@ class Branches:
             self._in_loop(self._decide_soon)
 
     def _in_loop(self, action: Callable[[], None]) -> None:
-        if self.loop is _running_loop():
+        if self.loop is running_loop():
             action()
         elif self.loop is not None:
             with suppress(RuntimeError):  # the loop is closed
@@ -98,7 +98,7 @@ class Branches:
         """Wait until a call that the `order` knows may return, and return its position."""
         if self._closed_with is not None:
             raise self._closed_with
-        future: asyncio.Future[float] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[float] = asyncio.getrunning_loop().create_future()
         self._futures[key] = future
         self._changed_at, self._is_steady = wall_time(), False
         self._decide_soon()
@@ -161,8 +161,8 @@ class Branches:
     def _iterate(self, loop: asyncio.AbstractEventLoop) -> None:
         if loop is not self.loop:
             return
-        # Further iterations change nothing if no callback is ready. Only asyncio's own loops show that.
-        self._iterations = self._iterations - 1 if getattr(loop, "_ready", True) else 0
+        # Further iterations change nothing if no callback is ready.
+        self._iterations = self._iterations - 1 if may_have_ready_callbacks(loop) else 0
         if self._iterations:
             loop.call_soon(self._iterate, loop)
             return

@@ -4,20 +4,20 @@
 
 import asyncio
 import logging
-import sys
 import threading
-import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import cache
 from math import isfinite
 from numbers import Real
-from traceback import walk_tb
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any, Protocol
 
 from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.introspection.frames import caller, places_of, self_of, waiting_places
+from clusterkit.introspection.interpreter import intercept_dropped_coroutines
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.running import steps
 from clusterkit.jobs.running.stray_threads import warn_if_stray
@@ -82,7 +82,7 @@ class RunningJob(steps.Steps):
         """The `Node` of the worker, for ``async`` code. With ``process=True`` it is a client, as `connect` returns."""
         if self._link is None:
             return shown_to_program(self._node)
-        if asyncio._get_running_loop() is None:
+        if running_loop() is None:
             self._node_user = threading.get_ident()
             _watch_dropped_coroutines()
             _warn_of_async_node(self.name)
@@ -122,7 +122,8 @@ def current_job() -> RunningJob:
     """
     if (job := CURRENT.get()) is not None:
         return job
-    warn_if_stray(sys._getframe(1))
+    if (place := caller()) is not None:
+        warn_if_stray(place)
     return RunningJob("", "", 0, None, lambda _: None)
 
 
@@ -156,8 +157,8 @@ def hint_for(job: RunningJob, error: BaseException) -> str:
             error.obj.close()  # or Python would warn about it
         is_likely = isinstance(error.obj, CoroutineType | AsyncGeneratorType)
     elif origins := _NEEDS_LOOP.get(type(error)):
-        modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__)]
-        is_likely = bool(modules) and modules[-1].startswith(origins)
+        places = places_of(error)
+        is_likely = bool(places) and places[-1].module.startswith(origins)
     else:
         is_likely = isinstance(error, TypeError)
     return f"a plain def cannot await the methods of current_job().node: {_USE_SYNC}" if is_likely else ""
@@ -185,15 +186,14 @@ def _watch_dropped_coroutines() -> None:
     It is installed when a thread without an event loop first reads ``current_job().node``. It takes only a coroutine
     of clusterkit or of the node that is dropped in that thread during that job, and passes all others on.
     """
-    warn = vars(warnings)["_warn_unawaited_coroutine"]
+    intercept_dropped_coroutines(_note_lost_call)
 
-    def dropped(coroutine: "CoroutineType[Any, Any, Any]") -> None:
-        job, frame = CURRENT.get(), coroutine.cr_frame
-        if job is not None and frame is not None and job._node_user == threading.get_ident():
-            is_ours = str(frame.f_globals.get("__name__")).startswith("clusterkit.")
-            if is_ours or frame.f_locals.get("self") is shown_to_program(job._node):
-                job._lost_call = job._lost_call or f"{coroutine.__qualname__}() of current_job().node"
-                return
-        warn(coroutine)
 
-    vars(warnings)["_warn_unawaited_coroutine"] = dropped
+def _note_lost_call(coroutine: "CoroutineType[Any, Any, Any]") -> bool:
+    job, places = CURRENT.get(), waiting_places(coroutine)
+    if job is None or not places or job._node_user != threading.get_ident():
+        return False
+    if not places[0].module.startswith("clusterkit.") and self_of(coroutine) is not shown_to_program(job._node):
+        return False
+    job._lost_call = job._lost_call or f"{coroutine.__qualname__}() of current_job().node"
+    return True

@@ -1,6 +1,5 @@
 """Jobs in a process where Django is set up. Nothing here imports Django unless the program has done so."""
 
-import asyncio
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -9,12 +8,12 @@ from importlib import import_module
 from typing import Any, TypeVar
 
 from clusterkit.core.contexts import contextmanager
+from clusterkit.introspection.loops import running_loop
 from clusterkit.runtime import in_thread, machine_time
 
 T = TypeVar("T")
 
 _thread = threading.local()
-_inherited: list[object] = []  # so that no finalizer closes them
 
 
 def like_a_request() -> AbstractContextManager[None]:
@@ -22,7 +21,7 @@ def like_a_request() -> AbstractContextManager[None]:
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
         return nullcontext()
-    return _in_thread(connections) if asyncio._get_running_loop() is None else _on_loop(connections)  # noqa: SLF001
+    return _in_thread(connections) if running_loop() is None else _on_loop(connections)
 
 
 async def in_request_thread(work: Callable[[], T]) -> T:
@@ -100,7 +99,7 @@ def delaying_requests(seconds: float) -> Iterator[None]:
     ended, deadline = threading.Event(), machine_time() + seconds
 
     def wait(**_: object) -> None:
-        if asyncio._get_running_loop() is None and machine_time() < deadline:  # noqa: SLF001
+        if running_loop() is None and machine_time() < deadline:
             close_sqlite_connections()  # those that CONN_MAX_AGE keeps
             ended.wait(deadline - machine_time())
 
@@ -112,16 +111,3 @@ def delaying_requests(seconds: float) -> Iterator[None]:
         ended.set()
         if signal is not None:
             signal.disconnect(wait)
-
-
-def forget_connections() -> None:
-    """In a forked child, drop the parent's connections and pools. Closing them would end the parent's sessions."""
-    if "django.db" in sys.modules:
-        connections = import_module("django.db").connections
-        _inherited.append(vars(connections).pop("_connections"))
-        vars(connections)["_connections"] = import_module("asgiref.local").Local(thread_critical=True)
-    for engine in ("postgresql", "oracle"):
-        wrapper = getattr(sys.modules.get(f"django.db.backends.{engine}.base"), "DatabaseWrapper", None)
-        pools = getattr(wrapper, "_connection_pools", {})
-        _inherited.extend(pools.values())
-        pools.clear()

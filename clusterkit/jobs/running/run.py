@@ -16,7 +16,6 @@ A job waits by ending its attempt. An ``async`` function is cancelled for that, 
 
 import asyncio
 import logging
-from asyncio import _get_running_loop as _running_loop
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
@@ -24,6 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from clusterkit.core.foreign_errors import name_of
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
 from clusterkit.jobs.model.history import End, Overview, Step
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
@@ -107,7 +107,7 @@ class Run:
     async def ask(self, operation: str, *args: Any) -> Any:
         """Run an operation of the worker."""
         work = self._link.ask(operation, *args)
-        return await work if _running_loop() else self._link.wait(work)
+        return await work if running_loop() else self._link.wait(work)
 
     def _spawn(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Start something that outlives a cancelled branch, until the function ends."""
@@ -135,7 +135,7 @@ class Run:
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
         """Perform a call."""
         is_open = call.takes_turns
-        call.takes_turns = is_open and _running_loop() is self._branches.loop
+        call.takes_turns = is_open and running_loop() is self._branches.loop
         try:
             if self._is_over:
                 raise asyncio.CancelledError
@@ -229,7 +229,7 @@ class Run:
 
     async def step(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Any:
         """Return the stored result of a step, or else invoke its function."""
-        is_new, task = True, asyncio.current_task() if _running_loop() else None
+        is_new, task = True, asyncio.current_task() if running_loop() else None
         earlier = 0 if task is None else task.cancelling()  # requests that the function has dealt with
         try:
             with self._branches.running:
@@ -266,7 +266,7 @@ class Run:
         """Give the function time to cancel a step again, by a timeout or because another branch wins."""
         try:
             with self._branches.held:
-                if _running_loop():
+                if running_loop():
                     await asyncio.sleep(stored.cancelled_after * _MARGIN + _SLACK)
         except asyncio.CancelledError:
             await self._turn(call)
@@ -396,7 +396,7 @@ class Run:
                 return
             for text in sorted(self.warnings):
                 await self.ask("warn", text)
-            if (self.is_suspended or error is not None) and _running_loop():
+            if (self.is_suspended or error is not None) and running_loop():
                 await self._let_steps_finish()
             if self.is_suspended or error is not None or any(s.slot or s.has_failed for s in self._unsaved.values()):
                 await self._save()

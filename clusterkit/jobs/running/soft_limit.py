@@ -13,10 +13,10 @@ import logging
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Generator
-from traceback import walk_stack
 from types import CodeType, FrameType, coroutine
 from typing import Any, TypeVar
 
+from clusterkit.introspection.frames import is_inside, stack_of
 from clusterkit.jobs.declaring.control import SoftTimeout
 from clusterkit.runtime import is_simulated, machine_time
 
@@ -78,12 +78,11 @@ class SoftLimit:
 
         def interrupt(_: int, frame: FrameType | None) -> None:
             nonlocal was_declined
-            callers = [caller for caller, _ in walk_stack(frame)]
-            if not is_running or self._left is None or any(caller.f_code in _uninterrupted for caller in callers):
+            if not is_running or self._left is None or is_inside(frame, _uninterrupted):
                 was_declined = True
                 return
             self._reach()
-            is_in_query = any(caller.f_globals.get("__name__") == "psycopg.connection" for caller in callers)
+            is_in_query = any(place.module == "psycopg.connection" for place in stack_of(frame))
             raise (SoftInterrupt if is_in_query else SoftTimeout)(self._text)
 
         timer = threading.Thread(target=remind, args=[self._left], name="clusterkit/soft_timeout", daemon=True)

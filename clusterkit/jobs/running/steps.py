@@ -10,7 +10,6 @@ import asyncio
 import inspect
 import threading
 import weakref
-from asyncio import _get_running_loop as _running_loop
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from contextvars import ContextVar
@@ -22,6 +21,7 @@ from clusterkit import hooks
 from clusterkit.core.checks import Duration
 from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import JobFailed, UsageError
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
 from clusterkit.jobs.model.history import Step, step_key
 from clusterkit.jobs.running.django import like_a_request
@@ -209,7 +209,7 @@ class Steps(Waits):
         else:
             run = self._run or self._begin_run(self._link)
             coroutine = run.take(run.begin(step_key(name, number), step, work, is_nested=owner is self), perform)
-        return coroutine if _running_loop() else _blocking(coroutine)
+        return coroutine if running_loop() else _blocking(coroutine)
 
     def _begin_run(self, link: Link) -> Run:
         run: Run = vars(self).setdefault("_run", Run(self, link, self._began))  # threads may race
@@ -225,7 +225,7 @@ class Steps(Waits):
 
     def _note_branch(self, name: str) -> None:
         """Warn if concurrent branches share a name, since their order decides which stored result each of them gets."""
-        if (branch := asyncio.current_task() if _running_loop() else threading.current_thread()) is None:
+        if (branch := asyncio.current_task() if running_loop() else threading.current_thread()) is None:
             return
         other = self._branches[name]() if name in self._branches else None
         self._branches[name] = weakref.ref(branch)
@@ -238,7 +238,7 @@ class Steps(Waits):
             )
 
     async def _await(self, work: Awaitable[R]) -> R:
-        if _running_loop():
+        if running_loop():
             return await work
         result: R = self._link.wait(work) if self._link else asyncio.run(self._await(work))
         return result
@@ -246,7 +246,7 @@ class Steps(Waits):
     async def _invoke(self, call: Callable[[], Any], step: Step) -> Any:
         """Call a plain function in a thread, which is the job's own if it has one, and any other on an event loop."""
         is_async = inspect.iscoroutinefunction(call)
-        is_elsewhere = is_async == (_running_loop() is None)
+        is_elsewhere = is_async == (running_loop() is None)
 
         @contextmanager
         def surrounded() -> Iterator[None]:
@@ -342,10 +342,10 @@ class Steps(Waits):
         try:
             result = function()
         except BaseException as error:
-            if self._run is not None and not _running_loop():
+            if self._run is not None and not running_loop():
                 _blocking(self._run.finish(error))
             raise
-        if self._run is not None and not (_running_loop() or inspect.isawaitable(result)):
+        if self._run is not None and not (running_loop() or inspect.isawaitable(result)):
             _blocking(self._run.finish(None))
         return result
 

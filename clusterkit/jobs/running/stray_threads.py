@@ -7,12 +7,12 @@ and a warning if it may belong to a job: its thread began while a job was runnin
 There is no lock, because the process may fork at any moment.
 """
 
-import asyncio
 import logging
 import threading
-from types import FrameType
 from weakref import WeakSet
 
+from clusterkit.introspection.frames import Place
+from clusterkit.introspection.loops import running_loop
 from clusterkit.system.logs import PROCESS_WARNINGS
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -36,21 +36,21 @@ class ThreadWatch:
         _watches.discard(self)
 
 
-def warn_if_stray(caller: FrameType) -> None:
+def warn_if_stray(caller: Place) -> None:
     """Warn, once for each line of the program, if the current thread has no job but may belong to one."""
-    place = caller.f_code.co_filename, caller.f_lineno
+    place = caller.file, caller.line
     thread = threading.current_thread()
     if place not in PROCESS_WARNINGS and _may_belong_to_job(thread) and PROCESS_WARNINGS.allows(place):
         logger.warning(
             "current_job() in %s (%s:%d) is the stand-in for unit tests, whose id is empty and whose steps are not stored,"
             " because the thread %r does not have the context of a job. If a job uses this thread, call current_job() in"
             " the job and pass the result on, or use pool.submit(contextvars.copy_context().run, function)",
-            *(caller.f_code.co_qualname, *place, thread.name),
+            *(caller.function, *place, thread.name),
         )
 
 
 def _may_belong_to_job(thread: threading.Thread) -> bool:
     if thread is threading.main_thread():
         return False
-    is_in_pool = asyncio._get_running_loop() is None  # noqa: SLF001 - an older thread with a loop is a server's or a node's
+    is_in_pool = running_loop() is None  # an older thread with a loop is a server's or a node's
     return any(is_in_pool or thread not in watch.earlier for watch in _watches.copy()) or thread in _begun_in_jobs

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from clusterkit.core.trackers import untraced
 from clusterkit.errors import ConfigError, UsageError
+from clusterkit.introspection.libraries import delete_without_signals, is_added_by_test_case
 from clusterkit.jobs.model.outbox import Row
 from clusterkit.jobs.model.records import JobRecord, job_in
 from clusterkit.runtime import Threads
@@ -59,8 +60,7 @@ def open_transactions(*, with_manual: bool = False) -> list[Any]:
     return [
         connection
         for connection in connections.all(initialized_only=True)
-        if any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
-        or (with_manual and is_manual(connection))
+        if not all(map(is_added_by_test_case, connection.atomic_blocks)) or (with_manual and is_manual(connection))
     ]
 
 
@@ -342,7 +342,7 @@ class DjangoOutbox:
 
     async def delete(self, ids: list[str]) -> None:
         """Delete rows. ``delete()`` would tell the project's receivers of ``post_delete``, which may enqueue more."""
-        await self._run(lambda: [rows._raw_delete(self._alias) for rows in self._by_id(ids)])  # noqa: SLF001
+        await self._run(lambda: [delete_without_signals(rows, self._alias) for rows in self._by_id(ids)])
 
     def close(self) -> None:
         """Close the connection, and end the thread."""

@@ -1,5 +1,6 @@
-"""The search for the objects of a class, such as the locks and connections that a fork has inherited."""
+"""Finds the objects of a class, such as the connections that a fork has inherited, and keeps objects alive."""
 
+import ctypes
 import gc
 from typing import Any
 
@@ -10,3 +11,8 @@ def instances(*classes: type) -> list[Any]:
     for kind in kinds:
         kinds += kind.__subclasses__()
     return [found for found in gc.get_referrers(*kinds) if type(found) in kinds]
+
+
+def keep_for_ever(value: object) -> None:
+    """Keep an object from being finalized, even when the interpreter exits."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))

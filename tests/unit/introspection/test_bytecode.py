@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.locks.needs_loop import starts_tasks
+from clusterkit.introspection.bytecode import starts_tasks
 
 database: Any = None
 

@@ -1,0 +1,8 @@
+"""All code that reads frames, bytecode or the heap, or that uses a private name of Python or of another library.
+
+A new version of Python or of a library may break this code and no other, so look here first. The rules:
+
+- The rest of the package calls these functions, and knows no such detail. tests/static/test_introspection.py checks that.
+- Where a program can do without the information, a missing name gives a harmless answer instead of an error.
+- Since such a fallback is silent, tests/unit/introspection has a test for each name that fails when it disappears.
+"""

@@ -1,0 +1,145 @@
+"""Repairs what a forked child has inherited from threads that it does not have: their loop, pools and locks.
+
+Except for `fork`, these functions run in the child while it has one thread, so nothing changes while they look.
+"""
+
+import asyncio
+import concurrent.futures.thread
+import gc
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Collection, Iterator
+from contextlib import nullcontext
+from types import CellType, CoroutineType, FunctionType, GeneratorType
+from typing import Any
+
+from clusterkit.introspection.heap import instances
+
+_MAX_DEPTH = 6  # containers between a lock and its owner
+_LOCK: type = type(threading.Lock())
+_RLOCK: type = type(threading.RLock())
+_CONTAINERS = (dict, list, tuple, CellType, threading.Condition, threading.Event)
+_RESET_ANYWAY = ("clusterkit", "threading", "_thread", "concurrent", "asyncio")  # packages whose locks no job waits for
+_OF_THREADS = ("_threads", "_work_queue", "_idle_semaphore", "_shutdown_lock")  # attributes of a thread pool
+_KEPT: list[object] = []  # so that no finalizer touches what the parent uses
+
+
+def fork() -> int:
+    """Fork, and let thread pools ignore the lock that Python holds meanwhile.
+
+    OpenTelemetry's SDK uses a pool in its fork hook. If that runs before the hook that frees the lock, the child hangs.
+    """
+    pools = vars(concurrent.futures.thread)
+    lock, pools["_global_shutdown_lock"] = pools.get("_global_shutdown_lock"), nullcontext()
+    try:
+        return os.fork()
+    finally:
+        pools["_global_shutdown_lock"] = lock
+
+
+def forget_event_loop() -> None:
+    """Leave the thread without an event loop, as Python itself does from version 3.12."""
+    asyncio._set_running_loop(None)  # it is in `asyncio.__all__`
+    sys.set_asyncgen_hooks(None, None)
+    policy = getattr(asyncio.events, "_event_loop_policy", None)
+    if policy is not None and (local := getattr(policy, "_local", None)) is not None:
+        _KEPT.append(vars(local).copy())
+        vars(local).clear()
+
+
+def renew_thread_pools() -> None:
+    """Let each ``ThreadPoolExecutor`` start new threads. It would give its work to those that only the parent has."""
+    if (module := sys.modules.get("concurrent.futures.thread")) is not None:
+        kind = vars(module)["ThreadPoolExecutor"]
+        for pool in instances(kind):
+            if (state := vars(pool)).get("_threads"):
+                _KEPT.append(state.copy())
+                fresh = vars(kind())
+                state.update({name: fresh[name] for name in _OF_THREADS if name in fresh})
+
+
+# -- locks
+
+
+def release_locks() -> Iterator[str]:
+    """Release the locks that a job could reach. Those that threads wait on in a condition have no such owner."""
+    kinds = (_LOCK, _RLOCK, asyncio.Lock, threading.Semaphore, threading.BoundedSemaphore)
+    alive = {id(getattr(thread, "_tstate_lock", None)) for thread in threading.enumerate()}  # held while they run
+    found = gc.get_referrers(*kinds)  # objects refer to their class
+    held = tuple(lock for lock in found if type(lock) in kinds and id(lock) not in alive and _is_held(lock))
+    found.clear()
+    for lock, name in _owned(held):
+        if isinstance(lock, asyncio.Lock):
+            lock.__init__()  # type: ignore[misc]
+        elif isinstance(lock, threading.Semaphore):
+            lock.__init__(getattr(lock, "_initial_value", 1))  # type: ignore[misc]
+        else:
+            lock._at_fork_reinit()  # as the standard library does with its own
+        yield name
+
+
+def _is_held(lock: Any) -> bool:
+    if isinstance(lock, threading.Semaphore):
+        return bool(vars(lock).get("_value", 1) < vars(lock).get("_initial_value", 1))
+    if not hasattr(lock, "_is_owned"):
+        return bool(vars(lock).get("_locked") if isinstance(lock, asyncio.Lock) else lock.locked())
+    if lock._is_owned() or not lock.acquire(blocking=False):  # `threading.Condition` uses it too
+        return True
+    lock.release()
+    return False
+
+
+def _owned(locks: tuple[Any, ...]) -> Iterator[tuple[Any, str]]:
+    """Yield the locks that belong to a module, class, function or object of the program, each with a description."""
+    for lock in locks:
+        if type(lock) in (_LOCK, _RLOCK) and weakref.KeyedRef in map(type, weakref.getweakrefs(lock)):
+            yield lock, "a lock in a weak dictionary"
+    objects = locks
+    level = {id(lock): {place} for place, lock in enumerate(locks)}  # the locks that each object leads to
+    for _ in range(_MAX_DEPTH):
+        found = gc.get_referrers(*objects) if objects else []
+        above: dict[int, set[int]] = {}
+        for referrer in found:
+            if referrer is not objects and referrer is not locks:
+                inside = {place for part in gc.get_referents(referrer) for place in level.get(id(part), ())}
+                if (owner := _describe(referrer, level)) is None:
+                    above |= {id(referrer): inside} if _is_container(referrer) else {}
+                elif owner.partition(".")[0] not in _RESET_ANYWAY:
+                    yield from ((locks[place], f"the lock of {owner}") for place in inside)
+        level, objects = above, tuple(referrer for referrer in found if id(referrer) in above)
+        found.clear()
+
+
+def _is_container(value: object) -> bool:
+    return issubclass(type(value), _CONTAINERS) or type(value).__module__ == "queue"
+
+
+def _describe(holder: Any, parts: Collection[int]) -> str | None:
+    """Return the dotted name of something that owns locks, given their ids.
+
+    Return None for a container, or for part of a running call.
+    """
+    kind = type(holder)
+    if kind is dict and "__spec__" in holder:
+        names = [name for name, value in holder.items() if id(value) in parts]
+        return ".".join(map(str, [holder.get("__name__"), *names[:1]]))
+    if kind is FunctionType or issubclass(kind, type):
+        return f"{holder.__module__}.{holder.__qualname__}"
+    if (
+        _is_container(holder)
+        or kind in (CoroutineType, GeneratorType)
+        or kind.__module__ in ("builtins", "collections")
+    ):
+        return None
+    return None if kind.__module__ == "functools" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def release_imports() -> Iterator[str]:
+    """Forget the imports that other threads have begun. A job that needs such a module would wait for them."""
+    locks = vars(sys.modules["_frozen_importlib"]).get("_module_locks", {})
+    for name, reference in list(locks.items()):
+        if getattr(reference(), "owner", None) not in (None, threading.get_ident()):
+            del locks[name]
+            yield f"the import lock of {name}"

@@ -1,0 +1,57 @@
+"""How the interpreter starts and exits, what its threads run, and its warning about a dropped coroutine."""
+
+import atexit
+import subprocess
+import threading
+import warnings
+from collections.abc import Callable
+from types import CoroutineType
+from typing import Any
+
+
+def interpreter_flags() -> list[str]:
+    """Return the options, such as ``-O`` or ``-X dev``, that make a new interpreter behave like this one."""
+    flags: list[str] = vars(subprocess)["_args_from_interpreter_flags"]()
+    return flags
+
+
+def target_of(worker: object) -> object:
+    """Return the function that a thread or a process of `multiprocessing` was given, or None."""
+    return getattr(worker, "_target", None)
+
+
+def before_threads_are_joined(hook: Callable[[], object]) -> None:
+    """Call ``hook`` when the main thread has ended, which is earlier than `atexit`. The latest hook runs first.
+
+    Raises `RuntimeError` if the process is exiting already.
+    """
+    vars(threading)["_register_atexit"](hook)
+
+
+def join_threads() -> None:
+    """Run the hooks of `before_threads_are_joined` and wait for the threads, as the interpreter does before it exits."""
+    vars(threading)["_shutdown"]()
+
+
+def run_exit_functions() -> None:
+    """Run the functions of `atexit`, in a process that is about to exit without them."""
+    atexit._run_exitfuncs()
+
+
+def forget_exit_functions() -> None:
+    """Unregister all functions of `atexit`."""
+    atexit._clear()
+
+
+def intercept_dropped_coroutines(take: Callable[["CoroutineType[Any, Any, Any]"], bool]) -> None:
+    """Offer ``take`` each coroutine that was never awaited, whatever the warning filters are. This lasts for ever.
+
+    If it returns False, Python warns as usual.
+    """
+    warn = vars(warnings)["_warn_unawaited_coroutine"]
+
+    def dropped(coroutine: "CoroutineType[Any, Any, Any]") -> None:
+        if not take(coroutine):
+            warn(coroutine)
+
+    vars(warnings)["_warn_unawaited_coroutine"] = dropped

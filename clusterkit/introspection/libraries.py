@@ -1,0 +1,76 @@
+"""The private parts of Sentry's SDK, Django and asyncpg that clusterkit needs. Nothing here loads one of them first."""
+
+import sys
+from contextlib import suppress
+from importlib import import_module
+from traceback import walk_tb
+from typing import Any
+
+_inherited: list[object] = []  # Django's connections in a forked child, so that no finalizer closes them
+
+# -- Sentry
+
+
+def is_request_scope(scope: Any) -> bool:
+    """Return whether a scope belongs to a request: Sentry's integrations name such a scope, and programs give it a user."""
+    return bool(getattr(scope, "_name", None) or getattr(scope, "_user", None))
+
+
+def empty_scope_like(scope: Any) -> Any:
+    """Return a new scope of the same kind, with the same client."""
+    empty = type(scope)(getattr(scope, "_type", None))
+    empty.client = scope.client
+    return empty
+
+
+def contents_of_scope(scope: Any) -> dict[str, Any]:
+    """Return the ``user``, ``tags``, ``contexts``, ``extras`` and ``breadcrumbs`` of a scope."""
+    contents = {part: getattr(scope, f"_{part}", None) for part in ("user", "tags", "contexts", "extras")}
+    return contents | {"breadcrumbs": list(getattr(scope, "_breadcrumbs", ()))}
+
+
+# -- Django
+
+
+def is_added_by_test_case(block: Any) -> bool:
+    """Return whether an ``atomic`` block is one of those that ``TestCase`` puts around each test."""
+    return bool(getattr(block, "_from_testcase", False))
+
+
+def delete_without_signals(rows: Any, alias: str) -> None:
+    """Delete the rows of a query set with one statement, and send no ``post_delete``."""
+    rows._raw_delete(alias)
+
+
+def forget_django_connections() -> None:
+    """In a forked child, drop the parent's connections and pools. Closing them would end the parent's sessions."""
+    if "django.db" in sys.modules:
+        connections = import_module("django.db").connections
+        _inherited.append(vars(connections).pop("_connections"))
+        vars(connections)["_connections"] = import_module("asgiref.local").Local(thread_critical=True)
+    for engine in ("postgresql", "oracle"):
+        wrapper = getattr(sys.modules.get(f"django.db.backends.{engine}.base"), "DatabaseWrapper", None)
+        pools = getattr(wrapper, "_connection_pools", {})
+        _inherited.extend(pools.values())
+        pools.clear()
+
+
+# -- asyncpg
+
+
+def local_host_of(connection: Any) -> str:
+    """Return the address of this end of a connection. The server sees that of a pooler or a NAT gateway instead."""
+    transport = getattr(connection, "_transport", None)
+    address = None if transport is None else transport.get_extra_info("sockname")
+    return str(address[0]) if isinstance(address, tuple) else ""
+
+
+def cancel_tls_negotiation(error: BaseException) -> None:
+    """Cancel the future for the server's answer about TLS, given the exception of a cancelled ``connect``.
+
+    If the socket has only just connected, asyncpg forgets that future, and asyncio would log "Future exception was
+    never retrieved". Only the traceback still leads to it.
+    """
+    for frame, _ in walk_tb(error.__traceback__):
+        with suppress(KeyError, AttributeError):
+            frame.f_locals["protocol"].on_data.cancel()

@@ -1,0 +1,55 @@
+"""The private state of asyncio's own loop is where `loops` expects it."""
+
+import asyncio
+import contextvars
+import socket
+
+from clusterkit.introspection import loops
+
+
+async def test_the_running_loop_and_its_task_are_found():
+    loop = asyncio.get_running_loop()
+    assert (loops.running_loop(), loops.task_of(loop)) == (loop, asyncio.current_task())
+    assert await asyncio.to_thread(loops.running_loop) is None
+
+
+def test_ready_callbacks_and_timers_are_seen():
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        assert not loops.may_have_ready_callbacks(loop)
+        loop.call_soon(int)
+        timer = loop.call_later(60, int)
+        assert (loops.may_have_ready_callbacks(loop), list(loops.timers_of(loop))) == (True, [timer])
+
+
+async def test_a_handle_is_run_in_its_context():
+    context, calls = contextvars.copy_context(), []
+    handle = asyncio.Handle(calls.append, [1], asyncio.get_running_loop(), context)
+    loops.run_callback(handle)
+    assert (calls, loops.context_of(handle) is context) == ([1], True)
+
+
+def test_the_loop_counts_a_cancelled_timer_that_is_marked_as_scheduled():
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        timer = asyncio.TimerHandle(0, int, (), loop)
+        loops.mark_scheduled(timer, is_scheduled=True)
+        timer.cancel()
+        assert loop._timer_cancelled_count == 1
+
+
+def test_watched_descriptors_and_paused_transports_are_listed():
+    async def look():
+        loop = asyncio.get_running_loop()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            assert loops.descriptors_of(loop) == []
+            transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, ours)
+            reading = loops.descriptors_of(loop)
+            transport.pause_reading()
+            paused = loops.descriptors_of(loop)
+            transport.close()
+            await asyncio.sleep(0)
+        return [[line.split()[0] for line in lines] for lines in (reading, paused)]
+
+    assert asyncio.run(look()) == [["descriptor", "transport"], ["transport"]]
