@@ -28,9 +28,9 @@ plain, reentrant, bounded, of_asyncio = threading.Lock(), threading.RLock(), thr
 hold(plain, reentrant, bounded)
 asyncio.run(of_asyncio.acquire())
 def check():
-    names = {name.rpartition(".")[2] for name in forks.release_locks()}
+    names = list(forks.release_locks())
     are_free = all(lock.acquire(blocking=False) for lock in (plain, reentrant, bounded)) and not of_asyncio.locked()
-    return are_free and names >= {"plain", "reentrant", "bounded", "of_asyncio"}
+    return are_free and len(names) == 4
 in_child(check)
 """,
     "thread pools": """
