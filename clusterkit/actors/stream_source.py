@@ -22,9 +22,9 @@ from clusterkit.errors import ClusterError, RemoteError, ServerDown
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.kernel.turns import AMBIENT
 from clusterkit.system.timer import ResettableTimer
+from clusterkit.values.payload import encode
+from clusterkit.values.signatures import UNTYPED, LazyCodec
 from clusterkit.wire.messages import Code
-from clusterkit.wire.payload import encode
-from clusterkit.wire.signatures import UNTYPED, LazyCodec
 
 if TYPE_CHECKING:
     from clusterkit.actors.process import Process

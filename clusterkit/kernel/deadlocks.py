@@ -30,9 +30,9 @@ from clusterkit.kernel.turns import cycle_text
 from clusterkit.kernel.waits import Waiting, awaits, is_uncertain, waiting_of
 from clusterkit.runtime import Tasks, now
 from clusterkit.system.timer import ResettableTimer
+from clusterkit.values.payload import PayloadError, decode
+from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
-from clusterkit.wire.payload import PayloadError, decode
-from clusterkit.wire.signatures import UNTYPED
 
 if TYPE_CHECKING:
     from clusterkit.kernel.kernel import Kernel

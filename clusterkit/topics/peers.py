@@ -26,8 +26,8 @@ from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.subscription import Subscription
+from clusterkit.values.payload import PayloadError, decode
 from clusterkit.wire.messages import pack_call
-from clusterkit.wire.payload import PayloadError, decode
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
 _MAX_FORMER = 1_024  # members that were removed

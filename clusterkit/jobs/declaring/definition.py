@@ -19,13 +19,13 @@ from clusterkit.jobs.declaring.keys import Call, UniqueBy, call_key_function, sh
 from clusterkit.jobs.model.queues import check_queue
 from clusterkit.jobs.model.records import QUEUE, SOFT
 from clusterkit.jobs.model.transitions import Policy
-from clusterkit.wire.annotations import hints_of
-from clusterkit.wire.codec import Codec
-from clusterkit.wire.field_checks import Check, Mismatch, compile_check
-from clusterkit.wire.loaded_classes import defined_as
-from clusterkit.wire.payload import decode_plain, encode_stored
-from clusterkit.wire.signatures import UNTYPED, function_signature
-from clusterkit.wire.stored import decode_stored
+from clusterkit.values.annotations import hints_of
+from clusterkit.values.codecs.base import Codec
+from clusterkit.values.field_checks import Check, Mismatch, compile_check
+from clusterkit.values.loaded_classes import defined_as
+from clusterkit.values.payload import decode_plain, encode_stored
+from clusterkit.values.signatures import UNTYPED, function_signature
+from clusterkit.values.stored import decode_stored
 
 logger = logging.getLogger("clusterkit.jobs")
 
