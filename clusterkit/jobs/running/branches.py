@@ -98,7 +98,7 @@ class Branches:
         """Wait until a call that the `order` knows may return, and return its position."""
         if self._closed_with is not None:
             raise self._closed_with
-        future: asyncio.Future[float] = asyncio.getrunning_loop().create_future()
+        future: asyncio.Future[float] = asyncio.get_running_loop().create_future()
         self._futures[key] = future
         self._changed_at, self._is_steady = wall_time(), False
         self._decide_soon()

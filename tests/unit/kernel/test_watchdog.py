@@ -294,7 +294,6 @@ async def test_loop_waiting_in_the_selector_is_not_reported_as_blocked() -> None
     """The thread of a busy machine's loop may be late, though no handler holds it."""
     with watched(limit=4.0) as it:
         it.stand_still()
-        threads = SimpleNamespace(_current_frames=lambda: {threading.get_ident(): selecting()})
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(watchdog, "frame_of_thread", lambda _: selecting())
             assert it.dog._look(it.dog._due + 5.0, overslept=0.0, idle=True) == 4.0
