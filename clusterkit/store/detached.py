@@ -1,11 +1,14 @@
-"""The stores of a member's database on another event loop, for callers that block the member's own loop.
+"""The stores of a database on connections of their own, which make no member.
 
-It has connections of its own, and is no member: it needs nothing from the member's loop, and only tells it of its commits.
+They serve the callers that block a member's own event loop: these stores need nothing from that loop, and only tell it
+of their commits. They also serve commands without a member, whose commits the members find at their next poll.
 """
 
 from collections.abc import AsyncGenerator, Sequence
 from typing import Self, cast
 
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
 from clusterkit.errors import StoreError
 from clusterkit.kernel.home import Home
 from clusterkit.kernel.kernel import Kernel
@@ -21,13 +24,13 @@ from clusterkit.store.stores import StoreFactory
 class _Place:
     """The parts of a kernel that stores need: the member's name and settings, but the current event loop."""
 
-    def __init__(self, member: Kernel) -> None:
-        self.id, self.config, self.home = member.id, member.config, Home(member.id.name)
+    def __init__(self, node: NodeId, config: Config) -> None:
+        self.id, self.config, self.home = node, config, Home(node.name)
         self.loop, self.check_loop = self.home.loop, self.home.check_loop
 
 
 class _DetachedBackend(DatabaseBackend):
-    def __init__(self, place: Kernel, database: Database, member: SqlBackend) -> None:
+    def __init__(self, place: Kernel, database: Database, member: SqlBackend | None) -> None:
         super().__init__(place, database)
         self._member = member
 
@@ -35,22 +38,24 @@ class _DetachedBackend(DatabaseBackend):
         self._committed_in_thread(changes)
 
     def _committed_in_thread(self, changes: Sequence[RowChange]) -> None:
-        self._member._committed_in_thread(changes)  # noqa: SLF001 - the same class
+        if self._member is not None:
+            self._member._committed_in_thread(changes)  # noqa: SLF001 - the same class
 
     def is_watched(self, store: str) -> bool:
-        return self._member.is_watched(store)
+        return self._member is None or self._member.is_watched(store)
 
     async def aclose(self) -> None:
         await self.database.aclose()
 
 
 class DetachedStores(StoreFactory):
-    """Stores without watches and exports. Create it with `open`."""
+    """Stores without watches and exports. Create it with `open` or `without_member`."""
 
     @classmethod
     async def open(cls, kernel: Kernel, member: SqlBackend) -> Self:
         """Connect to the database of a member, on the current event loop. Raises `StoreError`."""
-        place, database = cast("Kernel", _Place(kernel)), await open_database(member.database.url, kernel.config)
+        place = cast("Kernel", _Place(kernel.id, kernel.config))
+        database = await open_database(member.database.url, kernel.config)
         if database.lineage != member.database.lineage:
             await database.aclose()
             raise StoreError(
@@ -58,6 +63,12 @@ class DetachedStores(StoreFactory):
                 " add schema= with the former one to the parameters of the URL. Then restart the node"
             )
         return cls(place, cast("Backend", _DetachedBackend(place, database, member)), {}, has_database=True)
+
+    @classmethod
+    def without_member(cls, database: Database, config: Config) -> Self:
+        """Return the stores of an open database, which the caller closes."""
+        place = cast("Kernel", _Place(NodeId("command", "", 0), config))
+        return cls(place, cast("Backend", _DetachedBackend(place, database, None)), {}, has_database=True)
 
     def _blocks(self) -> AsyncGenerator[Block]:
         raise NotImplementedError("only the member exports")

@@ -9,6 +9,7 @@ Error trackers group records by ``record.msg``, so it stays constant, and only i
 
 import logging
 import re
+import time
 import traceback
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
@@ -35,6 +36,8 @@ LOGGERS = (
 )
 """The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
 
+TIME_FORMAT = "%H:%M:%S"
+"""Of the lines that a worker prints."""
 MULTILINE = {"clusterkit_multiline": True}
 _FIELDS = ("job", "job_id", "task", "step", "actor", "alarm", "cache", "key")  # in ``extra``, with users' text
 _CONVERSION = re.compile(r"%[-+#.\d]*([a-zA-Z])")
@@ -51,6 +54,11 @@ def warn_once(
     """Log a warning, unless this process has logged that message with the same ``key``, or else the same arguments."""
     if PROCESS_WARNINGS.allows((message, args if key is None else key)):
         logger.warning(message, *args, extra=extra, stacklevel=2)
+
+
+def with_time(line: str) -> str:
+    """Put the local time before a line."""
+    return f"{time.strftime(TIME_FORMAT)} {line}"
 
 
 def protect_loggers() -> None:

@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import astuple
 from itertools import islice
-from math import inf
 from typing import Any
 
 from clusterkit.actors.gen_server import GenServer
@@ -285,6 +284,7 @@ class Dispatcher:
 
         - "tally": `JobIndex.tally`.
         - "find": `JobIndex.find`, which may miss the latest changes if there are many jobs. "find all" never does.
+        - "newest": `JobIndex.newest`. An earlier release takes this for "find".
         - "paused": returns when no more jobs of a name will start, or after a second.
         - "prepare": says that there are many jobs. Without a dispatcher, the member that is asked becomes one for a while.
         """
@@ -296,10 +296,7 @@ class Dispatcher:
                 await asyncio.sleep(_PAUSE_TICK)
             return None
         if (stored := self._stored) is not None and await stored.is_usable():
-            await stored.complete(inf if query == "tally" else now() + RETRY)
-            if query == "tally":
-                return await stored.tally()
-            return await stored.find(*arguments) if stored.summary.scanned is None else None
+            return await stored.answer(query, arguments)
         mirror, index = self.mirror, self._follower.index
         if mirror is None or index is None or not mirror.is_synced or query == "find all":
             return None
@@ -307,7 +304,8 @@ class Dispatcher:
             await index.update()
             if query == "tally":
                 return await index.tally()
-            return await index.find(*arguments) if self.holds_many() else None
+            if self.holds_many():
+                return await (index.newest if query == "newest" else index.find)(*arguments)
         return None
 
     async def aclose(self) -> None:

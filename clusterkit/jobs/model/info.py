@@ -29,6 +29,7 @@ from clusterkit.jobs.model.records import (
     member_of,
     queue_in,
 )
+from clusterkit.jobs.model.times import cursor_of
 from clusterkit.jobs.model.transitions import is_expired
 from clusterkit.values.payload import PayloadError, decode_plain
 
@@ -92,6 +93,11 @@ class JobInfo:
     def is_finished(self) -> bool:
         """Whether the job is done, failed, cancelled or expired."""
         return self.state in FINAL or self.state == EXPIRED
+
+    @property
+    def cursor(self) -> str:
+        """The ``after`` that continues a listing of the newest jobs, even if this one is gone or retried by then."""
+        return cursor_of(self.id, self.enqueued_at)
 
 
 @dataclass(frozen=True, slots=True)

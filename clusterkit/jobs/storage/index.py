@@ -24,21 +24,26 @@ from typing import Any
 
 from clusterkit.errors import StoreError
 from clusterkit.jobs.model.backlog import END, LINKED, MAX_INLINE, SCHEDULED, Offer, Place, Refill, offer_of
-from clusterkit.jobs.model.constants import STORE
-from clusterkit.jobs.model.index_plan import Changes, Row, Summary, Written, offer_in, plan_scan, plan_step, ready_since
-from clusterkit.jobs.model.records import JOB, WAITING, JobRecord, job_in
+from clusterkit.jobs.model.index_plan import Changes, Row, Summary, offer_in, plan_step, ready_since
+from clusterkit.jobs.model.info import EXPIRED
+from clusterkit.jobs.model.records import CANCELLED, WAITING, JobRecord, job_in
+from clusterkit.jobs.model.times import TimePlace, time_rows
+from clusterkit.jobs.storage.log import PREFIX as PREFIX  # noqa: PLC0414 - imported from here
+from clusterkit.jobs.storage.log import JobLog
+from clusterkit.jobs.storage.time_index import TRY_AGAIN, Newest, TimeIndex, find_newest
 from clusterkit.runtime import entropy, now, wall_time
-from clusterkit.store.client.pages import KeyUpdate
 from clusterkit.store.sql import job_tables as sql
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.dialect import Quick
-from clusterkit.store.sql.feed import newest_mark, read_changes, read_page
 from clusterkit.store.sql.job_tables import (
     MAX_FOUND,
     MAX_STEP,
+    QUEUE_TABLES,
+    TIME_TABLES,
     Write,
     create_in_sqlite,
     create_job_tables,
+    has_job_tables,
     query_in_sqlite,
     write_in_sqlite,
     write_job_rows,
@@ -46,12 +51,11 @@ from clusterkit.store.sql.job_tables import (
 
 logger = logging.getLogger("clusterkit.jobs")
 
-PREFIX = f"{STORE}\0{JOB}"
-"""Of the whole keys of jobs. An id in the index is the rest of such a key, so that both have one order."""
-_READS = 8  # of the log in one step, if they have few jobs: one that is claimed and finished costs one row
+_FEW = 2_000  # jobs that a listing sorts by reading their records
+_VERY_MANY = 100_000  # jobs for which upkeep creates the index by time before any listing asks for it
+_SHORT_WORK = 0.25  # seconds for which a listing goes through records before it answers
 _FRESH = 2.0  # seconds for which upkeep relies on the last member that has caught up
 _UPKEEP = 5.0  # seconds for which it goes through records at a time
-_TRY_AGAIN = 60.0  # seconds after which it looks whether an administrator has created the tables
 
 
 def _names(name: str | None) -> tuple[bytes, bytes]:
@@ -69,7 +73,6 @@ class JobIndex(ABC):
         self.needs_reload = True
         """Whether there were surprises that `update` has not returned. A dispatcher resets this."""
         self._updating = asyncio.Lock()
-        self._goal = 0  # the stamp up to which the current `update` reads the log
 
     @abstractmethod
     async def _query(self, statement: str, *arguments: Any) -> Sequence[Sequence[Any]]: ...
@@ -85,7 +88,17 @@ class JobIndex(ABC):
     async def _whole(self, rows: list[Row]) -> dict[bytes, Offer]:
         """Return the offers of those jobs whose records are at hand."""
 
+    @abstractmethod
+    async def newest(self, name: str | None, states: list[str], before: Sequence[Any]) -> Newest | None:
+        """Return the newest jobs before a `TimePlace`, of one name or all, in some states as users see them.
+
+        None means that the caller has to read the records. Call `update` first.
+        """
+
     # -- keeping it up to date
+
+    def _begin_update(self) -> None:  # noqa: B027 - it is complete
+        """Prepare for the calls of `_changes` in one `update`."""
 
     async def _read_summary(self) -> bytes:
         [(revision, value)] = await self._query(sql.SUMMARY)
@@ -98,7 +111,7 @@ class JobIndex(ABC):
         """Take in all changes that were made before the call. With ``takes_due``, return the jobs that became ready."""
         due: list[Row] = []
         async with self._updating:
-            self._goal = 0
+            self._begin_update()
             while await self._step(due):
                 if len(due) > MAX_STEP:
                     due, self.needs_reload = [], True
@@ -175,17 +188,25 @@ class JobIndex(ABC):
 
 
 class DatabaseIndex(JobIndex):
-    """The index in a database. Each user in a process has an object of its own."""
+    """The index in a database. Each user in a process has an object of its own.
 
-    def __init__(self, database: Database) -> None:
+    Without ``creates``, it uses only the tables that exist.
+    """
+
+    def __init__(self, database: Database, *, creates: bool = True) -> None:
         super().__init__()
         self._database = database
+        self._creates = creates
+        self._log = JobLog(database, sql.IDS_AFTER)
+        self._times = TimeIndex(database)
         self._is_usable = False
         self._try_at = 0.0
 
     async def is_usable(self, *, warns: bool = False) -> bool:
         """Create the tables if necessary, and return False if this role may not create or use them."""
         if not self._is_usable and now() >= self._try_at:
+            if not (self._creates or await has_job_tables(self._database, QUEUE_TABLES)):
+                return False
             try:
                 await create_job_tables(self._database)
                 await self._write(Write(b"never", b"", b"", [], []))
@@ -193,7 +214,7 @@ class DatabaseIndex(JobIndex):
             except StoreError as error:
                 if error.reason != "unusable":
                     raise
-                self._try_at = now() + _TRY_AGAIN
+                self._try_at = now() + TRY_AGAIN
                 if warns:
                     logger.warning(
                         "the index of jobs is kept in memory, so its cost grows with the backlog. Let an administrator run"
@@ -215,6 +236,38 @@ class DatabaseIndex(JobIndex):
                 await self._read_summary()
                 if not 0 <= wall_time() - self.summary.caught_up_at < _FRESH:
                     await self.complete(now() + _UPKEEP)
+                if (jobs := self.summary.counts.total()) > _FEW:
+                    await self._times.keep_up(now() + _UPKEEP, creates=jobs > _VERY_MANY)
+
+    async def answer(self, query: str, arguments: Sequence[Any]) -> Any:
+        """Update the index, and answer "tally", "newest", "find" or "find all"; None if the records have to be read."""
+        await self.complete(inf if query == "tally" else now() + _SHORT_WORK)
+        if query == "tally":
+            return await self.tally()
+        if query == "newest":
+            return await self.newest(*arguments)
+        return await self.find(*arguments) if self.summary.scanned is None else None
+
+    async def newest(self, name: str | None, states: list[str], before: Sequence[Any]) -> Newest | None:
+        """Ask the index by time, after creating it if there are many jobs to sort."""
+        if self.summary.scanned is not None:
+            return Newest(places=None, more=True)
+        if self._count(name, states) <= _FEW:  # `find` leads to these, and that needs no other index
+            return None
+        if not await self._times.is_usable(creates=self._creates):
+            return None
+        if not await self._times.complete(now() + _SHORT_WORK):
+            return Newest(places=None, more=True)
+        return await find_newest(self._query, name, states, TimePlace(*before))
+
+    def _count(self, name: str | None, states: Sequence[str]) -> int:
+        """Return how many jobs `find` goes through for some states."""
+        stored = {CANCELLED if state == EXPIRED else state for state in states}
+        groups = self.summary.groups.items()
+        return sum(number for (state, other, _), number in groups if state in stored and name in (None, other))
+
+    def _begin_update(self) -> None:
+        self._log.begin_update()
 
     async def _query(self, statement: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         return await self._database.query(statement, *arguments)
@@ -223,26 +276,7 @@ class DatabaseIndex(JobIndex):
         return await write_job_rows(self._database, write)
 
     async def _changes(self, summary: Summary) -> Changes:
-        mark, scanned = summary.mark or await newest_mark(self._database), summary.scanned if summary.mark else ""
-        latest: dict[str, tuple[str, bytes | None]] = {}
-        for _ in range(_READS):
-            updates, mark, has_more = await read_changes(self._database, PREFIX, mark)
-            if updates is None:
-                latest, scanned = {}, ""
-            latest |= _written(updates or ())
-            if not has_more or len(latest) >= 2 * MAX_STEP or len(updates or ()) < MAX_STEP:  # the last: large records
-                break
-        if has_more:  # writers must not keep an update from ending
-            self._goal = self._goal or (await newest_mark(self._database)).stamp
-            has_more = mark.stamp < self._goal
-        has_scanned = scanned is not None
-        if scanned is not None:
-            indexed = [row_id.decode() for (row_id,) in await self._query(sql.IDS_AFTER, scanned.encode())]
-            page = await read_page(self._database, PREFIX, PREFIX + scanned)
-            found, scanned = plan_scan(indexed, MAX_STEP, _written(page.updates), page.last[len(PREFIX) :])
-            latest |= found
-        jobs = {key: (version, job_in(packed)) for key, (version, packed) in latest.items()}
-        return Changes(jobs, mark, scanned, has_scanned, has_more)
+        return await self._log.changes(summary)
 
     async def _whole(self, rows: list[Row]) -> dict[bytes, Offer]:
         prefix, offers = PREFIX.encode(), {}
@@ -254,10 +288,6 @@ class DatabaseIndex(JobIndex):
         return offers
 
 
-def _written(updates: Sequence[KeyUpdate]) -> Written:
-    return {update.key[len(PREFIX) :]: (update.version, update.packed) for update in updates}
-
-
 class MemoryIndex(JobIndex):
     """The index of a dispatcher without a database, or without the right to create tables in it."""
 
@@ -267,10 +297,15 @@ class MemoryIndex(JobIndex):
         self._pending: dict[str, Offer | None] = {}
         self._waiting: dict[bytes, Offer] = {}
         create_in_sqlite(self._db)
+        create_in_sqlite(self._db, TIME_TABLES)
 
     def put(self, job_id: str, offer: Offer | None) -> None:
         """Take a change of a job for the next `update`."""
         self._pending[job_id + "/"] = offer
+
+    async def newest(self, name: str | None, states: list[str], before: Sequence[Any]) -> Newest:
+        """Ask the index by time, which every update writes too."""
+        return await find_newest(self._query, name, states, TimePlace(*before))
 
     def close(self) -> None:
         """Free the memory."""
@@ -293,6 +328,9 @@ class MemoryIndex(JobIndex):
             self._waiting.pop(key.encode(), None)
             if offer is not None and offer.record.state == WAITING:
                 self._waiting[key.encode()] = offer
+        if jobs:  # the summary of this table is not used, and keeps its first revision
+            rows, removed = time_rows(jobs)
+            write_in_sqlite(Write(b"0", b"0", b"", removed, rows), self._db, TIME_TABLES)
         return Changes(jobs, has_more=bool(self._pending))
 
     async def _whole(self, rows: list[Row]) -> dict[bytes, Offer]:

@@ -31,6 +31,7 @@ from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.backlog import Offer
 from clusterkit.jobs.model.constants import DURATIONS
 from clusterkit.jobs.model.info import JobProgress
+from clusterkit.jobs.model.minutes import History
 from clusterkit.jobs.model.records import AHEAD, DONE, FAILED, WAITING, JobRecord, changed
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import JobTable, Stored, stored_in
@@ -79,6 +80,7 @@ class JobStats:
         self.outcomes: Counter[str] = Counter(dict.fromkeys(("done", "retried", "failed", "interrupted"), 0))
         self.buckets = [0] * (len(DURATIONS) + 1)
         self.seconds = 0.0
+        self.history = History()
         self.tasks: dict[str, JobStats] = {}
         """The same for each Django task that this job has run."""
 
@@ -382,6 +384,7 @@ class Attempt:
         else:
             outcome = {DONE: "done", FAILED: "failed"}.get(record.state, "retried")
         self._place.stats[self.name].add(outcome, seconds, "" if self._execution is None else self._execution.task)
+        self._place.stats[self.name].history.add(outcome, seconds, wall_time())
         if self._execution is not None:
             self._execution.report(record, outcome, seconds)
 

@@ -277,12 +277,13 @@ class Execution:
         job, is_final, text = self._job, record.state == FAILED, record.error
         if not self._warnings.allows((is_final, text)):
             return
-        details: dict[str, Any] = {"exc_info": None if error is None else printable(error), "extra": _fields(job)}
+        fields = _fields(job) | {"outcome": "failed" if is_final else "retried"}
+        details: dict[str, Any] = {"exc_info": None if error is None else printable(error), "extra": fields}
         name = title(job.name, job.task)
         if is_final:
             logger.error("job %s (%s) failed after %d attempt(s): %s", job.id, name, job.attempt, text, **details)
         elif asks_for_retry(error):
-            logger.info("job %s (%s) will be retried: %s", job.id, name, text, extra=_fields(job))
+            logger.info("job %s (%s) will be retried: %s", job.id, name, text, extra=fields)
         else:
             logger.warning("job %s (%s) will be retried: %s", job.id, name, text, **details)
 

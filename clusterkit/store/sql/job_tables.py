@@ -1,4 +1,7 @@
-"""The tables of the index of jobs, and all statements about them. `clusterkit.jobs.model.index_plan` explains the rows.
+"""The tables of the two indexes of jobs, and all statements about them.
+
+`clusterkit.jobs.model.index_plan` explains the rows of the queue's index, and `clusterkit.jobs.model.times` those of
+the index by time.
 
 They hold nothing that cannot be derived from the stores. So they are not part of the schema version, earlier releases
 ignore them, and they may be dropped while no member runs.
@@ -21,11 +24,12 @@ if TYPE_CHECKING:
 # The statements are made of the constants in this file alone. Names, ids and keys are always parameters.
 # ruff: noqa: S608
 
-JOB_TABLE_NAMES = ("clusterkit_job", "clusterkit_job_summary")
 MAX_STEP = 1_000
 """The rows that `IDS_AFTER` and `DUE` return at most."""
 MAX_FOUND = 400
 """The ids that `FIND` returns at most."""
+MAX_NEWEST = 128
+"""The rows that `NEWEST` returns at most."""
 _MAX_ACTIVE = 100_000
 _IS_READY = "line IS NOT NULL AND due = 0"  # a query must repeat this to use the partial indexes
 
@@ -91,97 +95,132 @@ One name or all are given as a range, which PostgreSQL checks inside the index. 
 SMALL_RECORDS = Quick("SELECT key, version, value FROM clusterkit_entry WHERE key = ANY($1) AND length(value) < $2")
 """The records of indexed jobs with the whole keys ``$1``, unless they have ``$2`` bytes or more."""
 
+TIME_SUMMARY = Quick("SELECT revision, value FROM clusterkit_job_time_summary")
+"""The one row that says how far the index by time has come."""
+
+TIME_IDS_AFTER = f"SELECT id FROM clusterkit_job_time WHERE id > $1 ORDER BY id LIMIT {MAX_STEP}"
+"""The first ids after ``$1`` in the index by time."""
+
+NEWEST = f"""
+    SELECT enqueued, id FROM clusterkit_job_time
+    WHERE state = $1 AND (enqueued, id) < ($2, $3) AND name >= $4 AND name <= $5 AND due > $6 AND due <= $7
+    ORDER BY state DESC, enqueued DESC, id DESC LIMIT {MAX_NEWEST}"""
+"""The newest jobs in the state ``$1`` before the place in ``$2`` and ``$3``, with names and due times as for `FIND`."""
+
 # -- the schema
 
 
-def _indexes(prefix: str) -> list[str]:
-    """Return the statements that create the indexes, which are the same in both databases."""
-    table = f"{prefix}clusterkit_job"
+class IndexTables(NamedTuple):
+    """A table with a row for each job, and ``<name>_summary``, whose one row changes with every write of the first."""
+
+    name: str
+    columns: tuple[str, ...]
+    """As PostgreSQL declares them. The first two are ``id`` and ``state``."""
+    indexes: tuple[tuple[str, str], ...]
+    """The end of the name of each index, and its definition."""
+
+    @property
+    def names(self) -> tuple[str, str]:
+        """The names of both tables."""
+        return self.name, f"{self.name}_summary"
+
+    @property
+    def column_names(self) -> list[str]:
+        """The columns without their types."""
+        return [column.split()[0] for column in self.columns]
+
+
+QUEUE_TABLES = IndexTables(
+    "clusterkit_job",
+    (
+        *("id bytea PRIMARY KEY", "state text NOT NULL", "name bytea NOT NULL", "line bytea", "rank bigint"),
+        *("ready float8", "due float8", "key bytea", "version bytea", "unfit_since float8", "is_active boolean"),
+    ),
+    (
+        ("state", "(state, id, name, due)"),
+        ("order", f"(line, rank, ready, id, key) WHERE {_IS_READY}"),
+        ("key", f"(line, key, rank, ready, id) WHERE {_IS_READY} AND key IS NOT NULL"),
+        ("age", f"(line, ready, id) WHERE {_IS_READY} AND rank <> 0"),
+        ("due", "(due, name) WHERE due > 0"),
+        ("active", "(id) WHERE is_active"),
+    ),
+)
+TIME_TABLES = IndexTables(
+    "clusterkit_job_time",
+    ("id bytea PRIMARY KEY", "state text NOT NULL", "name bytea NOT NULL", "enqueued bigint", "due float8"),
+    (("order", "(state, enqueued, id, name, due)"),),
+)
+JOB_TABLE_NAMES = (*QUEUE_TABLES.names, *TIME_TABLES.names)
+
+
+def _schema(tables: IndexTables, prefix: str = "", *, is_sqlite: bool = False) -> list[str]:
+    """Return the statements that create what is missing. ``prefix`` is a quoted schema and a dot."""
+    table, columns = prefix + tables.name, ",\n    ".join(tables.columns)
+    summary = "id integer PRIMARY KEY, revision bytea NOT NULL, value bytea"
+    options, revision = "", "'0'"
+    if is_sqlite:
+        columns, summary = columns.replace("bytea", "BLOB"), summary.replace("bytea", "BLOB")
+        options, revision = " WITHOUT ROWID", "x'30'"
     return [
-        f"CREATE INDEX IF NOT EXISTS clusterkit_job_state ON {table} (state, id, name, due)",
-        f"CREATE INDEX IF NOT EXISTS clusterkit_job_order ON {table} (line, rank, ready, id, key) WHERE {_IS_READY}",
-        f"""CREATE INDEX IF NOT EXISTS clusterkit_job_key ON {table} (line, key, rank, ready, id)
-    WHERE {_IS_READY} AND key IS NOT NULL""",
-        f"CREATE INDEX IF NOT EXISTS clusterkit_job_age ON {table} (line, ready, id) WHERE {_IS_READY} AND rank <> 0",
-        f"CREATE INDEX IF NOT EXISTS clusterkit_job_due ON {table} (due, name) WHERE due > 0",
-        f"CREATE INDEX IF NOT EXISTS clusterkit_job_active ON {table} (id) WHERE is_active",
+        f"CREATE TABLE IF NOT EXISTS {table} (\n    {columns}\n){options}",
+        *(f"CREATE INDEX IF NOT EXISTS {tables.name}_{end} ON {table} {index}" for end, index in tables.indexes),
+        f"CREATE TABLE IF NOT EXISTS {table}_summary ({summary})",
+        f"INSERT INTO {table}_summary VALUES (1, {revision}, NULL) ON CONFLICT DO NOTHING",
     ]
 
 
 def postgres_job_schema(prefix: str = "") -> str:
     """Return the statements that create what is missing in PostgreSQL. ``prefix`` is a quoted schema and a dot."""
-    indexes = ";\n".join(_indexes(prefix))
-    return f"""
-CREATE TABLE IF NOT EXISTS {prefix}clusterkit_job (
-    id bytea PRIMARY KEY, state text NOT NULL, name bytea NOT NULL, line bytea, rank bigint, ready float8, due float8,
-    key bytea, version bytea, unfit_since float8, is_active boolean
-);
-{indexes};
-CREATE TABLE IF NOT EXISTS {prefix}clusterkit_job_summary (id integer PRIMARY KEY, revision bytea NOT NULL, value bytea);
-INSERT INTO {prefix}clusterkit_job_summary VALUES (1, '0', NULL) ON CONFLICT DO NOTHING;
-"""
+    return "\n" + ";\n".join([*_schema(QUEUE_TABLES, prefix), *_schema(TIME_TABLES, prefix)]) + ";\n"
 
 
-_SQLITE_SCHEMA = (
-    """CREATE TABLE IF NOT EXISTS clusterkit_job (
-        id BLOB PRIMARY KEY, state text NOT NULL, name BLOB NOT NULL, line BLOB, rank bigint, ready float8, due float8,
-        key BLOB, version BLOB, unfit_since float8, is_active boolean
-    ) WITHOUT ROWID""",
-    *_indexes(""),
-    "CREATE TABLE IF NOT EXISTS clusterkit_job_summary (id integer PRIMARY KEY, revision BLOB NOT NULL, value BLOB)",
-    "INSERT INTO clusterkit_job_summary VALUES (1, x'30', NULL) ON CONFLICT DO NOTHING",
-)
-_COLUMNS = 11  # of clusterkit_job
+_HOME = "(SELECT relnamespace FROM pg_class WHERE oid = 'clusterkit_entry'::regclass)"
+"""The schema of the other tables, which need not be the first one of the search path."""
 
-_SQLITE_EXISTS = f"SELECT count(*) FROM sqlite_master WHERE name IN {JOB_TABLE_NAMES}"
-"""How many of the tables exist."""
 
-_POSTGRES_EXISTS = f"""
-    SELECT count(*) FROM pg_class WHERE relname IN {JOB_TABLE_NAMES}
-    AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'clusterkit_entry'::regclass)"""
-"""How many of the tables exist next to the others, which need not be in the first schema of the search path."""
+def _postgres_create(tables: IndexTables) -> str:
+    """Return the statement that creates the tables next to the others, while no other member does."""
+    return f"""DO $$ BEGIN
+        PERFORM pg_advisory_xact_lock(x'636b6462'::bigint),
+            set_config('search_path', {_HOME}::regnamespace::text, true);
+        {"; ".join(_schema(tables))}; END $$"""
 
-_POSTGRES_CREATE = f"""DO $$ BEGIN
-    PERFORM pg_advisory_xact_lock(x'636b6462'::bigint), set_config('search_path',
-        (SELECT relnamespace FROM pg_class WHERE oid = 'clusterkit_entry'::regclass)::regnamespace::text, true);
-    {postgres_job_schema()} END $$"""
-"""Creates the tables there, while no other member does."""
 
 # -- the one write
 
-_POSTGRES_WRITE = """
-    WITH summary AS (
-        UPDATE clusterkit_job_summary SET revision = $2, value = $3 WHERE revision = $1
-        RETURNING set_config('synchronous_commit', 'off', true)
-    ), removed AS (
-        DELETE FROM clusterkit_job WHERE id = ANY($4) AND EXISTS (SELECT FROM summary)
-    ), written AS (
-        INSERT INTO clusterkit_job
-        SELECT * FROM unnest(
-            $5::bytea[], $6::text[], $7::bytea[], $8::bytea[], $9::bigint[], $10::float8[], $11::float8[],
-            $12::bytea[], $13::bytea[], $14::float8[], $15::boolean[]
-        ) WHERE EXISTS (SELECT FROM summary)
-        ON CONFLICT (id) DO UPDATE SET
-            state = excluded.state, name = excluded.name, line = excluded.line, rank = excluded.rank,
-            ready = excluded.ready, due = excluded.due, key = excluded.key, version = excluded.version,
-            unfit_since = excluded.unfit_since, is_active = excluded.is_active
-    ) SELECT count(*) FROM summary"""
-"""Applies a `Write`, whose rows are given as one array for each column. It returns 0 if the revision has changed."""
 
-_SQLITE_STAGE = (
-    """CREATE TEMP TABLE IF NOT EXISTS clusterkit_staged (
-        id, state, name, line, rank, ready, due, key, version, unfit_since, is_active
-    )""",
-    """CREATE TEMP TRIGGER IF NOT EXISTS clusterkit_unstage AFTER UPDATE ON clusterkit_job_summary BEGIN
-        DELETE FROM clusterkit_job WHERE id IN (SELECT id FROM clusterkit_staged WHERE state IS NULL);
-        INSERT OR REPLACE INTO clusterkit_job SELECT * FROM clusterkit_staged WHERE state IS NOT NULL;
-    END""",
-    "DELETE FROM clusterkit_staged",
-)
-"""Prepare an empty table for the rows of a `Write`. One without a state removes its job."""
+@lru_cache
+def _postgres_write(tables: IndexTables) -> str:
+    """Return the statement that applies a `Write`, with an array for each column. It returns 0 for another revision."""
+    arrays = ", ".join(f"${number}::{column.split()[1]}[]" for number, column in enumerate(tables.columns, 5))
+    updates = ", ".join(f"{name} = excluded.{name}" for name in tables.column_names[1:])
+    return f"""
+        WITH summary AS (
+            UPDATE {tables.name}_summary SET revision = $2, value = $3 WHERE revision = $1
+            RETURNING set_config('synchronous_commit', 'off', true)
+        ), removed AS (
+            DELETE FROM {tables.name} WHERE id = ANY($4) AND EXISTS (SELECT FROM summary)
+        ), written AS (
+            INSERT INTO {tables.name} SELECT * FROM unnest({arrays}) WHERE EXISTS (SELECT FROM summary)
+            ON CONFLICT (id) DO UPDATE SET {updates}
+        ) SELECT count(*) FROM summary"""
 
-_SQLITE_WRITE = "UPDATE clusterkit_job_summary SET revision = ?, value = ? WHERE revision = ?"
-"""Replaces the summary if it has the former revision, and so applies the staged rows."""
+
+@lru_cache
+def _sqlite_staging(tables: IndexTables) -> tuple[str, ...]:
+    """Return the statements that prepare an empty table for the rows of a `Write`.
+
+    An update of the summary then applies those rows. One without a state removes its job.
+    """
+    name = tables.name
+    return (
+        f"CREATE TEMP TABLE IF NOT EXISTS {name}_staged ({', '.join(tables.column_names)})",
+        f"""CREATE TEMP TRIGGER IF NOT EXISTS {name}_unstage AFTER UPDATE ON {name}_summary BEGIN
+            DELETE FROM {name} WHERE id IN (SELECT id FROM {name}_staged WHERE state IS NULL);
+            INSERT OR REPLACE INTO {name} SELECT * FROM {name}_staged WHERE state IS NOT NULL;
+        END""",
+        f"DELETE FROM {name}_staged",
+    )
 
 
 class Write(NamedTuple):
@@ -194,25 +233,38 @@ class Write(NamedTuple):
     rows: Sequence[Sequence[Any]]
 
 
-async def create_job_tables(database: "Database") -> None:
+async def has_job_tables(database: "Database", tables: IndexTables) -> bool:
+    """Return whether the tables exist. Raises `NoQuorum` and `StoreError`."""
+    if database.sqlite:
+        statement = f"SELECT count(*) FROM sqlite_master WHERE name IN {tables.names}"
+    else:
+        statement = f"SELECT count(*) FROM pg_class WHERE relname IN {tables.names} AND relnamespace = {_HOME}"
+    return bool((await database.query(statement))[0][0] == len(tables.names))
+
+
+async def create_job_tables(database: "Database", tables: IndexTables = QUEUE_TABLES) -> None:
     """Create the tables unless they exist. Raises `NoQuorum`, and `StoreError` if that is not allowed."""
-    if (await database.query(_SQLITE_EXISTS if database.sqlite else _POSTGRES_EXISTS))[0][0] < len(JOB_TABLE_NAMES):
-        await (database.transact(create_in_sqlite) if database.sqlite else database.execute(_POSTGRES_CREATE))
+    if await has_job_tables(database, tables):
+        return
+    if database.sqlite:
+        await database.transact(partial(create_in_sqlite, tables=tables))
+    else:
+        await database.execute(_postgres_create(tables))
 
 
-async def write_job_rows(database: "Database", write: Write) -> bool:
+async def write_job_rows(database: "Database", write: Write, tables: IndexTables = QUEUE_TABLES) -> bool:
     """Apply a write atomically, or return False if the summary has another revision."""
     if database.sqlite:
-        return await database.transact(partial(write_in_sqlite, write))
-    columns = list(zip(*write.rows, strict=True)) or [()] * _COLUMNS
+        return await database.transact(partial(write_in_sqlite, write, tables=tables))
+    columns = list(zip(*write.rows, strict=True)) or [()] * len(tables.columns)
     arguments = write.former, write.revision, write.summary, write.removed
-    return bool((await database.query(_POSTGRES_WRITE, *arguments, *columns))[0][0])
+    return bool((await database.query(_postgres_write(tables), *arguments, *columns))[0][0])
 
 
-def create_in_sqlite(db: sqlite3.Connection) -> None:
+def create_in_sqlite(db: sqlite3.Connection, tables: IndexTables = QUEUE_TABLES) -> None:
     """Create the tables with a connection to SQLite."""
     with transaction(db):
-        for statement in _SQLITE_SCHEMA:
+        for statement in _schema(tables, is_sqlite=True):
             db.execute(statement)
 
 
@@ -221,23 +273,25 @@ def query_in_sqlite(db: sqlite3.Connection, statement: str, arguments: Sequence[
     return run_shared(db, statement, arguments).fetchall()
 
 
-def write_in_sqlite(write: Write, db: sqlite3.Connection) -> bool:
+def write_in_sqlite(write: Write, db: sqlite3.Connection, tables: IndexTables = QUEUE_TABLES) -> bool:
     """Do what `write_job_rows` does with a connection to SQLite.
 
     The rows are staged in a temporary table, so that one statement applies them. SQLite's lock is then never held by a
     thread that waits for the GIL.
     """
-    for statement in _SQLITE_STAGE:
+    for statement in _sqlite_staging(tables):
         db.execute(statement)
-    rows = [*write.rows, *((row_id, *[None] * (_COLUMNS - 1)) for row_id in write.removed)]
+    columns = len(tables.columns)
+    rows = [*write.rows, *((row_id, *[None] * (columns - 1)) for row_id in write.removed)]
     while rows:  # in powers of two, so that few statements have to be compiled
-        size = 1 << min(len(rows), parameter_limit(db) // _COLUMNS).bit_length() - 1
-        db.execute(_stage(size), parameters_of(chain.from_iterable(rows[:size])))
+        size = 1 << min(len(rows), parameter_limit(db) // columns).bit_length() - 1
+        db.execute(_stage(tables, size), parameters_of(chain.from_iterable(rows[:size])))
         del rows[:size]
-    return bool(db.execute(_SQLITE_WRITE, (write.revision, write.summary, write.former)).rowcount)
+    statement = f"UPDATE {tables.name}_summary SET revision = ?, value = ? WHERE revision = ?"
+    return bool(db.execute(statement, (write.revision, write.summary, write.former)).rowcount)
 
 
 @lru_cache
-def _stage(rows: int) -> str:
-    row = f"({', '.join('?' * _COLUMNS)})"
-    return f"INSERT INTO clusterkit_staged VALUES {', '.join([row] * rows)}"
+def _stage(tables: IndexTables, rows: int) -> str:
+    row = f"({', '.join('?' * len(tables.columns))})"
+    return f"INSERT INTO {tables.name}_staged VALUES {', '.join([row] * rows)}"

@@ -37,18 +37,19 @@ _UNKNOWN_PARAMETER = re.compile(r"(unrecognized configuration|unsupported startu
 _OPEN = 10.0  # seconds at least for a database to answer at first: many workers may start together
 
 
-async def open_database(url: DatabaseUrl, config: Config, ring: str | None = None) -> Database:
-    """Open a database, and create its tables if they are missing. Raises `StoreError` and `ConfigError`.
+async def open_database(
+    url: DatabaseUrl, config: Config, ring: str | None = None, *, creates: bool = True, timeout: float | None = None
+) -> Database:
+    """Open a database, and with ``creates`` make its tables if they are missing. Raises `StoreError` and `ConfigError`.
 
     A node gives the name of its ring, or "" if it joins one later. A client gives None.
     """
-    timeout = max(_OPEN, config.call_timeout)
+    timeout = timeout or max(_OPEN, config.call_timeout)
     deadline, delays, failure = now() + timeout, retry_delays(), "no answer"
     while now() < deadline:
         try:
-            return await _settled(
-                Database(url, await _open_dialect(url, config, ring, deadline), config.call_timeout), ring
-            )
+            dialect = await _open_dialect(url, config, ring, deadline, creates)
+            return await _settled(Database(url, dialect, config.call_timeout), ring)
         except (Unavailable, TimeoutError, StoreError) as error:
             if unknown := _UNKNOWN_PARAMETER.search(str(error)):
                 raise ConfigError(f"the server of {url} refuses a parameter of the URL: {unknown[0]}") from error
@@ -70,14 +71,15 @@ async def _settled(database: Database, ring: str | None) -> Database:
     return database
 
 
-async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, deadline: float) -> Dialect:
+async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, deadline: float, creates: bool) -> Dialect:
     if isinstance(url, SqliteUrl):
-        return await SqliteDialect.open(url.path, deadline - now())
+        return await SqliteDialect.open(url.path, deadline - now(), creates=creates)
     try:
         postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres"))
     except ModuleNotFoundError as error:
         raise ConfigError(f"PostgreSQL needs the extra [postgres]: pip install {error.name}") from error
-    dialect: Dialect = await until(deadline, postgres.PostgresDialect.open(url, config.connect_timeout, ring))
+    opening = postgres.PostgresDialect.open(url, config.connect_timeout, ring, creates=creates)
+    dialect: Dialect = await until(deadline, opening)
     return dialect
 
 

@@ -165,14 +165,18 @@ class Tables:
             is_foreign=not is_own and await _has_keys(raw, _USED_BY),
         )
 
-    async def prepare(self, raw: Any, *, is_direct: bool) -> None:
-        """Find or create the tables. Raises `StoreError` and `ConfigError`."""
+    async def prepare(self, raw: Any, *, is_direct: bool, creates: bool = True) -> None:
+        """Find the tables, or with ``creates`` make them. Raises `StoreError` and `ConfigError`."""
         first, home, present, hidden = await self._find(raw)
         named = self._url.schema
         if named and home != named:
             raise ConfigError(
                 f"schema={named} of {self._url} does not exist, or the role may not use it. Behind a pooler it must"
                 " also be first in the role's search path: see ALTER ROLE ... SET search_path"
+            )
+        if not creates and present.isdisjoint(_TABLE_NAMES):
+            raise StoreError(
+                f"{self._url} has no tables of clusterkit in the schema {home!r}, so no member has used it"
             )
         await self._create_missing(raw, present)
         version, self._id, *_ = meta = await raw.fetchrow(_META)

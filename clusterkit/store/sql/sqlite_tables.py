@@ -6,10 +6,11 @@ from pathlib import Path
 from clusterkit.disk.sqlite import sync_directory, transaction
 from clusterkit.errors import StoreError
 from clusterkit.store.sql.dialect import SCHEMA_VERSION
+from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES
 
 _APPLICATION = 0x636B6462  # "ckdb"
 _TABLES = {"clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request"}
-_JOB_TABLES = {"clusterkit_job", "clusterkit_job_summary"}  # the index of jobs, which is added on first use
+_JOB_TABLES = set(JOB_TABLE_NAMES)  # the indexes of jobs, which are added on first use
 _SCHEMA = (
     "CREATE TABLE clusterkit_meta (schema_version INTEGER NOT NULL, id TEXT NOT NULL)",
     """CREATE TABLE clusterkit_entry (
@@ -34,6 +35,12 @@ def is_prepared(db: sqlite3.Connection, path: Path) -> bool:
     """Return whether a file needs no `prepare`. Raises `StoreError` for the database of another program."""
     marks = db.execute("SELECT * FROM pragma_application_id, pragma_journal_mode").fetchall()
     return _has_tables(db, path) and marks == [(_APPLICATION, "wal")]
+
+
+def check_used(db: sqlite3.Connection, path: Path) -> None:
+    """Raise `StoreError` unless a file has our tables."""
+    if not _has_tables(db, path):
+        raise StoreError(f"{path} has no tables of clusterkit, so no member has used it")
 
 
 def _has_tables(db: sqlite3.Connection, path: Path) -> bool:
