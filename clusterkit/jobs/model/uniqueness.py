@@ -55,6 +55,28 @@ class Holder(Enum):
     """It will run from its first line, so the new job is a duplicate."""
 
 
+class Step(Enum):
+    """What a new job does next. Each write is conditional, and after a conflict it looks at its key again."""
+
+    TAKE_KEY = auto()
+    """Move the pointer to its own tentative record, and confirm that."""
+    CONFIRM_HOLDER = auto()
+    """Confirm the job that has won the key, and look again."""
+    DROP_HOLDER = auto()
+    """Drop an overdue job, and look again."""
+    REPLACE_HOLDER = auto()
+    """Give the waiting job its own arguments and options."""
+    EXTEND_HOLDER = auto()
+    """Give the waiting job its own, later deadline."""
+    JOIN_HOLDER = auto()
+    """Leave its work to the waiting job, which stays as it is."""
+
+    @property
+    def is_duplicate(self) -> bool:
+        """Whether the waiting job does the new job's work after this step."""
+        return self in (Step.REPLACE_HOLDER, Step.EXTEND_HOLDER, Step.JOIN_HOLDER)
+
+
 def pointer_key(record: JobRecord) -> str:
     """Return the key of the pointer for a unique job."""
     return f"{POINTERS}{record.name}\t{record.unique}"
@@ -72,6 +94,23 @@ def holder_of(key: str, pointer: Pointer, record: JobRecord | None, now: float) 
     if record.state != WAITING or (record.generation and record.token):
         return Holder.NONE
     return Holder.OVERDUE if transitions.is_overdue(record, now) else Holder.WAITING
+
+
+def next_step(new: JobRecord, pointer: Pointer, held: JobRecord | None, now: float, *, is_late: bool) -> Step:
+    """Return the next step of a new job, given the pointer of its key and the record that this leads to.
+
+    ``is_late`` says that the job was prepared earlier. Any other call is the newest, whatever its producer's clock says.
+    """
+    holder = holder_of(pointer_key(new), pointer, held, now)
+    if held is None or holder is Holder.NONE:
+        return Step.TAKE_KEY
+    if holder is Holder.UNCONFIRMED:
+        return Step.CONFIRM_HOLDER
+    if holder is Holder.OVERDUE:
+        return Step.DROP_HOLDER
+    if new.replaces:
+        return Step.JOIN_HOLDER if is_late and not replaces_late(held, new) else Step.REPLACE_HOLDER
+    return Step.JOIN_HOLDER if outlasting(held, new) == held else Step.EXTEND_HOLDER
 
 
 def is_obsolete(key: str, record: JobRecord | None) -> bool:
@@ -109,7 +148,7 @@ def duplicates(jobs: Iterable[tuple[str, JobRecord]], now: float) -> list[list[s
 
 
 def replace(waiting: JobRecord, new: JobRecord) -> JobRecord:
-    """Put a new job in the stead of a waiting one, whose values it keeps.
+    """Return a new job that replaces a waiting one, whose sent values it keeps.
 
     It also keeps the place in the queue, or a job that is replaced often would never reach the front.
     """

@@ -1,6 +1,6 @@
-"""Stores new jobs that are unique or have a deadline. `clusterkit.jobs.model.uniqueness` explains the writes.
+"""Stores new jobs. An ordinary one is one write, and one with a deadline needs a notice first.
 
-Any other job is one write, `JobTable.add`.
+For a unique job, `clusterkit.jobs.model.uniqueness.next_step` decides, and `Adder._perform` makes the writes.
 """
 
 import asyncio
@@ -15,11 +15,12 @@ from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
 from clusterkit.jobs.model import uniqueness
 from clusterkit.jobs.model.django_tasks import title_of
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_key
-from clusterkit.jobs.model.uniqueness import POINTERS, Holder, Pointer, pointer_key
+from clusterkit.jobs.model.uniqueness import POINTERS, Pointer, Step, pointer_key
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import BATCH, JobTable, Stored, check_owner
 from clusterkit.runtime import entropy, gather_all, in_batches, wall_time
 from clusterkit.store.limits import unpack
+from clusterkit.store.table import Item
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -31,6 +32,16 @@ class Added(NamedTuple):
 
     id: str
     is_duplicate: bool
+    is_pending: bool = False
+    """Whether it depends on a transaction, and so enters the store later or never."""
+
+
+class _Key(NamedTuple):
+    """What a caller has read of a unique key: its pointer, and the job to which that leads."""
+
+    version: str
+    pointer: Pointer
+    held: Stored | None
 
 
 class _Call:
@@ -45,7 +56,7 @@ class _Call:
 class Adder:
     """Adds the jobs of one producer. Its methods raise the errors of the store, and `Conflict` as `JobTable.add` does.
 
-    ``is_late`` says that the jobs were prepared earlier. Any other call is the newest, whatever its producer's clock says.
+    ``is_late`` says that the jobs were prepared earlier, so that a waiting job may come from a newer call.
     """
 
     def __init__(self, table: JobTable, *, is_late: bool = False) -> None:
@@ -57,6 +68,8 @@ class Adder:
 
     async def add(self, job_id: str, record: JobRecord) -> Added:
         """Enqueue a job, unless its id exists or a waiting job holds its key."""
+        if not record.needs:
+            return Added(job_id, not await self._table.add(job_id, record))
         began = wall_time()
         if record.is_unique:
             added = await self._add_in_order(job_id, record)
@@ -88,6 +101,9 @@ class Adder:
 
     async def add_many(self, jobs: Sequence[tuple[str, JobRecord]]) -> list[Added]:
         """Enqueue jobs with new ids, with the result that adding them one after the other would have."""
+        if not any(record.needs for _, record in jobs):
+            await self._table.add_many(jobs)
+            return [Added(job_id, is_duplicate=False) for job_id, _ in jobs]
         groups = [pointer_key(record) if record.is_unique else job_id for job_id, record in jobs]
         firsts: dict[str, tuple[str, JobRecord]] = {}
         for group, (job_id, record) in zip(groups, jobs, strict=True):
@@ -100,63 +116,96 @@ class Adder:
         ]
 
     async def _add_unique(self, job_id: str, record: JobRecord, call: _Call) -> Added:
-        """Look at the key and take one step, until that has succeeded. After a conflict, another caller has made progress."""
-        table, key, token = self._table, pointer_key(record), ""
+        """Take steps until one is the last. After a conflict, another caller has made progress."""
+        table, name, has_proposed = self._table, pointer_key(record), False
         while True:
-            item = await table.store.item(key)
+            item = await table.store.item(name)
             own = await table.read(job_id)
             if own is not None:
                 check_owner(job_id, own.record, record)
                 if own.record.state != TENTATIVE:
-                    return Added(job_id, is_duplicate=not token)
-            pointer = Pointer.load(key, item.value)
-            held = await table.read(pointer.id) if pointer.id else None
-            holder = uniqueness.holder_of(key, pointer, held.record if held else None, wall_time())
+                    return Added(job_id, is_duplicate=not has_proposed)
+            key = await self._follow(name, item)
+            step = self._next_step(record, key)
+            if step.is_duplicate and key.pointer.id == job_id:
+                continue  # it was confirmed between the two reads
             with suppress(Conflict):
-                if held is None or holder is Holder.NONE:
-                    if own is None or pointer_key(own.record) != key:  # else a call with the same id has come this far
+                if step is Step.TAKE_KEY:
+                    if own is None or pointer_key(own.record) != name:  # else a call with the same id has come this far
                         own = await self._propose(job_id, record, own.version if own else "")
-                    token = own.record.token
-                    await table.store.put(key, Pointer(job_id, token).dump(), version=item.version)
-                    await table.write(job_id, uniqueness.confirm(own.record), own.version)
-                    return Added(job_id, is_duplicate=False)
-                if holder is Holder.UNCONFIRMED:
-                    await table.write(pointer.id, uniqueness.confirm(held.record), held.version)
-                elif holder is Holder.OVERDUE:
-                    await self._expiry.drop({pointer.id: held})
-                elif pointer.id != job_id:
-                    if own is not None:
-                        await table.store.delete(job_key(job_id), version=own.version)
-                    return await self._join(pointer.id, held, record, call)
+                    has_proposed = True
+                elif step.is_duplicate and own is not None:
+                    await table.store.delete(job_key(job_id), version=own.version)
+                if (added := await self._perform(step, key, job_id, record, own, call.later)) is not None:
+                    return added
+
+    async def admit(self, job_id: str, own: Stored, record: JobRecord) -> bool:
+        """Take a step to turn the tentative record ``own`` into a job. Return whether it was the last.
+
+        Unlike `add`, this never deletes or creates that record. So it succeeds once, however late it is repeated.
+        Raises `Conflict` if another caller has made progress.
+        """
+        table = self._table
+        record = uniqueness.outlasting(record, own.record)  # it may stand for duplicates already
+        await self._expiry.announce(job_id, record)
+        if not record.is_unique:
+            await table.write(job_id, record, own.version)
+            return True
+        name = pointer_key(record)
+        key = await self._follow(name, await table.store.item(name))
+        if await table.read(job_id) != own:  # so that a caller that was paused does not replace a later job
+            return False
+        added = await self._perform(self._next_step(record, key), key, job_id, record, own, None)
+        if added is not None and added.is_duplicate:
+            await table.write(job_id, uniqueness.as_duplicate(record, added.id, wall_time()), own.version)
+        return added is not None
+
+    async def _follow(self, name: str, item: Item) -> _Key:
+        pointer = Pointer.load(name, item.value)
+        return _Key(item.version, pointer, await self._table.read(pointer.id) if pointer.id else None)
+
+    def _next_step(self, record: JobRecord, key: _Key) -> Step:
+        held = key.held.record if key.held else None
+        return uniqueness.next_step(record, key.pointer, held, wall_time(), is_late=self._is_late)
 
     async def _propose(self, job_id: str, record: JobRecord, version: str) -> Stored:
         await self._expiry.announce(job_id, record)
         tentative = uniqueness.propose(record, entropy(8).hex())
         return Stored(tentative, await self._table.write(job_id, tentative, version))
 
-    async def _join(self, holder_id: str, held: Stored, record: JobRecord, call: _Call) -> Added:
-        """Replace a waiting job, or else extend its deadline if need be. Raises `Conflict` if it has changed.
+    async def _perform(
+        self, step: Step, key: _Key, job_id: str, record: JobRecord, own: Stored | None, later: _Call | None
+    ) -> Added | None:
+        """Make the writes of a step. Return the job that does the work, or None to look again. Raises `Conflict`.
 
-        Of concurrent replacements from one producer, only the latest is written. The others wait for that. In the same
-        way, one write extends the deadline for all concurrent calls.
+        Of concurrent replacements from one producer, only the latest is written, and the others wait for that ``later``
+        call. In the same way, one write extends the deadline for all concurrent calls.
         """
-        warn_of_other_headers(self._table, held.record, record)
-        if uniqueness.replaces_late(held.record, record) if self._is_late else record.replaces:
-            if call.later is not None and (stored_as := await asyncio.shield(call.later.stored_as)):
+        table, holder_id, held = self._table, key.pointer.id, key.held
+        if step is Step.TAKE_KEY:
+            assert own is not None
+            await table.store.put(pointer_key(record), Pointer(job_id, own.record.token).dump(), version=key.version)
+            await table.write(job_id, uniqueness.confirm(own.record), own.version)
+            return Added(job_id, is_duplicate=False)
+        assert held is not None
+        if step is Step.CONFIRM_HOLDER:
+            await table.write(holder_id, uniqueness.confirm(held.record), held.version)
+            return None
+        if step is Step.DROP_HOLDER:
+            await self._expiry.drop({holder_id: held})
+            return None
+        warn_of_other_headers(table, held.record, record)
+        if step is Step.REPLACE_HOLDER:
+            if later is not None and (stored_as := await asyncio.shield(later.stored_as)):
                 return Added(stored_as, is_duplicate=True)
             await self._expiry.announce(holder_id, record)
-            await self._table.write(holder_id, uniqueness.replace(held.record, record), held.version)
-        elif not record.replaces and uniqueness.outlasting(held.record, record) != held.record:
+            await table.write(holder_id, uniqueness.replace(held.record, record), held.version)
+        elif step is Step.EXTEND_HOLDER:
             longest = uniqueness.outlasting(record, self._longest.get(pointer_key(record), record))
-            await _extend(self._table, holder_id, held, longest)
+            extended = uniqueness.outlasting(held.record, longest)
+            await self._expiry.announce(holder_id, extended)
+            await table.write(holder_id, extended, held.version)
         return Added(holder_id, is_duplicate=True)
-
-
-async def _extend(table: JobTable, holder_id: str, held: Stored, duplicate: JobRecord) -> None:
-    """Let a waiting job last as long as a duplicate would have. Raises `Conflict` if it has changed."""
-    if (extended := uniqueness.outlasting(held.record, duplicate)) != held.record:
-        await Expiry(table).announce(holder_id, extended)
-        await table.write(holder_id, extended, held.version)
 
 
 def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobRecord) -> None:
@@ -175,9 +224,8 @@ def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobReco
 
 async def add_prepared(table: JobTable, job_id: str, record: JobRecord) -> None:
     """Enqueue a job whose id was handed out before. A duplicate is stored as cancelled, so repeating this does nothing."""
-    if not record.needs:
-        await table.add(job_id, record)
-    elif (added := await Adder(table, is_late=True).add(job_id, record)).id != job_id:
+    added = await Adder(table, is_late=True).add(job_id, record)
+    if added.id != job_id:
         await table.add(job_id, uniqueness.as_duplicate(record, added.id, wall_time()))
 
 
@@ -188,41 +236,6 @@ async def add_all_prepared(table: JobTable, jobs: Sequence[tuple[str, JobRecord]
     ended = {other: uniqueness.as_duplicate(records[other], first, wall) for first, *rest in groups for other in rest}
     await in_batches(BATCH, (add_prepared(table, *job) for job in jobs if job[0] not in ended))
     await table.add_many(ended.items())
-
-
-async def admit(table: JobTable, job_id: str, own: Stored, record: JobRecord) -> bool:
-    """Take a step to turn the tentative record ``own`` into a job, and return whether it was the last. Raises `Conflict`.
-
-    Unlike `add_prepared`, this never deletes or creates that record. So it succeeds once, however late it is repeated.
-    """
-    expiry = Expiry(table)
-    record = uniqueness.outlasting(record, own.record)  # it may stand for duplicates already
-    await expiry.announce(job_id, record)
-    if not record.is_unique:
-        await table.write(job_id, record, own.version)
-        return True
-    item = await table.store.item(key := pointer_key(record))
-    pointer = Pointer.load(key, item.value)
-    held = await table.read(pointer.id) if pointer.id else None
-    if await table.read(job_id) != own:  # so that a caller that was paused does not replace a later job
-        return False
-    holder = uniqueness.holder_of(key, pointer, held.record if held else None, wall_time())
-    if held is None or holder is Holder.NONE:
-        await table.store.put(key, Pointer(job_id, own.record.token).dump(), version=item.version)
-        await table.write(job_id, uniqueness.confirm(own.record), own.version)
-    elif holder is Holder.UNCONFIRMED:
-        await table.write(pointer.id, uniqueness.confirm(held.record), held.version)
-    elif holder is Holder.OVERDUE:
-        await expiry.drop({pointer.id: held})
-    else:
-        warn_of_other_headers(table, held.record, record)
-        if uniqueness.replaces_late(held.record, record):
-            await expiry.announce(pointer.id, record)
-            await table.write(pointer.id, uniqueness.replace(held.record, record), held.version)
-        elif not record.replaces:
-            await _extend(table, pointer.id, held, record)
-        await table.write(job_id, uniqueness.as_duplicate(record, pointer.id, wall_time()), own.version)
-    return holder in (Holder.NONE, Holder.WAITING)
 
 
 async def tidy_pointers_forever(table: JobTable) -> None:

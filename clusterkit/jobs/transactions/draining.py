@@ -23,7 +23,7 @@ from clusterkit.errors import Conflict, MessageTooLarge, ValueUnreadable
 from clusterkit.jobs.model.outbox import DUPLICATE, Placeholder, Row, hold, placeholder_in
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_in, job_key
 from clusterkit.jobs.model.uniqueness import as_duplicate, duplicates, outlasting
-from clusterkit.jobs.storage.adding import admit, warn_of_other_headers
+from clusterkit.jobs.storage.adding import Adder, warn_of_other_headers
 from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import entropy, gather_all, wall_time
 
@@ -235,5 +235,5 @@ class Drain:
             with suppress(Conflict):
                 if duplicate_of:
                     await self._table.write(job_id, as_duplicate(record, duplicate_of, wall_time()), stored.version)
-                if duplicate_of or await admit(self._table, job_id, stored, record):
+                if duplicate_of or await Adder(self._table, is_late=True).admit(job_id, stored, record):
                     self._settled.add(row_id)
