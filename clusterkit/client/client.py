@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Generator, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from clusterkit.actors.addressing import named_ref
 from clusterkit.actors.gen_server import GenServer
@@ -20,6 +20,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.gossip.discovery import Seeds
+from clusterkit.jobs import isolation
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.keyed.actors import Actors
@@ -76,6 +77,8 @@ class ClusterClient:
         if self._has_begun:
             raise UsageError(f"{self!r} was opened before: call connect() again")
         self._has_begun = True
+        if isolation.current is not None:
+            self._target, self._network = isolation.current.way_in()
         kernel = RelayKernel(self._target, self._network, self.config)
         connector = kernel.connector
         try:
@@ -175,7 +178,7 @@ class ClusterClient:
     @property
     def jobs(self) -> JobQueue:
         """The queue of background jobs, as ``node.jobs`` without ``work`` and ``cron``. Members run the jobs."""
-        return self._parts.jobs
+        return self._parts.jobs if isolation.current is None else cast("JobQueue", isolation.current.jobs)
 
     def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
         """Refer to the actor with a name ``on`` a member; by default on whichever member this client is connected to."""

@@ -3,7 +3,7 @@
 Everything is kept in one store, ``clusterkit.jobs``, and every decision is a conditional write to it. One job takes three
 writes:
 
-1. `queue.JobQueue.enqueue` creates the job's record. Nothing else is needed to announce it.
+1. `enqueueing` prepares the job's record, and a destination stores it. Nothing else is needed to announce it.
 2. A `dispatcher.Dispatcher` follows the store, and keeps the front of the queue in a `backlog.Backlog`; the whole order
    is in the `index`. It offers the first jobs to a `worker.Pool` that has asked for work. See
    docs/contributing/design/jobs.md.
@@ -15,7 +15,7 @@ The producer side is `queue.JobQueue` with `handle.JobHandle`. It needs only tha
 have it too. `member.Jobs`, which is ``node.jobs``, adds workers and schedules.
 
 Each folder imports only those before it: `model`, `declaring`, `storage`, `running`, `transactions`, `producing`,
-`dispatch`, `forked` and `working`.
+`dispatch`, `forked` and `working`. Below them all, `isolation` is where a test puts its own queue.
 """
 
 from typing import TYPE_CHECKING

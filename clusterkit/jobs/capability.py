@@ -8,7 +8,7 @@ from clusterkit.errors import UsageError
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.runtime import Tasks
 from clusterkit.store.sql.database import Database, database_of, key_range
-from clusterkit.wire.references import RECEIVER
+from clusterkit.values.references import RECEIVER
 
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs

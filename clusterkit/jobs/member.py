@@ -14,14 +14,14 @@ from clusterkit.actors.host import Host
 from clusterkit.core.checks import Duration
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
-from clusterkit.jobs.declaring.definition import JobType, check_name
+from clusterkit.jobs.declaring.definition import JobType, check_name, job_type
 from clusterkit.jobs.dispatch.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer
 from clusterkit.jobs.dispatch.liveness import Liveness
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.model.info import JobCounts, Tally, count_jobs
 from clusterkit.jobs.model.queues import takes
 from clusterkit.jobs.model.records import Declaration, WorkerRecord
-from clusterkit.jobs.producing.queue import JobName, JobQueue
+from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.jobs.running.cluster_access import ClusterAccess
 from clusterkit.jobs.running.context import RunningJob
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
@@ -83,14 +83,12 @@ class Jobs(JobQueue):
         """
         self._apply(self.declared.with_work(jobs, concurrency, order, queues))
 
-    def _type_of(self, job: JobName) -> JobType:
-        kind = super()._type_of(job)
+    def _check_definition(self, kind: JobType) -> None:
         if (pool := self.declared.slots.get(kind.name)) is not None and kind not in pool.kinds and kind.function:
             if kind not in self._unworked and any(map(kind.redefines, pool.kinds)):
                 text = "job %s was redefined, but this member still runs its earlier definition: call work() again"
                 logger.warning(text, kind.name)
             self._unworked.add(kind)
-        return kind
 
     def _watch_cost(self) -> int:
         return 1 if self._stores.holding() is None else len(self._node.ring)
@@ -125,7 +123,7 @@ class Jobs(JobQueue):
 
         Raises `ConfigError` for an invalid expression, zone or option, and `TypeError` for arguments that do not fit.
         """
-        super()._type_of(job)
+        self.producer.remember(job_type(job))
         options = ScheduleOptions(
             timezone=timezone,
             args=args,
@@ -153,8 +151,8 @@ class Jobs(JobQueue):
         """Start the slots and schedules that are new in ``declared``, and return those schedules."""
         for slots in dict.fromkeys(declared.slots.values()):
             if slots not in self.declared.slots.values():
-                known = super()._type_of
-                kinds = sorted((known(cast("Any", kind.function)) for kind in slots.kinds), key=attrgetter("name"))
+                known = (self.producer.remember(job_type(kind.function)) for kind in slots.kinds)
+                kinds = sorted(known, key=attrgetter("name"))
                 self._become_worker().add(kinds, slots.concurrency, slots.order, dict(slots.selections))
         lease, former, self.declared = self._become_worker().lease, self.declared.schedules, declared
         new = {
@@ -192,7 +190,7 @@ class Jobs(JobQueue):
                 self._liveness.own_id(),
                 self._table,
                 self._dispatchers,
-                self._max_payload,
+                self.producer.max_payload,
                 self._tasks,
             )
             node.spawn(JobServer(self._dispatcher, self._worker.check), SERVER)

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, get_origin, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, get_origin, overload
 
 from clusterkit.actors import gen_server
 from clusterkit.actors.addressing import named_ref, peer_id
@@ -34,6 +34,7 @@ from clusterkit.gossip.discovery import Seeds
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.importing.moved import former_arguments
+from clusterkit.jobs import isolation
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import E
@@ -214,7 +215,7 @@ class Node:
     @property
     def jobs(self) -> "Jobs":
         """Background jobs and cron: ``await node.jobs.enqueue(thumbnail, "cat.png")``."""
-        return self._jobs.get()
+        return self._jobs.get() if isolation.current is None else cast("Jobs", isolation.current.jobs)
 
     # -- opening and closing
 
@@ -227,6 +228,8 @@ class Node:
         return await self.__aenter__()
 
     async def __aenter__(self) -> Self:
+        if isolation.current is not None and self._kernel is None:
+            isolation.current.adopt(self)
         # The name is taken on another machine with the same host name, or else by a service with another local folder.
         for is_apart in (False, True):
             try:

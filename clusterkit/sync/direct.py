@@ -4,13 +4,14 @@ The methods of a `DirectStore` block instead of suspending, so `finish` runs a c
 event loop. The same coroutine serves every other storage on the background loop.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextvars import copy_context
+from collections.abc import Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
+from clusterkit.client.client import ClusterClient
+from clusterkit.jobs import isolation
 from clusterkit.jobs.capability import LazyJobs
-from clusterkit.jobs.model.constants import STORE
+from clusterkit.jobs.producing.producer import Producer
 from clusterkit.node import Node
 from clusterkit.store.backend import Backend
 from clusterkit.store.client.pages import Page, Scope
@@ -26,25 +27,12 @@ from clusterkit.store.updates import Edit, turn_of
 from clusterkit.sync import loop
 from clusterkit.sync.hosted import Detached
 from clusterkit.sync.servers import check_threads
-
-if TYPE_CHECKING:
-    from clusterkit.jobs.producing.handle import JobHandle
-    from clusterkit.jobs.producing.queue import JobQueue
+from clusterkit.system.loops import finish as finish  # noqa: PLC0414 - the other half of `direct_store`
 
 # A `DirectStore` shares the parts of the node's own `Store`.
 # ruff: noqa: SLF001
 
 T = TypeVar("T")
-
-
-def finish(work: Awaitable[T]) -> T:
-    """Return the result of a coroutine that never suspends."""
-    try:
-        work.send(None)  # type: ignore[attr-defined]
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise AssertionError("a coroutine has awaited something other than a DirectStore")
 
 
 def direct_store(node: Node | Detached | None, name: str, mode: Mode) -> Store | None:
@@ -60,16 +48,12 @@ def direct_store(node: Node | Detached | None, name: str, mode: Mode) -> Store |
     return store
 
 
-def enqueue_directly(
-    node: Node | Detached | None, enqueue: Callable[["JobQueue"], Awaitable["JobHandle[Any]"]]
-) -> "JobHandle[Any] | None":
-    """Store a job in this thread and return its handle, or None if the node's loop has to. Call `notice_fork` first."""
-    if node is None:
+def open_producer(cluster: Node | ClusterClient | Detached | None) -> Producer | None:
+    """Return the producer of a node or client, or None if this thread has to ask the event loop for it."""
+    if cluster is None or isolation.current is not None:
         return None
-    queue = LazyJobs.of(node).used if isinstance(node, Node) else node.jobs  # only its loop may create it
-    if queue is None or (store := direct_store(node, STORE, Mode())) is None:
-        return None
-    return copy_context().run(finish, enqueue(queue._through(store)))  # what a hook sets ends with the call
+    queue = LazyJobs.of(cluster).used if isinstance(cluster, Node) else cluster.jobs  # only its loop may create it
+    return None if queue is None or queue.producer.sender.is_closed else queue.producer
 
 
 class DirectStore(Store):

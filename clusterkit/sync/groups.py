@@ -108,7 +108,7 @@ class SharedGroup:
         self.name = name
         self.settings: dict[str, Any] = {}
         self.users: WeakSet[User] = WeakSet()
-        self.node = Lazy(self._open_node)
+        self.node = Lazy(self._open_node, is_member=True)
         self.client = Lazy(self._connect)
         self._former_clients: list[Lazy[ClusterClient]] = []  # their requests and subscriptions may still be under way
         self.setups: dict[Hashable, Callable[[Node], Awaitable[object]]] = {}
@@ -238,7 +238,8 @@ class SharedGroup:
         A node that is running jobs takes no more, and closes by itself when they have ended.
         """
         former, clients = self.node, [self.client, *self._former_clients]
-        self.node, self.client, self._former_clients = Lazy(self._open_node), Lazy(self._connect), []
+        self.node = Lazy(self._open_node, is_member=True)
+        self.client, self._former_clients = Lazy(self._connect), []
         self._standby = None
         for client in reversed(clients):
             await client.aclose()
@@ -281,7 +282,7 @@ class SharedGroup:
 
         if not self.node.is_used:
             home = asyncio.get_running_loop()
-            self.node = Lazy(open_once)
+            self.node = Lazy(open_once, is_member=True)
             self._standby = standby = _Standby(_site())
             await self.node.get()
 

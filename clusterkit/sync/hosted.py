@@ -19,6 +19,7 @@ from typing import cast
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Candidates, Target
 from clusterkit.errors import ClusterError, UsageError
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.kernel.kernel import Kernel
@@ -113,7 +114,7 @@ class Hosted:
     @property
     def is_current(self) -> bool:
         """Whether this thread is running the application's loop."""
-        return asyncio._get_running_loop() is self.home  # noqa: SLF001 - it is in `asyncio.__all__`
+        return running_loop() is self.home
 
     def check_may_block(self) -> None:
         """Raise `UsageError` if a blocking call for `storage` would wait for the event loop that it blocks."""
@@ -133,7 +134,7 @@ class Hosted:
 
     def wait_until_settled(self) -> None:
         """Block as `settle` waits, if this thread runs no event loop. Its next step may be to return to the application's."""
-        if self._is_wanted and not self._is_prepared and asyncio._get_running_loop() is None:  # noqa: SLF001
+        if self._is_wanted and not self._is_prepared and running_loop() is None:
             with suppress(RuntimeError, TimeoutError, CancelledError):  # the loop is closed, or waits for this thread
                 asyncio.run_coroutine_threadsafe(self.settle(), self.home).result(_PREPARE_TIMEOUT)
 

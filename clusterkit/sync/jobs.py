@@ -9,24 +9,24 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import UsageError
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
-from clusterkit.jobs.declaring.definition import JobType, check_seconds, job_type
+from clusterkit.jobs.declaring.definition import JobType, check_seconds
 from clusterkit.jobs.declaring.preparing import (
-    SUBMIT_OPTIONS,
     ManyOptions,
     SubmitOptions,
-    call_in,
-    check_call,
-    has_key_function,
-    with_keys,
 )
+from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.model.info import JobInfo
 from clusterkit.jobs.producing import handle, queue
+from clusterkit.jobs.producing.destinations import Reach
+from clusterkit.jobs.producing.enqueueing import Request, enqueue_blocking
+from clusterkit.jobs.producing.producer import Producer
 from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.jobs.running.django import close_sqlite_connections
-from clusterkit.jobs.transactions.sending import Request, decide, may_depend, send_blocking
+from clusterkit.jobs.storage.adding import Added
 from clusterkit.runtime import machine_time
+from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
-from clusterkit.sync.direct import enqueue_directly
+from clusterkit.sync.direct import direct_store, open_producer
 from clusterkit.sync.groups import groups
 from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
@@ -34,6 +34,7 @@ from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
 R = TypeVar("R")
 
 _PAUSE = 0.02  # seconds
+_DURABLE = Mode()
 
 
 class JobHandle(Wrapper[handle.JobHandle[R]]):
@@ -89,9 +90,9 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
 class _PendingHandle(JobHandle[R]):
     """The handle of a job that depends on a transaction."""
 
-    def __init__(self, source: Source, job_id: str, kind: JobType) -> None:
-        super().__init__(source, job_id, None)
-        self._make = lambda cluster: cluster.jobs._pending(job_id, kind)  # noqa: SLF001 - hidden from programs
+    def __init__(self, source: Source, added: Added, kind: JobType) -> None:
+        super().__init__(source, added.id, None)
+        self._make = lambda cluster: cluster.jobs.producer.handle(added, kind)
 
 
 class JobQueue(Wrapper[queue.JobQueue]):
@@ -108,21 +109,22 @@ class JobQueue(Wrapper[queue.JobQueue]):
     def enqueue(self, job: str, /, *args: Any, **kwargs: Any) -> JobHandle[Any]: ...
     def enqueue(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:
         """Store a job and return its handle. ``id``, ``delay``, ``at`` and ``priority`` are options, not arguments."""
-        if may_depend(kind := job_type(job), {}) or _has_keys(job):
-            options = queue.take_options(kind, args, kwargs)
-            return self.submit(job, args, kwargs, **options)
-        decide(kind, {})
-        return self._wrapped(self._add(lambda target: target.enqueue(job, *args, **kwargs)), job)
+        return self._enqueue(job, Request.for_enqueue(job, args, kwargs))[0]
 
-    def _add(self, enqueue: Callable[[queue.JobQueue], Awaitable["handle.JobHandle[R]"]]) -> "handle.JobHandle[R]":
-        return self._run(enqueue)
+    def _enqueue(self, job: Any, request: Request) -> builtins.list[JobHandle[Any]]:
+        loop.check_may_block()
+        return [
+            _PendingHandle(self._source, added, request.kind)
+            if added.is_pending
+            else JobHandle(self._source, added.id, job, added.is_duplicate)
+            for added in enqueue_blocking(self._reach(), request)
+        ]
 
-    def _send(self, request: Request) -> builtins.list[JobHandle[Any]]:
-        ids = send_blocking(lambda work: self._run(lambda target: work(target._sender)), request)  # noqa: SLF001
-        return [_PendingHandle(self._source, job_id, request.kind) for job_id in ids]
+    def _reach(self) -> Reach:
+        return Reach(self._with_producer)
 
-    def _wrapped(self, added: "handle.JobHandle[Any]", job: Any) -> JobHandle[Any]:
-        return JobHandle(self._source, added.id, job, added.is_duplicate)
+    def _with_producer(self, work: Callable[[Producer], Awaitable[R]]) -> R:
+        return self._run(lambda target: target.producer.arun(work))  # the queue of a test may be on another loop
 
     def submit(
         self,
@@ -133,17 +135,7 @@ class JobQueue(Wrapper[queue.JobQueue]):
         **options: Unpack[SubmitOptions],
     ) -> JobHandle[R]:
         """Do what `enqueue` does, with the arguments apart from the options, so that they may have the same names."""
-        options = decide(kind := job_type(job), options)
-        if may_depend(kind, options):
-            check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
-            return self._send(Request(kind, [(args, kwargs)], options))[0]
-        given: Any = options
-        if not (_has_keys(job) or "unique" in options or "unique_key" in options):
-            return self._wrapped(self._add(lambda target: target.submit(job, args, kwargs, **given)), job)
-        if has_key_function(kind):
-            check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
-            given = with_keys(kind, [(args, kwargs)], options)
-        return self._wrapped(self._run(lambda target: target.submit(job, args, kwargs, **given)), job)
+        return self._enqueue(job, Request.for_submit(job, args, kwargs, options))[0]
 
     def enqueue_many(
         self,
@@ -153,14 +145,7 @@ class JobQueue(Wrapper[queue.JobQueue]):
         **options: Unpack[ManyOptions],
     ) -> builtins.list[JobHandle[Any]]:
         """Enqueue a job for each tuple of positional arguments or dict of named ones, and return the handles in order."""
-        calls = list(arguments)  # in this thread, because it may query a database
-        options = decide(kind := job_type(job), options)
-        if may_depend(kind, options):
-            check_call((), {}, options, SUBMIT_OPTIONS[1:])
-            return self._send(Request(kind, [*map(call_in, calls)], options))
-        given: Any = with_keys(kind, map(call_in, calls), options) if has_key_function(kind) else options
-        stored = self._run(lambda target: target.enqueue_many(job, calls, **given))
-        return [self._wrapped(one, job) for one in stored]
+        return self._enqueue(job, Request.for_many(job, list(arguments), options))
 
     @overload
     def handle(self, job_id: str, job: Callable[..., Coroutine[Any, Any, R]], /) -> JobHandle[R]: ...
@@ -193,11 +178,6 @@ class JobQueue(Wrapper[queue.JobQueue]):
         return self._run(lambda target: target.remove_schedule(name))
 
 
-def _has_keys(job: Any) -> bool:
-    """Return whether a job has a key function, which belongs in the caller's thread, or is unique, which needs the loop."""
-    return not isinstance(job, str) and bool((kind := job_type(job)).options.unique or has_key_function(kind))
-
-
 class CronOptions(ScheduleOptions, total=False):
     """The options of `clusterkit.jobs.Jobs.cron`."""
 
@@ -211,9 +191,10 @@ class Jobs(JobQueue):
         super().__init__(shared.node)
         self._shared = shared
 
-    def _add(self, enqueue: Callable[[queue.JobQueue], Awaitable[handle.JobHandle[R]]]) -> handle.JobHandle[R]:
-        loop.check_may_block()
-        return enqueue_directly(self._shared.opened, enqueue) or super()._add(enqueue)
+    def _reach(self) -> Reach:
+        node = self._shared.opened
+        producer = open_producer(node)
+        return Reach(self._with_producer, producer, producer and direct_store(node, STORE, _DURABLE))
 
     def work(
         self,

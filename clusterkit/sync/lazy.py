@@ -2,8 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar, cast
 
+from clusterkit.jobs import isolation
 from clusterkit.sync import loop
 
 
@@ -18,10 +19,14 @@ class Lazy(Generic[C]):
     """Something that is opened on first use in each process, and closed at exit. Use it on the background loop only.
 
     Concurrent users share one attempt to open it. If that fails they all get the error, and the next user tries again.
+
+    During a test with `IsolatedJobs` it opens nothing. Its users get the test's node if it ``is_member``, or else the
+    test's client.
     """
 
-    def __init__(self, open_: Callable[[], Awaitable[C]]) -> None:
+    def __init__(self, open_: Callable[[], Awaitable[C]], *, is_member: bool = False) -> None:
         self._open = open_
+        self._is_member = is_member
         self._opening: asyncio.Task[C] | None = None
         self._unregister: Callable[[], None] = lambda: None
 
@@ -40,6 +45,8 @@ class Lazy(Generic[C]):
 
     async def get(self) -> C:
         """Return it, opening it first if necessary. A cancelled caller does not interrupt the opening."""
+        if isolation.current is not None:
+            return cast("C", isolation.current.node if self._is_member else isolation.current.client)
         if self._opening is None or not self.is_used:
             self._opening = loop.spawn(self._attempt(), "open")
             self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())

@@ -23,11 +23,13 @@ from importlib import import_module
 from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import UsageError
+from clusterkit.jobs import isolation
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
 from clusterkit.runtime import machine_time
 from clusterkit.sync.servers import before_forks_from_c, check_threads, may_fork_from_c, runs_in_uwsgi
 from clusterkit.sync.uwsgi_signals import block_stopping_signals
+from clusterkit.system import loops
 from clusterkit.system.forks import notice_fork, run_in_children
 
 T = TypeVar("T")
@@ -44,6 +46,7 @@ class _Background:
         self.loop = asyncio.new_event_loop()
         if isinstance(self.loop, asyncio.BaseEventLoop):  # uvloop has a clock of its own
             self.loop.time = machine_time  # type: ignore[method-assign]
+        loops.background_loops.add(self.loop)
         self.tasks: set[asyncio.Task[Any]] = set()
         self.closers: dict[Closer, None] = {}
         self.is_stopped = False
@@ -225,6 +228,7 @@ def check_may_block(*, may_block_loop: bool = False) -> None:
         )
 
 
+@isolation.may_write_jobs
 def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
     """Run a coroutine on the background loop, in a copy of the caller's context, and block until it has ended.
 
@@ -247,18 +251,15 @@ def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
     return call.result()
 
 
+@isolation.may_write_jobs
 def run_on(home: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
     """Do what `run` does on the event loop of another thread."""
     try:
         check_may_block(may_block_loop=may_block_loop and home is not _get_running_loop())
-        future = asyncio.run_coroutine_threadsafe(work, home)
-    except (UsageError, RuntimeError):  # the loop is closed
+    except UsageError:
         work.close()
         raise
-    try:
-        return future.result()
-    finally:
-        future.cancel()
+    return loops.run_on(home, work)
 
 
 def start(work: Coroutine[Any, Any, object]) -> None:

@@ -12,6 +12,7 @@ from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import unreachable
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NodeDown, UsageError
+from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.declarations import Declarations
 from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.node import Node
@@ -108,8 +109,8 @@ class SharedNode:
 
     @property
     def opened(self) -> Node | None:
-        """The node, if it is open in this process and this user has not closed it."""
-        if self._is_closed:
+        """The node, if it is open in this process and this user has not closed it. A test's queue hides it."""
+        if self._is_closed or isolation.current is not None:
             return None
         return self._group.node.opened if (hosted := self.hosted) is None else hosted.node
 

@@ -7,42 +7,37 @@ Plain functions run in the thread of a blocking caller, and async ones on the ev
 `clusterkit.testing.eager_django` leads the queries of both to the caller's connection.
 """
 
-# ruff: noqa: SLF001 - like a mock, it replaces private parts of the library
+# ruff: noqa: SLF001 - it runs attempts with the private parts of a member
 
 import asyncio
 import logging
-import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, AsyncExitStack
+from contextlib import AsyncExitStack
 from contextvars import ContextVar
-from functools import wraps
-from importlib import import_module
+from functools import partial
 from itertools import count
-from queue import SimpleQueue
 from typing import Any, NamedTuple, TypeVar
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import JobFailed, UsageError
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model.backlog import Offer
 from clusterkit.jobs.model.records import FAILED, FINAL, WAITING, JobRecord
-from clusterkit.jobs.running import invocation
 from clusterkit.jobs.running.context import CURRENT
-from clusterkit.jobs.running.django import like_a_request
+from clusterkit.jobs.running.django import lent_connections
 from clusterkit.jobs.storage.family import Families
-from clusterkit.jobs.storage.table import JobTable, Stored
-from clusterkit.jobs.transactions.sending import Sender
+from clusterkit.jobs.storage.table import Stored
 from clusterkit.jobs.working.attempt import STOPPED, Attempt, JobStats
 from clusterkit.jobs.working.execution import Ending
 from clusterkit.jobs.working.slots import Slots
 from clusterkit.jobs.working.worker import Worker
 from clusterkit.node import Node
 from clusterkit.runtime import Tasks, wall_time
-from clusterkit.sync import loop
+from clusterkit.system.loops import WaitingThread
 from clusterkit.testing.eager_django import Start, is_from_broken_transaction, orm_thread, with_connections_of
-from clusterkit.testing.job_shortcuts import may_wake, simplified, wake
-from clusterkit.testing.outbox_jobs import drain_in_this_thread
+from clusterkit.testing.job_shortcuts import CallersThread, may_wake, simplified, wake
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -74,55 +69,28 @@ class _Enclosing(NamedTuple):
     names: tuple[str, ...]
     repeats: Iterator[int]
     """Counts the delays that were skipped for jobs of these names."""
-    start: Start | None
-    """Leads to the thread of their caller."""
 
 
 _WRITTEN: ContextVar[_Written | None] = ContextVar("clusterkit.written", default=None)
 _ENCLOSING: ContextVar[_Enclosing | None] = ContextVar("clusterkit.eager", default=None)
 
 
-def _with_connections() -> AbstractContextManager[None]:
-    return like_a_request() if (enclosing := _ENCLOSING.get()) is None else with_connections_of(enclosing.start)
+def note_written(job_id: str) -> None:
+    """Add a job to those that the current call has written."""
+    if (written := _WRITTEN.get()) is not None and written.is_open:
+        written.ids[job_id] = None
 
 
 class EagerJobs:
     """Does nothing while ``mode`` is None. ``node`` runs on the background loop, and ``settings`` open another one."""
 
     def __init__(
-        self,
-        node: Node,
-        settings: Callable[[], dict[str, Any]],
-        kind_named: Callable[[str], JobType | None],
-        mode: Mode | None,
+        self, node: Node, settings: Callable[[], dict[str, Any]], kind_named: Callable[[str], JobType | None]
     ) -> None:
-        self.mode = mode
+        self.mode: Mode | None = None
         self._node = node
         self._settings = settings
         self._kind_named = kind_named
-
-    def replacements(self) -> list[tuple[object, str, Any]]:
-        """Return the attributes to replace, so that writes are noted and blocking calls run their jobs."""
-        write = JobTable.write
-
-        async def noted_write(table: JobTable, job_id: str, record: JobRecord, version: str, **options: Any) -> str:
-            new_version = await write(table, job_id, record, version, **options)
-            if (written := _WRITTEN.get()) is not None and written.is_open:
-                written.ids[job_id] = None
-            return new_version
-
-        found: list[tuple[object, str, Any]] = [
-            (JobTable, "write", noted_write),
-            (invocation, "like_a_request", _with_connections),
-            (loop, "run", self._blocking(loop.run)),
-            (loop, "run_on", self._blocking(loop.run_on)),
-            (Sender, "block", self._blocking(Sender.block)),
-            (Sender, "committed", self._blocking(drain_in_this_thread)),
-        ]
-        if "django.tasks" in sys.modules:  # so that `task_enqueued` comes first, and the result is up to date
-            backend = import_module("clusterkit.contrib.django.task_backend").TaskBackend
-            found.append((backend, "enqueue", self._blocking(backend.enqueue, lambda result: result.refresh())))
-        return found
 
     @contextmanager
     def _noting(self) -> Iterator[dict[str, None]]:
@@ -137,32 +105,20 @@ class EagerJobs:
             written.is_open = False
             _WRITTEN.reset(token)
 
-    def _blocking(self, function: Callable[..., T], then: Callable[[T], object] | None = None) -> Callable[..., T]:
-        @wraps(function)
-        def call(*args: Any, **kwargs: Any) -> T:
-            with self._noting() as ids:
-                result = function(*args, **kwargs)
-            if ids:
-                self._run_in_this_thread([*ids])
-                if then is not None:
-                    then(result)
-            return result
-
-        return call
-
-    def _run_in_this_thread(self, ids: list[str]) -> None:
-        calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        start_thread = None if asyncio._get_running_loop() else calls.put  # a plain function must not see a loop
-        done = asyncio.run_coroutine_threadsafe(self._run(self._node, ids, start_thread), self._node.kernel.loop)
-        done.add_done_callback(lambda _: calls.put(None))
-        try:
-            while (call := calls.get()) is not None:
-                call()
-            error = done.result()
-        finally:
-            done.cancel()
-        if error is not None:
-            raise error
+    def after_blocking(self, call: Callable[[], T], refresh: Callable[[T], object] | None) -> T:
+        """Make a blocking call, and then run the jobs that it has written. If there were any, refresh its result."""
+        with self._noting() as ids:
+            result = call()
+        if ids:
+            thread = WaitingThread()
+            start_thread = None if running_loop() else thread.start  # a plain function must not see a loop
+            if (
+                error := thread.run_on(self._node.kernel.loop, self._run(self._node, [*ids], start_thread))
+            ) is not None:
+                raise error
+            if refresh is not None:
+                refresh(result)
+        return result
 
     async def after(self, work: Awaitable[T]) -> T:
         """Await a method of a queue or a handle, and then run the jobs that it has written."""
@@ -214,16 +170,18 @@ class _Call:
         jobs, tasks = LazyJobs.of(node).get(), Tasks("eager")
         tasks.context = self._context = jobs._tasks.context.copy()
         worker_id = jobs._liveness.own_id()
-        self.worker = Worker(node, jobs._access, worker_id, jobs._table, jobs._dispatchers, jobs._max_payload, tasks)
+        max_payload = jobs.producer.max_payload
+        self.worker = Worker(node, jobs._access, worker_id, jobs._table, jobs._dispatchers, max_payload, tasks)
         self.errors: list[BaseException] = []
         """Of the jobs that have failed permanently. The failure of a child is left to its parent."""
         self._table = jobs._table
         self._kind_named = kind_named
         self._skips_delays = skips_delays
-        self._enclosing = (_ENCLOSING.get() or _Enclosing((), count(), None))._replace(start=start)
+        self._enclosing = _ENCLOSING.get() or _Enclosing((), count())
         self._last_errors: dict[str, BaseException | None] = {}
         if start is not None:
-            vars(self.worker.runner.threads)["start"] = start
+            self.worker.runner.threads = CallersThread(start)
+        self._context.run(lent_connections.set, partial(with_connections_of, start))
 
     async def finish_family(self, job_id: str) -> None:
         """Run a job as far as it gets. If it ends, continue with the parent that it may have woken."""

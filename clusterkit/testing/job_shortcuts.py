@@ -1,5 +1,6 @@
-"""What `clusterkit.testing.IsolatedJobs` leaves out when it runs a job: limits, processes and waiting."""
+"""What `clusterkit.testing.IsolatedJobs` leaves out when it runs a job: limits, processes, threads and waiting."""
 
+from collections.abc import Callable
 from copy import copy
 
 from clusterkit.jobs.declaring.definition import JobOptions, JobType
@@ -8,7 +9,7 @@ from clusterkit.jobs.model.records import JobRecord
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import is_lingering
-from clusterkit.runtime import wall_time
+from clusterkit.runtime import Threads, wall_time
 
 
 def simplified(kind: JobType) -> JobType:
@@ -16,6 +17,18 @@ def simplified(kind: JobType) -> JobType:
     options, simple = kind.options, copy(kind)
     simple.options = JobOptions(options.name, options.policy, options.timeout, options.retry_on, unfit_timeout=0.0)
     return simple
+
+
+class CallersThread(Threads):
+    """Replaces the pool of a worker, so that plain functions run in the thread to which ``start`` leads."""
+
+    def __init__(self, start: Callable[[Callable[[], object]], None]) -> None:
+        super().__init__(1, "clusterkit/job")
+        self._start = start
+
+    def start(self, work: Callable[[], object]) -> None:
+        """Hand the work to that thread."""
+        self._start(work)
 
 
 def has_timeout(record: JobRecord) -> bool:

@@ -4,34 +4,21 @@ Rows are really inserted, so rollbacks take them back. They are drained with the
 that a ``TestCase`` never commits. Only the databases that have got rows are read, since a test may forbid the others.
 """
 
-# ruff: noqa: SLF001 - like a mock, it uses private parts of the library
-
-import asyncio
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from importlib import import_module
-from queue import SimpleQueue
-from typing import Any, TypeAlias
+from typing import Any
 
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.storage.table import JobTable
-from clusterkit.jobs.transactions.committing import fulfil
 from clusterkit.jobs.transactions.django import DjangoOutbox, open_transactions
 from clusterkit.jobs.transactions.draining import Drain
 from clusterkit.jobs.transactions.sending import Sender
+from clusterkit.system.loops import WaitingThread
 
-Calls: TypeAlias = SimpleQueue[Callable[[], object] | None]
 
-
-async def drain(sender: Sender, table: JobTable, calls: Calls | None) -> None:
-    """Move the rows into the queue. The thread that serves ``calls`` makes the queries, or else the async ORM's thread."""
-
-    def run(work: Callable[[], Any]) -> Awaitable[Any]:
-        if calls is None:
-            return import_module("asgiref.sync").sync_to_async(work)()  # type: ignore[no-any-return]
-        done: Future[Any] = Future()
-        calls.put(lambda: fulfil(done, work))
-        return asyncio.wrap_future(done)
-
+async def drain(sender: Sender, table: JobTable, thread: WaitingThread | None) -> None:
+    """Move the rows into the queue. The test's ``thread`` makes the queries, or else the async ORM's thread."""
+    run = _in_orm_thread if thread is None else thread.call
     if sender.aliases:
         undecided = await run(lambda: {connection.alias for connection in open_transactions(with_manual=True)})
         for alias in sender.aliases - undecided:
@@ -40,12 +27,12 @@ async def drain(sender: Sender, table: JobTable, calls: Calls | None) -> None:
                 pass
 
 
-def drain_in_this_thread(sender: Sender, *_: object) -> None:
+def _in_orm_thread(work: Callable[[], Any]) -> Awaitable[Any]:
+    return import_module("asgiref.sync").sync_to_async(work)()  # type: ignore[no-any-return]
+
+
+def drain_in_this_thread(sender: Sender, table: JobTable) -> None:
     """Block until `drain` has ended. It does nothing on an event loop, where Django allows no queries."""
-    if sender.aliases and asyncio._get_running_loop() is None:
-        calls: Calls = SimpleQueue()
-        done = asyncio.run_coroutine_threadsafe(drain(sender, sender._table, calls), sender.loop)
-        done.add_done_callback(lambda _: calls.put(None))
-        while (call := calls.get()) is not None:
-            call()
-        done.result()
+    if sender.aliases and running_loop() is None:
+        thread = WaitingThread()
+        thread.run_on(sender.loop, drain(sender, table, thread))

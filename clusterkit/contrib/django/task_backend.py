@@ -34,6 +34,7 @@ from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.foreign_errors import module_of, name_of, trace_of
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
+from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import FailJob, RetryJob
 from clusterkit.jobs.declaring.definition import (
     JobOptions,
@@ -45,10 +46,10 @@ from clusterkit.jobs.declaring.definition import (
 )
 from clusterkit.jobs.declaring.importable import FINDER
 from clusterkit.jobs.model.info import JobInfo, describe_job
+from clusterkit.jobs.producing.enqueueing import Request, enqueue_blocking
 from clusterkit.jobs.running.context import current_job, storable
 from clusterkit.jobs.running.invocation import soft_limit_of
 from clusterkit.jobs.transactions import django as outbox
-from clusterkit.jobs.transactions.sending import Request, decide, may_depend, send_blocking
 from clusterkit.sync.shared import Settings
 from clusterkit.sync.source import Cluster
 
@@ -148,6 +149,12 @@ class TaskBackend(BaseTaskBackend):
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Store a task. Raises `InvalidTask`, `TypeError` for arguments that do not fit or are not JSON, and `NoQuorum`."""
+        store = partial(self._store, task, args, kwargs)
+        if isolation.current is None:
+            return store()
+        return isolation.current.run_call(store, lambda result: result.refresh())  # after `task_enqueued`
+
+    def _store(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         self.validate_task(task)
         args, kwargs = normalize_json(args), normalize_json(kwargs)
         at = task.run_after
@@ -159,31 +166,20 @@ class TaskBackend(BaseTaskBackend):
         if self._unique.by:
             job_type(function).check(call, {})
             options |= self._unique.options_for(task, call[1], call[2])
-        options = decide(kind := job_type(function), options, self.alias)
-        if may_depend(kind, options):
-            ready = partial(self._ready, task, enqueued_at=enqueued_at, args=args, kwargs=kwargs)
-            return self._enqueue_with_commit(Request(kind, [(call, {})], options), ready)
-        handle = self._access.run(lambda to: to.jobs.submit(function, call, **options))
-        result = self._ready(task, handle.id, enqueued_at, args, kwargs)
-        if handle.is_duplicate:
-            with suppress(TaskResultDoesNotExist):
-                result = self.get_result(handle.id)
-        else:
-            task_enqueued.send(type(self), task_result=result)
-        return self._unique.marked(result, is_duplicate=handle.is_duplicate)
-
-    def _enqueue_with_commit(self, request: Request, ready: Callable[[str], TaskResult]) -> TaskResult:
-        """Enqueue a task that depends on this thread's transaction. The signal follows the commit."""
+        ready = partial(self._ready, task, enqueued_at=enqueued_at, args=args, kwargs=kwargs)
 
         def committed(ids: list[str]) -> None:
             task_enqueued.send(type(self), task_result=ready(ids[0]))
 
-        [job_id] = send_blocking(
-            lambda work: self._access.run(lambda to: work(to.jobs._sender)),  # noqa: SLF001 - hidden from programs
-            request,
-            committed,
-        )
-        return self._unique.marked(ready(job_id), is_duplicate=False)
+        request = Request(job_type(function), [(call, {})], options, self.alias)
+        [added] = enqueue_blocking(self._access.reach(), request, committed)
+        result = ready(added.id)
+        if added.is_duplicate:
+            with suppress(TaskResultDoesNotExist):
+                result = self.get_result(added.id)
+        elif not added.is_pending:
+            task_enqueued.send(type(self), task_result=result)
+        return self._unique.marked(result, is_duplicate=added.is_duplicate)
 
     def check(self, **_: Any) -> list[Any]:
         """Report what would make each ``enqueue`` in a transaction fail."""

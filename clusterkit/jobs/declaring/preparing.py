@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, TypedDict, cast
 
 from clusterkit.errors import ConfigError, MessageTooLarge
+from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_flag, check_int, check_seconds
 from clusterkit.jobs.declaring.keys import KeyNeedsThread, UniqueBy, given_key
 from clusterkit.jobs.model import transitions
@@ -16,8 +17,6 @@ from clusterkit.runtime import wall_time
 
 _LAST_YEAR = 9_000
 SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection")
-KNOWN_KEYS = "_keys"
-"""An option that is not for programs: the `Keys` that `with_keys` has computed, by packed arguments."""
 
 
 class Timing(TypedDict, total=False):
@@ -62,8 +61,16 @@ def check_call(args: object, kwargs: object, options: Iterable[str], known: Sequ
     if not isinstance(args, list | tuple) or not isinstance(kwargs, Mapping):
         raise TypeError(f"args is {args!r:.80} and kwargs is {kwargs!r:.80}: they must be a list or tuple and a dict")
     for option in options:
-        if option not in known and option != KNOWN_KEYS:
+        if option not in known:
             raise TypeError(f"{option}= is not an option here: these are {', '.join(known)}")
+
+
+def take_options(kind: JobType, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options of ``enqueue`` from its named arguments, and return them."""
+    options = {option: kwargs.pop(option) for option in ENQUEUE_OPTIONS if option in kwargs} if kwargs else {}
+    for option in options:
+        kind.check_option(option, len(args))
+    return options
 
 
 def call_in(arguments: object) -> tuple[Sequence[Any], Mapping[str, Any]]:
@@ -99,22 +106,6 @@ def prepare(
     return record._replace(headers=headers) if headers else record
 
 
-def has_key_function(kind: JobType) -> bool:
-    """Return whether enqueueing a job calls a function of the program."""
-    return callable(kind.options.key) or callable(kind.options.unique)
-
-
-def with_keys(
-    kind: JobType, calls: Iterable[tuple[Any, Mapping[str, Any]]], options: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Compute the keys of some jobs in this thread, where they may query a database, and add them to the options."""
-    known = {}
-    for args, kwargs in calls:
-        packed = kind.pack_arguments(args, kwargs)
-        known[packed] = _keys(kind, args, kwargs, packed, options)
-    return {**options, KNOWN_KEYS: known}
-
-
 def _keys(
     kind: JobType, args: Any, kwargs: Mapping[str, Any], packed: tuple[bytes, bytes], options: Mapping[str, Any]
 ) -> Keys:
@@ -145,8 +136,7 @@ def _with_keys(
         raise ConfigError("give unique=False or a unique_key, not both")
     if replaces is not None and check_flag(replaces, "replace") and not (is_unique or "unique_key" in options):
         raise ConfigError("replace=True needs unique=True or a unique_key, which say what job to replace")
-    packed = record.args, record.kwargs
-    keys = options.get(KNOWN_KEYS, {}).get(packed) or _keys(kind, args, kwargs, packed, options)
+    keys = _keys(kind, args, kwargs, (record.args, record.kwargs), options)
     if keys.concurrency is not None:
         record = record._replace(key=keys.concurrency, has_no_key=not keys.concurrency)
     if keys.unique:
@@ -165,6 +155,8 @@ def _with_deadline(record: JobRecord, kind: JobType, expires: float | timedelta 
 
 def pack_arguments(kind: JobType, args: Any, kwargs: Mapping[str, Any], limit: int, owner: str) -> tuple[bytes, bytes]:
     """Check and pack the arguments of ``owner``. Raises `TypeError` and `MessageTooLarge`."""
+    if isolation.current is not None:
+        isolation.current.learn([kind])
     packed, named = kind.pack_arguments(args, kwargs)
     if (size := len(packed) + len(named)) > limit:
         raise MessageTooLarge(

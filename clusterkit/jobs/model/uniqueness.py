@@ -99,7 +99,7 @@ def holder_of(key: str, pointer: Pointer, record: JobRecord | None, now: float) 
 def next_step(new: JobRecord, pointer: Pointer, held: JobRecord | None, now: float, *, is_late: bool) -> Step:
     """Return the next step of a new job, given the pointer of its key and the record that this leads to.
 
-    ``is_late`` says that the job was prepared earlier. Any other call is the newest, whatever its producer's clock says.
+    ``is_late`` says that the job was prepared earlier. Any other call is the newest, whatever its clock says.
     """
     holder = holder_of(pointer_key(new), pointer, held, now)
     if held is None or holder is Holder.NONE:

@@ -32,8 +32,8 @@ from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
 from clusterkit.runtime import wall_time
-from clusterkit.wire.payload import PayloadError
-from clusterkit.wire.references import received_by
+from clusterkit.values.payload import PayloadError
+from clusterkit.values.references import received_by
 
 R_co = TypeVar("R_co", covariant=True)
 

@@ -3,32 +3,24 @@
 import asyncio
 import builtins
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
-from itertools import compress, islice, starmap
+from itertools import compress, starmap
 from typing import Any, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, Unpack, overload
 
 from clusterkit import hooks
 from clusterkit.core.checks import check_type
-from clusterkit.core.contexts import contextmanager
-from clusterkit.core.foreign_errors import add_note
-from clusterkit.errors import CallError, ClusterError, ConfigError, Conflict, OperationError, StoreError, UsageError
-from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_name, job_type
-from clusterkit.jobs.declaring.keys import KeyNeedsThread
+from clusterkit.errors import CallError, ClusterError, ConfigError, Conflict, StoreError, UsageError
+from clusterkit.jobs.declaring.definition import JobType, check_name, job_type
 from clusterkit.jobs.declaring.preparing import (
-    SUBMIT_OPTIONS,
     ManyOptions,
     Options,
     SubmitOptions,
-    call_in,
-    check_call,
     prepare,
-    with_keys,
+    take_options,
 )
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.backlog import SCHEDULED, lane_of
-from clusterkit.jobs.model.django_tasks import task_in
 from clusterkit.jobs.model.info import (
     EXPIRED,
     STATES,
@@ -53,18 +45,18 @@ from clusterkit.jobs.model.records import (
     dump,
     load,
 )
+from clusterkit.jobs.producing.enqueueing import Request, enqueue
 from clusterkit.jobs.producing.handle import JobHandle
-from clusterkit.jobs.producing.pending import PendingHandle
+from clusterkit.jobs.producing.producer import MAX_ID, Producer
 from clusterkit.jobs.producing.schedules import ScheduleMethods
-from clusterkit.jobs.running.django import in_request_thread
-from clusterkit.jobs.storage.adding import Adder, add_prepared
+from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.obstacles import Obstacles
-from clusterkit.jobs.storage.table import BATCH, RESERVED, JobTable, Stored
-from clusterkit.jobs.storage.watches import JobIds, JobWatches
+from clusterkit.jobs.storage.table import RESERVED, JobTable, Stored
+from clusterkit.jobs.storage.watches import JobWatches
 from clusterkit.jobs.transactions.collecting import COLLECT, Collector
-from clusterkit.jobs.transactions.sending import Request, Sender, depends, may_depend, send
+from clusterkit.jobs.transactions.sending import Sender
 from clusterkit.runtime import Tasks, gather_all, wall_time
 from clusterkit.store.limits import MAX_VALUE, pack, unpack
 from clusterkit.store.store import Store
@@ -77,7 +69,6 @@ Ts = TypeVarTuple("Ts")
 JobName: TypeAlias = Callable[..., Any] | str
 """A function that is marked with ``@job``, or its name."""
 
-MAX_ID = 200  # bytes
 _MANY = 5_000  # jobs
 _SWEEP = 1.0  # seconds for which a report drops overdue jobs first
 Verb: TypeAlias = Literal["retry", "cancel", "purge"]
@@ -97,19 +88,6 @@ class Batch(NamedTuple):
     after: str | None
 
 
-@contextmanager
-def _noting_stored(handles: Sized) -> Iterator[None]:
-    """Make an error of `JobQueue.enqueue_many` say that earlier batches were stored."""
-    try:
-        yield
-    except Exception as error:
-        if handles:
-            if isinstance(error, OperationError):
-                error.executed = "maybe"
-            add_note(error, f"enqueue_many had already enqueued the first {len(handles):,} jobs")
-        raise
-
-
 class JobQueue(ScheduleMethods):
     """Enqueues, finds and changes jobs. Methods that use the store raise `NoQuorum` when it does not answer."""
 
@@ -125,16 +103,20 @@ class JobQueue(ScheduleMethods):
     ) -> None:
         self._ask = ask  # lets the member of a client do `ask_index`
         self._table = JobTable(store)
-        self._max_payload = max_value - RESERVED
         self._watch_tasks = Tasks("jobs", parent)
         obstacles = Obstacles(self._table, self._watch_tasks, self._workers)
-        self._adder = Adder(self._table)
-        self._sender = Sender(self._table, self._watch_tasks, loop, self._reserve, group, ask)
+        self._sender = Sender(self._table, self._watch_tasks, loop, group, ask)
         self._collector = Collector(self._table, self._watch_tasks, self._sender, ask)
         self._watches = JobWatches(self._table, self._watch_tasks, self._watch_cost, obstacles, self._collector.collect)
-        self._ids = JobIds()
+        self.producer = Producer(
+            self._table, self._watches, self._sender, max_value - RESERVED, self._check_definition, self._count
+        )
+        """For the blocking wrappers and the back ends; not part of the public interface."""
+        self._known = self.producer.known
         self._handled = 0
-        self._known: dict[str, JobType] = {}
+
+    def _check_definition(self, kind: JobType) -> None:
+        """Look at a job that the program uses. Only a member has other definitions to compare it with."""
 
     def _watch_cost(self) -> int:
         """Return how many members a watch of the store asks."""
@@ -167,8 +149,7 @@ class JobQueue(ScheduleMethods):
         Raises `TypeError` if the arguments do not fit the function or cannot be stored, `MessageTooLarge`, `ConfigError`
         for invalid options, and `Conflict` if the id belongs to a job with another name.
         """
-        kind = self._type_of(job)
-        return await self._add(kind, args, kwargs, take_options(kind, args, kwargs))
+        return (await self._enqueue(Request.for_enqueue(job, args, kwargs)))[0]
 
     @overload
     async def submit(
@@ -208,8 +189,7 @@ class JobQueue(ScheduleMethods):
         - ``connection``: a connection of Django, psycopg or asyncpg, or a connection or session of SQLAlchemy. The job is
           stored in its transaction, and runs if and only if that commits. See docs/guides/job-transactions.md.
         """
-        check_call(args, kwargs := {} if kwargs is None else kwargs, options, SUBMIT_OPTIONS)
-        return await self._add(self._type_of(job), args, dict(kwargs), options)
+        return (await self._enqueue(Request.for_submit(job, args, kwargs, options)))[0]
 
     async def enqueue_many(
         self, job: JobName, arguments: Iterable[tuple[Any, ...] | dict[str, Any]], /, **options: Unpack[ManyOptions]
@@ -219,69 +199,10 @@ class JobQueue(ScheduleMethods):
         The options and errors are those of `submit`, without ``id``. The arguments are read, checked and stored 400 at
         a time, so after an error the earlier jobs have been enqueued.
         """
-        check_call((), {}, options, SUBMIT_OPTIONS[1:])
-        handles: builtins.list[JobHandle[Any]] = []
-        kind, remaining = self._type_of(job), iter(arguments)
-        if may_depend(kind, options) and await depends(kind, options):
-            return await self._send(Request(kind, [*map(call_in, remaining)], options))
-        kinds = {kind.name: kind} if kind.function else self._known
-        with hooks.sending(hooks.Work("job", kind.name)) as headers, _noting_stored(handles):
-            while calls := [*map(call_in, islice(remaining, BATCH))]:
-                try:
-                    records = [prepare(kind, *call, headers, self._max_payload, options) for call in calls]
-                except KeyNeedsThread:
-                    keyed = await in_request_thread(partial(with_keys, kind, calls, options))
-                    records = [prepare(kind, *call, headers, self._max_payload, keyed) for call in calls]
-                jobs = [(self._ids.next(record.enqueued), record) for record in records]
-                if any(record.needs for record in records):
-                    added = await self._adder.add_many(jobs)
-                    handles += [JobHandle(one.id, kinds, self._table, self._watches, one.is_duplicate) for one in added]
-                else:
-                    await self._table.add_many(jobs)
-                    handles += [JobHandle(job_id, kinds, self._table, self._watches) for job_id, _ in jobs]
-                self._count(len(jobs))
-        return handles
+        return await self._enqueue(Request.for_many(job, arguments, options))
 
-    async def _add(
-        self, kind: JobType, args: Any, kwargs: dict[str, Any], options: Mapping[str, Any]
-    ) -> JobHandle[Any]:
-        if may_depend(kind, options) and await depends(kind, options):
-            return (await self._send(Request(kind, [(args, kwargs)], options)))[0]
-        job_id = self._id_in(options)
-        with hooks.sending(hooks.Work("job", kind.name, id=job_id, task=task_in(kind.name, args))) as headers:
-            try:
-                record = prepare(kind, args, kwargs, headers, self._max_payload, options)
-            except KeyNeedsThread:
-                keyed = await in_request_thread(partial(with_keys, kind, [(args, kwargs)], options))
-                record = prepare(kind, args, kwargs, headers, self._max_payload, keyed)
-            if record.needs:
-                adder = self._adder if record.is_unique else Adder(self._table)  # see `_through`
-                job_id, is_duplicate = await adder.add(job_id, record)
-            else:
-                is_duplicate = not await self._table.add(job_id, record)
-        self._count(1)
-        kinds = {kind.name: kind} if kind.function else self._known
-        return JobHandle(job_id, kinds, self._table, self._watches, is_duplicate)
-
-    async def _send(self, request: Request) -> builtins.list[JobHandle[Any]]:
-        return [self._pending(job_id, request.kind) for job_id in await send(self._sender, request)]
-
-    def _reserve(self, request: Request) -> builtins.list[str]:
-        self._type_of(request.kind.function or request.kind.name)
-        return [self._id_in(request.options) for _ in request.calls]
-
-    def _pending(self, job_id: str, kind: JobType) -> JobHandle[Any]:
-        return PendingHandle(job_id, {kind.name: kind} if kind.function else self._known, self._table, self._watches)
-
-    def _through(self, store: Store) -> "JobQueue":
-        """Return this queue for one `enqueue` or `submit` in another thread, whose store blocks instead of suspending.
-
-        Those two must therefore await nothing but single reads and writes of ``_table``; see `clusterkit.sync.direct`.
-        It is not for unique jobs.
-        """
-        other = object.__new__(type(self))
-        vars(other).update(vars(self), _table=JobTable(store), _handled=0)  # a database keeps its index unasked
-        return other
+    async def _enqueue(self, request: Request) -> builtins.list[JobHandle[Any]]:
+        return [self.producer.handle(added, request.kind) for added in await enqueue(self.producer, request)]
 
     def _count(self, jobs: int) -> None:
         """Note that some jobs were written or read. After many, make sure that later reports need not read them all."""
@@ -294,26 +215,18 @@ class JobQueue(ScheduleMethods):
         with suppress(ClusterError):
             await self.ask_index("prepare")
 
-    def _id_in(self, options: Mapping[str, Any]) -> str:
-        return self._ids.next(wall_time()) if options.get("id") is None else check_name(options["id"], "job id", MAX_ID)
-
     def _pack_job(self, job: JobName, args: Any, kwargs: dict[str, Any]) -> tuple[str, bytes]:
         """Check a job as `enqueue` does, and return its id and what an actor saves for ``enqueue_after_save``."""
         kind = self._type_of(job)
-        job_id = self._id_in(options := take_options(kind, args, kwargs))
+        job_id = self.producer.new_id(options := take_options(kind, args, kwargs))
         with hooks.sending(hooks.Work("job", kind.name, id=job_id)) as headers:
-            return job_id, pack(dump(prepare(kind, args, kwargs, headers, self._max_payload, options)))
+            return job_id, pack(dump(prepare(kind, args, kwargs, headers, self.producer.max_payload, options)))
 
     async def _enqueue_packed(self, job_id: str, packed: bytes) -> None:
         await add_prepared(self._table, job_id, load(JobRecord, job_id, unpack(packed)))
 
     def _type_of(self, job: JobName) -> JobType:
-        kind = job_type(job)
-        if kind.function is not None:
-            if (former := self._known.get(kind.name, kind)) is not kind:
-                kind.check_same_function(former)
-            self._known[kind.name] = kind
-        return kind
+        return self.producer.use(job_type(job))
 
     @overload
     def handle(self, job_id: str, job: Callable[..., Coroutine[Any, Any, R]], /) -> JobHandle[R]: ...
@@ -512,11 +425,3 @@ def _warn_of_skipped(skipped: int) -> None:
             " anyway, retry it by its id",
             skipped,
         )
-
-
-def take_options(kind: JobType, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
-    """Remove the options of `JobQueue.enqueue` from its named arguments, and return them."""
-    options = {option: kwargs.pop(option) for option in ENQUEUE_OPTIONS if option in kwargs} if kwargs else {}
-    for option in options:
-        kind.check_option(option, len(args))
-    return options

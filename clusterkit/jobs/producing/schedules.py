@@ -16,7 +16,7 @@ from clusterkit.jobs.model.records import CRON, QUEUE, SAVED, Declaration, Sched
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import wall_time
-from clusterkit.wire.payload import PayloadError, encode
+from clusterkit.values.payload import PayloadError, encode
 
 logger = logging.getLogger("clusterkit.jobs")
 

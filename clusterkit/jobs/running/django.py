@@ -4,6 +4,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import ContextVar
 from importlib import import_module
 from typing import Any, TypeVar
 
@@ -15,9 +16,20 @@ T = TypeVar("T")
 
 _thread = threading.local()
 
+lent_connections: ContextVar[Callable[[], AbstractContextManager[None]] | None] = ContextVar(
+    "clusterkit.connections", default=None
+)
+"""Replaces `like_a_request` for a job that uses its caller's connections, as an eager job in a test does."""
+
 
 def like_a_request() -> AbstractContextManager[None]:
     """Return a block in which a job's function treats Django's database connections as a request does."""
+    lent = lent_connections.get()
+    return with_own_connections() if lent is None else lent()
+
+
+def with_own_connections() -> AbstractContextManager[None]:
+    """Do what `like_a_request` does for code in a thread or on a loop of its own, to which nobody lends connections."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
         return nullcontext()
@@ -28,7 +40,7 @@ async def in_request_thread(work: Callable[[], T]) -> T:
     """Call a function of the program in a thread, where it may use Django's ORM."""
 
     def call() -> T:
-        with like_a_request():
+        with with_own_connections():
             return work()
 
     return await in_thread(call)

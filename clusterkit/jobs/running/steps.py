@@ -24,7 +24,7 @@ from clusterkit.errors import JobFailed, UsageError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.declaring.definition import JobType, check_name, check_seconds, job_type
 from clusterkit.jobs.model.history import Step, step_key
-from clusterkit.jobs.running.django import like_a_request
+from clusterkit.jobs.running.django import with_own_connections
 from clusterkit.jobs.running.run import Call, Link, Run, Suspended
 from clusterkit.jobs.running.same_call import Work
 from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_once
@@ -253,7 +253,7 @@ class Steps(Waits):
             token = _INSIDE.set((self, step.name))
             try:
                 work = hooks.Work("step", step.name, owner=self.name, id=self.id)
-                with like_a_request() if is_elsewhere else nullcontext(), hooks.running(work):
+                with with_own_connections() if is_elsewhere else nullcontext(), hooks.running(work):
                     yield
             finally:
                 _INSIDE.reset(token)

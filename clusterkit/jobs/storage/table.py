@@ -73,6 +73,8 @@ class JobTable:
 
     def __init__(self, store: Store) -> None:
         self.store = store
+        self.on_written: Callable[[str], None] | None = None
+        """Gets the id of each job that was written, in the writer's context. For the queue of a test."""
 
     @cached_property
     def expired(self) -> Counter[str]:
@@ -100,14 +102,17 @@ class JobTable:
         """
         store, key, packed = self.store, job_key(job_id), _pack(dump(record))
         if not store._check.has_passed or len(packed) > store._backend.max_value:
-            return await store.put(key, dump(record), version=version, ttl=ttl_of(record))
-        # A record is plain data, and the checks of `Store.put` would take a tenth of the time of an empty job.
-        operation = store._operation("put", key, packed, ttl_of(record), version, store._backend.new_request())
-        if is_plain and type(backend := store._backend) is SqlBackend and _is_routine(record):
-            return store._written(
-                key, await backend.do_routine(operation, store._timeout, may_wait=record.state == DONE)
-            )
-        return store._written(key, await store._backend.do(operation, store._timeout))
+            new_version = await store.put(key, dump(record), version=version, ttl=ttl_of(record))
+        else:  # a record is plain data, and the checks of `Store.put` would take a tenth of the time of an empty job
+            operation = store._operation("put", key, packed, ttl_of(record), version, store._backend.new_request())
+            if is_plain and type(backend := store._backend) is SqlBackend and _is_routine(record):
+                outcome = await backend.do_routine(operation, store._timeout, may_wait=record.state == DONE)
+            else:
+                outcome = await store._backend.do(operation, store._timeout)
+            new_version = store._written(key, outcome)
+        if self.on_written is not None:
+            self.on_written(job_id)
+        return new_version
 
     async def add(self, job_id: str, record: JobRecord, version: str = "") -> bool:
         """Enqueue a job unless its id exists, and return whether it did. Raises `Conflict` if that job has another name.

@@ -19,6 +19,7 @@ from clusterkit.actors.host import Host
 from clusterkit.core.identity import NodeId
 from clusterkit.core.text import one_line
 from clusterkit.errors import CallError, UsageError
+from clusterkit.jobs import isolation
 from clusterkit.jobs.model.outbox import OUTBOX, time_of
 from clusterkit.jobs.model.records import job_in
 from clusterkit.jobs.storage.table import JobTable
@@ -76,6 +77,8 @@ class Drainer:
 
     def start(self) -> None:
         """Begin to drain the outboxes of Django, if there are any. A worker calls this."""
+        if isolation.current is not None:  # it would not use the test's connection
+            return
         if django.is_starting() or django.aliases():
             self._tasks.spawn(self._start(), "start")
 

@@ -1,0 +1,209 @@
+"""The one way to enqueue: choose a destination, prepare each job once, and hand it over.
+
+A job is checked and packed during the call, in the caller's thread and context. So errors reach the caller, hooks see
+its trace, key functions see its transaction, and later changes of the arguments do not count.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import copy_context
+from functools import partial
+from importlib import import_module
+from itertools import islice
+from typing import Any, NamedTuple, TypeAlias
+
+from clusterkit import hooks
+from clusterkit.core.foreign_errors import add_note
+from clusterkit.errors import OperationError
+from clusterkit.introspection.loops import running_loop
+from clusterkit.jobs import isolation
+from clusterkit.jobs.declaring.definition import JobType, job_type
+from clusterkit.jobs.declaring.keys import KeyNeedsThread
+from clusterkit.jobs.declaring.preparing import SUBMIT_OPTIONS, call_in, check_call, prepare, take_options
+from clusterkit.jobs.model.django_tasks import task_in
+from clusterkit.jobs.model.records import JobRecord
+from clusterkit.jobs.producing.destinations import (
+    AfterDjangoCommit,
+    AsyncRun,
+    Destination,
+    OnCommit,
+    Reach,
+    ToDjangoOutbox,
+    ToPostgresOutbox,
+    ToStore,
+    ToStoreBlocking,
+    ToTestQueue,
+)
+from clusterkit.jobs.producing.producer import Producer
+from clusterkit.jobs.running.django import in_request_thread
+from clusterkit.jobs.storage.adding import Added
+from clusterkit.jobs.storage.table import BATCH
+from clusterkit.jobs.transactions import django
+from clusterkit.jobs.transactions.drivers import Driver, driver_of, outside_transaction
+from clusterkit.system.loops import background_loops, finish
+
+Call: TypeAlias = tuple[Sequence[Any], Mapping[str, Any]]
+
+
+class Request(NamedTuple):
+    """The jobs of one call of ``enqueue``, ``submit`` or ``enqueue_many``."""
+
+    kind: JobType
+    calls: Iterable[Call]
+    """A list, or an iterator if the arguments may be read while the earlier jobs are stored."""
+    options: Mapping[str, Any]
+    backend: str = ""
+    """The alias of the Tasks back end that has declared the job, if any."""
+
+    @classmethod
+    def for_enqueue(cls, job: object, args: Sequence[Any], kwargs: dict[str, Any]) -> "Request":
+        """Take the options out of the named arguments. Raises `ConfigError`."""
+        kind = job_type(job)
+        return cls(kind, [(args, kwargs)], take_options(kind, args, kwargs))
+
+    @classmethod
+    def for_submit(
+        cls, job: object, args: Sequence[Any], kwargs: Mapping[str, Any] | None, options: Mapping[str, Any]
+    ) -> "Request":
+        """Check the shape of the arguments, and the names of the options. Raises `TypeError` and `ConfigError`."""
+        kwargs = {} if kwargs is None else kwargs
+        check_call(args, kwargs, options, SUBMIT_OPTIONS)
+        return cls(job_type(job), [(args, dict(kwargs))], options)
+
+    @classmethod
+    def for_many(cls, job: object, arguments: Iterable[object], options: Mapping[str, Any]) -> "Request":
+        """Check the names of the options, which do not include ``id``. Raises `TypeError` and `ConfigError`."""
+        check_call((), {}, options, SUBMIT_OPTIONS[1:])
+        return cls(job_type(job), map(call_in, arguments), options)
+
+
+async def enqueue(producer: Producer, request: Request) -> list[Added]:
+    """Enqueue from a coroutine. It has the transactions of its ORM calls, which are in Django's thread."""
+    connection = request.options.get("connection")
+    if connection is None and not (_follows_django(request.kind) and await _has_async_transaction(request.kind)):
+        return await _produce(ToStore(producer), request)
+    request = request._replace(calls=list(request.calls))
+    if connection is None or django.is_connection(connection):
+        return list(await _in_djangos_thread(enqueue_blocking, Reach(producer.run), request))
+    return await _produce(await _through_driver(driver_of(connection), producer.arun), request)
+
+
+@isolation.may_write_jobs
+def enqueue_blocking(reach: Reach, request: Request, on_commit: OnCommit = lambda _: None) -> list[Added]:
+    """Enqueue from blocking code. ``on_commit`` is called only for jobs that depend on a transaction of Django."""
+    destination = _choose(reach, request, on_commit)
+    if not isinstance(destination, ToStoreBlocking):
+        request = request._replace(calls=list(request.calls))
+    return copy_context().run(finish, _produce(destination, request))  # what a hook sets ends with the call
+
+
+# -- preparing
+
+
+async def _produce(destination: Destination, request: Request) -> list[Added]:
+    producer, kind = destination.producer, destination.producer.use(request.kind)
+    job_id = task = ""
+    if isinstance(request.calls, list) and len(request.calls) == 1:
+        job_id, task = producer.new_id(request.options), task_in(kind.name, request.calls[0][0])
+    added: list[Added] = []
+    remaining = iter(request.calls)
+    with hooks.sending(hooks.Work("job", kind.name, id=job_id, task=task)) as headers:
+        try:
+            while calls := list(islice(remaining, BATCH)):
+                try:
+                    records = _prepare(producer, request, calls, headers)
+                except KeyNeedsThread:
+                    if running_loop() is None:
+                        raise
+                    records = await in_request_thread(partial(_prepare, producer, request, calls, headers))
+                added += await destination.write([(job_id or producer.new_id({}), record) for record in records])
+        except Exception as error:
+            if added and not added[0].is_pending:
+                _note_stored(error, len(added))
+            raise
+    await destination.flush()
+    return added
+
+
+def _prepare(producer: Producer, request: Request, calls: list[Call], headers: Mapping[str, str]) -> list[JobRecord]:
+    return [prepare(request.kind, *call, headers, producer.max_payload, request.options) for call in calls]
+
+
+def _note_stored(error: Exception, count: int) -> None:
+    if isinstance(error, OperationError):
+        error.executed = "maybe"
+    add_note(error, f"enqueue_many had already enqueued the first {count:,} jobs")
+
+
+# -- choosing the destination
+
+
+def _choose(reach: Reach, request: Request, on_commit: OnCommit) -> Destination:
+    """Return the destination for a blocking caller, according to the options and the transactions of this thread."""
+    kind, connection = request.kind, request.options.get("connection")
+    if connection is None:
+        if not (_follows_django(kind) and _has_transaction(kind)):
+            _warn_if_undecided(request)
+            return ToStoreBlocking(reach)
+        if not kind.options.in_transaction:
+            return AfterDjangoCommit(reach, kind.name, on_commit)
+        connection = django.transaction_for(kind.options.in_transaction)
+    if django.is_connection(connection):
+        django.check_installed(connection)
+        if not (connection.in_atomic_block or django.is_manual(connection)):
+            raise outside_transaction()
+        django.check_table(connection)
+        return ToDjangoOutbox(reach, connection, on_commit)
+    driver = driver_of(connection)
+    if driver.is_async:
+        raise TypeError(
+            "connection= is async: use it with `await node.jobs.submit(...)` of clusterkit.Node or connect()"
+        )
+    return finish(_through_driver(driver, reach.arun))
+
+
+async def _through_driver(driver: Driver, arun: AsyncRun) -> Destination:
+    """Return the destination for a connection of psycopg, asyncpg or SQLAlchemy, whether the caller blocks or not."""
+    if not await driver.is_in_transaction():
+        raise outside_transaction()
+    producer = await arun(lambda producer: asyncio.sleep(0, producer))
+    return ToTestQueue(producer, arun) if producer.sender.is_isolated else ToPostgresOutbox(producer, arun, driver)
+
+
+def _follows_django(kind: JobType) -> bool:
+    """Return whether a job waits for Django's transactions. It warns once if it would, but Django is not set up."""
+    if not (kind.options.on_commit or kind.options.in_transaction):
+        return False
+    if django.handler() is None:
+        option = "enqueue_in_transaction" if kind.options.in_transaction else "enqueue_on_commit"
+        django.warn_of_absence(kind.name, option)
+        return False
+    return True
+
+
+def _has_transaction(kind: JobType) -> bool:
+    if kind.options.in_transaction:
+        return django.transaction_for(kind.options.in_transaction) is not None
+    django.check_autocommit()
+    return bool(django.open_transactions())
+
+
+async def _has_async_transaction(kind: JobType) -> bool:
+    if asyncio.get_running_loop() in background_loops:  # Django's thread may be waiting for this loop
+        return False
+    return bool(await _in_djangos_thread(_has_transaction, kind))
+
+
+def _in_djangos_thread(function: Callable[..., Any], *args: Any) -> Any:
+    return import_module("asgiref.sync").sync_to_async(function)(*args)
+
+
+def _warn_if_undecided(request: Request) -> None:
+    """Warn once if this thread is in a transaction, and the author of the job has not said what should happen then."""
+    kind = request.kind
+    if kind.options.on_commit is not None or kind.options.in_transaction or django.handler() is None:
+        return
+    if request.backend:
+        django.warn_once(f"a task of TASKS[{request.backend!r}]", "its OPTIONS")
+    elif kind.function is not None:
+        django.warn_once(f"the job {kind.name!r}", "its @job")

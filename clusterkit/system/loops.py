@@ -1,0 +1,96 @@
+"""Runs a coroutine on the event loop of another thread, and waits for it.
+
+The coroutine runs in a copy of the caller's context. A caller that is interrupted, cancelled or out of time cancels it.
+If the loop is closed, all of these raise `RuntimeError`.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+T = TypeVar("T")
+
+background_loops: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
+"""The loops that serve blocking calls. Code on one must not wait for a thread of the program, which may be waiting."""
+
+
+def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
+    try:
+        return asyncio.run_coroutine_threadsafe(work, loop)
+    except RuntimeError:
+        work.close()
+        raise
+
+
+def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
+    """Block until the coroutine has ended. Raises `TimeoutError` after ``timeout`` seconds."""
+    done = _submit(loop, work)
+    try:
+        return done.result(timeout)
+    finally:
+        done.cancel()
+
+
+async def arun_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+    """Await the coroutine from any event loop, also from ``loop`` itself."""
+    if asyncio.get_running_loop() is loop:
+        return await work
+    return await asyncio.wrap_future(_submit(loop, work))
+
+
+def finish(work: Awaitable[T]) -> T:
+    """Return the result of a coroutine that blocks instead of suspending, and so needs no event loop."""
+    try:
+        work.send(None)  # type: ignore[attr-defined]
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a coroutine that runs without an event loop has suspended")
+
+
+class WaitingThread:
+    """A thread that calls functions for the coroutine for which it waits, such as queries in its own transaction."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+
+    def run_on(self, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
+        """Do what `run_on` does, and meanwhile call what is given to `start` and `call`. Use it once."""
+        began = loop.time()
+        done = _submit(loop, work)
+        done.add_done_callback(lambda _: self._calls.put(None))
+        try:
+            while function := self._next(None if timeout is None else began + timeout - loop.time()):
+                function()
+            return done.result(0)
+        finally:
+            done.cancel()
+
+    def _next(self, timeout: float | None) -> Callable[[], object] | None:
+        if timeout is None or timeout > 0:
+            with suppress(Empty):
+                return self._calls.get(timeout=timeout)
+        return None
+
+    def start(self, function: Callable[[], object]) -> None:
+        """Have the thread call a function, and do not wait for that."""
+        self._calls.put(function)
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Have the thread call a function, and return its result."""
+        answer: Future[T] = Future()
+        self.start(partial(_answer, answer, function))
+        return await asyncio.wrap_future(answer)
+
+
+def _answer(answer: Future[T], function: Callable[[], T]) -> None:
+    if answer.set_running_or_notify_cancel():
+        try:
+            answer.set_result(function())
+        except Exception as error:  # noqa: BLE001 - the coroutine gets it
+            answer.set_exception(error)

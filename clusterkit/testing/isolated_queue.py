@@ -1,0 +1,159 @@
+"""The queue behind `clusterkit.testing.IsolatedJobs`, to which `clusterkit.jobs.isolation` leads the whole process.
+
+It is the real queue, on a private node with a temporary database. That node runs on the background loop.
+"""
+
+import inspect
+import secrets
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from math import inf
+from tempfile import TemporaryDirectory
+from typing import Any, TypeVar
+from unittest.mock import AsyncMock, patch
+
+from clusterkit.client.client import ClusterClient
+from clusterkit.client.target import Target
+from clusterkit.jobs import isolation
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.jobs.declaring.definition import JobType, job_type
+from clusterkit.jobs.dispatch.schedules import Schedules
+from clusterkit.jobs.producing.handle import JobHandle
+from clusterkit.jobs.producing.queue import JobName
+from clusterkit.node import Node
+from clusterkit.sync import loop
+from clusterkit.sync.groups import groups
+from clusterkit.testing.eager_jobs import EagerJobs, note_written
+from clusterkit.testing.outbox_jobs import drain_in_this_thread
+from clusterkit.transport.tcp import TcpNetwork
+
+T = TypeVar("T")
+
+
+class IsolatedQueue:
+    """Implements `clusterkit.jobs.isolation.Isolation`. Open it on the background loop."""
+
+    def __init__(self) -> None:
+        self.kinds: dict[str, JobType] = {}
+        """The jobs whose functions the program has shown, by name."""
+        self._numbers = count()
+        self._cookie = secrets.token_hex()
+        self._database = self._seed = ""
+
+    async def open(self, stack: AsyncExitStack) -> None:
+        """Open the node, and lead the process to it until ``stack`` closes."""
+        self._database = f"sqlite:///{stack.enter_context(TemporaryDirectory())}/jobs.db"
+        self.node = await stack.enter_async_context(Node(**self.node_settings()))
+        self._seed = self.node.id.address
+        self.queue = LazyJobs.of(self.node).get()
+        self.sender, self.table = self.queue.producer.sender, self.queue.producer.table
+        self.sender.is_isolated = True
+        self.table.on_written = note_written
+        self.eager = EagerJobs(self.node, self.node_settings, self._kind_named)
+        self.client = await stack.enter_async_context(ClusterClient(*self.way_in()))
+        self.jobs = _Relay(self.queue, self)
+        stack.enter_context(
+            patch.object(Schedules, "review", AsyncMock(return_value=inf))
+        )  # saved schedules do not run
+        isolation.current = self
+        stack.callback(self._withdraw)
+
+    def _withdraw(self) -> None:
+        isolation.current = None
+
+    def node_settings(self) -> dict[str, Any]:
+        """Return the arguments for one more node of this queue."""
+        environ = {"CLUSTERKIT_RING": "test", "CLUSTERKIT_SEEDS": self._seed}
+        address = f"test-{next(self._numbers)}@127.0.0.1:0"
+        return {"address": address, "cookie": self._cookie, "database": self._database, "environ": environ}
+
+    def adopt(self, node: Node) -> None:
+        """Make a node a member of this queue. One that the program joins to a ring itself only loses its storage."""
+        if node._settings.is_group or node._settings.ring:  # noqa: SLF001 - hidden from programs
+            Node.__init__(node, **self.node_settings())
+        else:
+            node._settings = replace(node._settings, database=None, state_dir=None)  # noqa: SLF001
+            node._prepare(is_tagged=False)  # noqa: SLF001
+
+    def way_in(self) -> tuple[Target, TcpNetwork]:
+        """Return the target and the network for a client."""
+        return Target(self._seed, (), self._cookie, ""), TcpNetwork(None)
+
+    def learn(self, kinds: Iterable[JobType]) -> None:
+        """Add to `kinds`."""
+        self.kinds |= {kind.name: kind for kind in kinds if kind.function is not None}
+
+    def learn_declared(self) -> None:
+        """Add the jobs that blocking nodes have declared to `kinds`."""
+        for group in list(groups.by_name.values()):
+            self.learn(kind for slots in group.declared.slots.values() for kind in slots.kinds)
+
+    def _kind_named(self, name: str) -> JobType | None:
+        if name not in self.kinds:
+            self.learn_declared()
+        return self.kinds.get(name)
+
+    def committed(self) -> None:
+        """Move the rows that this thread has committed to an outbox of Django."""
+        self.run_call(partial(drain_in_this_thread, self.sender, self.table))
+
+    def run_call(self, call: Callable[[], T], refresh: Callable[[T], object] | None = None) -> T:
+        """Make a blocking call, and then run the jobs that it has written if the queue is eager."""
+        return self.eager.after_blocking(call, refresh)
+
+    async def clear(self) -> None:
+        """Forget all jobs. On the background loop only."""
+        self.queue.producer.known.clear()  # another test may have a job of the same name
+        self.sender.aliases.clear()
+        store = self.table.store
+        for key in [key async for key, _ in store.items()]:
+            await store.delete(key)
+
+
+class _Relay:
+    """Lets any event loop use a queue or a handle that lives on the background loop. Declaring a worker starts none."""
+
+    def __init__(self, target: object, queue: IsolatedQueue) -> None:
+        self._target = target
+        self._queue = queue
+
+    def work(self, *jobs: JobName, **_: Any) -> None:
+        self._queue.learn(map(job_type, jobs))
+
+    async def cron(self, job: JobName, *_: Any, **__: Any) -> None:
+        self.work(job)
+
+    async def declare(self, _: object) -> None:
+        """Do nothing: a run reads the declarations of blocking nodes."""
+
+    async def _add(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Enqueue on the caller's loop, which has the application's connection. The destination reaches the queue."""
+        return self._relayed(await self._queue.eager.after(getattr(self._target, method)(*args, **kwargs)))
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("enqueue", "submit", "enqueue_many"):
+            return partial(self._add, name)
+        value = getattr(self._target, name)
+        return (lambda *args, **kwargs: self._relayed(value(*args, **kwargs))) if inspect.ismethod(value) else value
+
+    def _relayed(self, value: Any) -> Any:
+        if inspect.iscoroutine(value):
+            return self._await(value)
+        if inspect.isasyncgen(value):
+            return self._iterate(value)
+        if isinstance(value, list):
+            return [*map(self._relayed, value)]
+        return _Relay(value, self._queue) if isinstance(value, JobHandle) else value
+
+    async def _await(self, work: Coroutine[Any, Any, Any]) -> Any:
+        return self._relayed(await self._queue.eager.after(loop.arun(work)))
+
+    async def _iterate(self, items: Any) -> AsyncIterator[Any]:
+        try:
+            while (item := await loop.arun(anext(items, None))) is not None:
+                yield item
+        finally:
+            await loop.arun(items.aclose())
