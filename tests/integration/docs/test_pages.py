@@ -27,6 +27,7 @@ ELSEWHERE = {
     "await node.run_until_signal()": "integration/actors/test_actor_pages.py",
     "async def test_": "unit/testing/test_examples_of_testing.py",
     "from tasks import thumbnail": "integration/jobs/test_work_command.py",
+    "from shard import": "integration/docs/test_cluster_tutorial.py",
     "from cart import": "integration/docs/test_tutorial.py",
     "from chat import": "integration/docs/test_streamed_chat.py",
     "from tasks import build_report": "integration/docs/test_hosting.py",
@@ -87,7 +88,7 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
 GUIDES = [
     *("local-store", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
-    *("configuration", "backup", "sync", "topics", "store", "jobs"),
+    *("configuration", "backup", "sync", "topics", "store", "jobs", "recipes"),
 ]
 
 
@@ -125,7 +126,7 @@ def typed() -> list[tuple[str, str]]:
     return [
         (f"{block.page.relative_to(ROOT)}:{block.line + number}", command)
         for block in BLOCKS
-        if block.kind == "console" and block.page.name not in ("command-line.md", "tutorial.md")
+        if block.kind == "console" and block.page.name not in ("command-line.md", "tutorial.md", "cluster.md")
         for number, line in enumerate(block.text.splitlines())
         if (command := _command(block, line))
     ]
