@@ -5,17 +5,22 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import NamedTuple
 
-from clusterkit.jobs.declaring.definition import Errors, check_seconds
+from clusterkit.jobs.declaring.definition import Errors, check_int, check_seconds
 
 
 class RetryJob(Exception):
     """Raise this in a job to run it again after ``delay``, in seconds or as a `timedelta`, whatever ``retry_on`` says.
 
     The attempt counts, so the job fails if it has no retries left. With ``use_attempt=False`` it does not count.
-    A subclass that sets no valid ``delay`` gets the job's backoff.
+    ``retries`` takes the place of the job's own number for this decision. A subclass that sets no valid ``delay`` gets
+    the job's backoff.
     """
 
-    def __init__(self, delay: float | timedelta, reason: str = "", *, use_attempt: bool = True) -> None:
+    def __init__(
+        self, delay: float | timedelta, reason: str = "", *, use_attempt: bool = True, retries: int | None = None
+    ) -> None:
+        if retries is not None:  # under a name that no subclass has for something else
+            self._clusterkit_retries = check_int(retries, "retries", 0)
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
         self.delay = check_seconds(seconds, "delay", allows_zero=True)
         self.use_attempt = use_attempt
@@ -57,6 +62,13 @@ def judge(error: BaseException, retry_on: Errors) -> Verdict:
     return Verdict(
         verdicts[0].error if asks_for_retry(error) else error, True, delay, any(v.is_counted for v in verdicts)
     )
+
+
+def allowed_retries(error: BaseException) -> int | None:
+    """Return the ``retries`` of a `RetryJob` that has them."""
+    with suppress(BaseException):
+        return int(getattr(error, "_clusterkit_retries"))  # noqa: B009
+    return None
 
 
 def asks_for_retry(error: BaseException | None) -> bool:

@@ -20,6 +20,7 @@ from clusterkit.introspection.interpreter import intercept_dropped_coroutines
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.running import steps
+from clusterkit.jobs.running.background import Background
 from clusterkit.jobs.running.stray_threads import warn_if_stray
 from clusterkit.system.logs import warn_once
 
@@ -50,6 +51,7 @@ class RunningJob(steps.Steps):
     """The attempt in which the caller runs. It works in ``async`` jobs, in threads and in child processes."""
 
     _link: Link | None
+    _background: Background | None = None
 
     def __init__(
         self,
@@ -97,6 +99,17 @@ class RunningJob(steps.Steps):
         self._sync = self._sync or self._link.blocking()
         return self._sync
 
+    def in_background(self, function: Callable[[], object]) -> None:
+        """Call a blocking function in a thread, for code in an ``async`` job that cannot await, such as a callback.
+
+        Such functions are called in order. The attempt ends only after them, and fails if one raises an exception.
+        Raises `UsageError` outside a running ``async`` job.
+        """
+        if self._task is None:
+            raise UsageError("no async job is running that could wait for this: use `await asyncio.to_thread(...)`")
+        self._background = self._background or Background(self.id)
+        self._background.start(function)
+
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
         """Report progress without waiting. The latest report is stored, up to ten times a second.
 
@@ -113,16 +126,16 @@ class RunningJob(steps.Steps):
 CURRENT: ContextVar[RunningJob | None] = ContextVar("clusterkit.job", default=None)
 
 
-def current_job() -> RunningJob:
+def current_job(*, warn: bool = True) -> RunningJob:
     """Return the attempt in which the caller runs.
 
     In a job's function that was called directly, as in a unit test, its ``attempt`` is 0, its ``node`` is None, and
     progress is ignored. A thread that a job starts needs a copy of the job's context; without one it gets that stand-in
-    too, and a warning is logged.
+    too, and a warning is logged. Code that only wants to know whether it runs in a job passes ``warn=False``.
     """
     if (job := CURRENT.get()) is not None:
         return job
-    if (place := caller()) is not None:
+    if warn and (place := caller()) is not None:
         warn_if_stray(place)
     return RunningJob("", "", 0, None, lambda _: None)
 

@@ -15,13 +15,14 @@ from clusterkit import hooks
 from clusterkit.core.foreign_errors import cause_of, name_of, text_of, trace_of
 from clusterkit.core.trackers import set_tag
 from clusterkit.errors import ClusterError, MessageTooLarge
-from clusterkit.jobs.declaring.control import RetryJob, judge
+from clusterkit.jobs.declaring.control import RetryJob, allowed_retries, judge
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.records import WAITING, JobRecord
 from clusterkit.jobs.running.context import CURRENT, RunningJob, dropped_call, hint_for, storable
 from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.soft_limit import SoftLimit
+from clusterkit.jobs.running.steps import Suspended
 from clusterkit.jobs.running.stray_threads import ThreadWatch
 from clusterkit.runtime import in_thread
 
@@ -101,7 +102,7 @@ class Invocation(NamedTuple):
             if inspect.isawaitable(result):
                 if self.kind.soft_timeout:
                     result = soft_limit_of(self.job, self.kind.soft_timeout).wait(result)
-                result = await self.job._guard(result)  # noqa: SLF001 - hidden from programs
+                result = await self._await(result)
         except BaseException as error:  # noqa: BLE001 - as above
             return self._raised(error)
         return self._returned(result)
@@ -146,7 +147,19 @@ class Invocation(NamedTuple):
 
     async def _await_as_request(self, work: Awaitable[Any]) -> Any:
         with like_a_request():
-            return await self.job._guard(work)  # noqa: SLF001 - hidden from programs
+            return await self._await(work)
+
+    async def _await(self, work: Awaitable[Any]) -> Any:
+        """Await the function, and then whatever it has left to the background."""
+        try:
+            result = await self.job._guard(work)  # noqa: SLF001 - hidden from programs
+        except (Exception, Suspended):
+            if self.job._background is not None:  # noqa: SLF001
+                await self.job._background.finish(raises=False)  # noqa: SLF001
+            raise
+        if self.job._background is not None:  # noqa: SLF001
+            await self.job._background.finish(raises=True)  # noqa: SLF001
+        return result
 
     def _hooks(self, waiting: hooks.Wait) -> AbstractContextManager[None]:
         self.enter()
@@ -171,7 +184,7 @@ class Invocation(NamedTuple):
         details: dict[str, Any] = {"error": summary, "traceback": _traceback(error)}
         if verdict.delay is not None or not verdict.is_counted:
             details |= {"delay": verdict.delay, "is_counted": verdict.is_counted, "chance": self.chance}
-            return Outcome(partial(_retry_later, **details), error)
+            return Outcome(partial(_retry_later, **details, retries=allowed_retries(verdict.error)), error)
         if verdict.is_retried:
             return Outcome(partial(transitions.fail, **details, chance=self.chance), error)
         return Outcome(partial(transitions.give_up, **details), error)
@@ -204,10 +217,19 @@ def failure(error: BaseException, chance: float) -> Outcome:
 
 
 def _retry_later(
-    record: JobRecord, *, error: str, traceback: str, now: float, delay: float | None, is_counted: bool, chance: float
+    record: JobRecord,
+    *,
+    error: str,
+    traceback: str,
+    now: float,
+    delay: float | None,
+    is_counted: bool,
+    chance: float,
+    retries: int | None = None,
 ) -> JobRecord:
     delay = transitions.retry_delay(record, chance) if delay is None else delay
     if is_counted:
+        record = record if retries is None else record._replace(retries=retries)  # until the next claim
         record = transitions.fail(record, error, traceback, now, 0.0)
     else:  # this can repeat without limit, so the job must not stay ahead of the others
         record = transitions.release(record)._replace(error=error, traceback=traceback, kept_place=0.0)
