@@ -57,12 +57,15 @@ class Postgres:
         self.port = port
         self._programs = find_program("initdb", "postgresql").parent
         self._names = count(1)
+        self.environment = {}
+        """More variables for its programs."""
 
     def run(self, program, *arguments):
+        place = {"PGHOST": str(self.folder), "PGPORT": str(self.port), "PGUSER": "admin"}
         done = subprocess.run(
             [self._programs / program, *map(str, arguments)],
             cwd=self.folder,
-            env={"PATH": os.environ["PATH"], "PGHOST": str(self.folder), "PGPORT": str(self.port), "PGUSER": "admin"},
+            env={"PATH": os.environ["PATH"], **place, **self.environment},
             capture_output=True,
             text=True,
             timeout=TIMEOUT,
@@ -126,8 +129,8 @@ def run_postgres(*, certificate=None, durable=False):
 
 
 @contextmanager
-def run_pgbouncer(server):
-    """Run PgBouncer in transaction mode with two server connections, used in turn; yield its port."""
+def run_pgbouncer(server, pool_size=2):
+    """Run PgBouncer in transaction mode with some server connections, used in turn; yield its port."""
     program = find_program("pgbouncer", "pgbouncer")
     with hold_port() as held:
         port = held.getsockname()[1]
@@ -137,7 +140,7 @@ def run_pgbouncer(server):
             f"[databases]\n* = host=127.0.0.1 port={server.port}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
             "auth_type = scram-sha-256\nauth_file = users.txt\npool_mode = transaction\n"
-            "default_pool_size = 2\nserver_round_robin = 1\nserver_login_retry = 1\nserver_idle_timeout = 2\n",
+            f"default_pool_size = {pool_size}\nserver_round_robin = 1\nserver_login_retry = 1\nserver_idle_timeout = 2\n",
         )
         with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=server.folder, **_as_user()) as process:
             try:

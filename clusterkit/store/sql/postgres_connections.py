@@ -4,6 +4,8 @@ Rules:
 
 - A connection keeps its place until the server has cancelled its abandoned statement, or has not answered in time.
   Closing the socket is not enough: a server that waits for a lock does not notice that.
+- A commit that may be waiting for a synchronous standby is never cancelled, because the server would then show it to
+  readers although the standby lacks it. It is left to end by itself.
 - Each host has its own timeout. A search begins at the host that worked last, or after the one that failed last. So it
   reaches every host even if its callers have less time than that timeout.
 - All connections lead to one server. Finding another one ends the statements that still wait for the former.
@@ -20,6 +22,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from traceback import walk_tb
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -42,6 +45,7 @@ _GREETING = """
     SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',
         date_part('epoch', pg_postmaster_start_time()), $1::bytea[], $2::float8[], $3::boolean[]"""
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
+_WARNING = "01000"
 _PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
 
 
@@ -54,6 +58,14 @@ class Connection:
         self.local_host = _local_host(raw)
         self.idle_since = 0.0
         self._prepared: dict[str, Any] = {}
+        self._commits = Tasks("commit", logged=False)  # never cancelled; terminating the connection ends them
+        self._has_skipped_standby = False
+        raw.add_log_listener(self._note_message)
+
+    def _note_message(self, _raw: Any, message: Any) -> None:
+        # A commit whose wait is cancelled succeeds with a warning. The text of that depends on the server's language.
+        if message.sqlstate == _WARNING and message.server_source_function == "SyncRepWaitForLSN":
+            self._has_skipped_standby = True
 
     async def fetch(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement and return its rows."""
@@ -62,6 +74,27 @@ class Connection:
             name = f"clusterkit_{len(self._prepared)}" if self.is_direct else ""
             self._prepared[sql] = await self.raw.prepare(sql, name=name)
         return list(await self._prepared[sql].fetch(*arguments))
+
+    async def commit(self, sql: str, *arguments: Any, has_standby: bool) -> Sequence[Sequence[Any]]:
+        """Run a statement that commits. Raises `Unavailable` if somebody has cancelled its wait for the standby."""
+        self._has_skipped_standby = False
+        if has_standby:
+            task = self._commits.spawn(self.fetch(sql, *arguments), "fetch", copy_context())
+            task.add_done_callback(lambda _: task.cancelled() or task.exception())  # the caller may be gone
+            rows = await asyncio.shield(task)
+        else:
+            rows = await self.fetch(sql, *arguments)
+        if self._has_skipped_standby:
+            raise Unavailable("a commit was cancelled while it waited for the synchronous standby")
+        return rows
+
+    async def close(self, timeout: float) -> None:
+        """Wait for a commit that must not be cancelled, or let the driver cancel any other statement, and close."""
+        with suppress(Exception):
+            async with asyncio.timeout(timeout):
+                if self._commits:
+                    await asyncio.wait(list(self._commits))
+                await self.raw.close()
 
 
 class Connections:
@@ -215,8 +248,8 @@ class Connections:
         self._idle = [connection for connection in self._idle if not connection.raw.is_closed()]
 
     def _discard(self, connection: Connection) -> asyncio.Task[None]:
-        """Close a connection in the background. The driver first has the server cancel its statement."""
-        task = self._closing.spawn(_close(connection.raw, 0 if self._is_closed else self._timeout), "close")
+        """Close a connection in the background."""
+        task = self._closing.spawn(connection.close(0 if self._is_closed else self._timeout), "close")
         task.add_done_callback(lambda _: connection.raw.terminate())
         return task
 
@@ -246,12 +279,6 @@ async def _open(dsn: Hidden[str]) -> Any:
                 frame.f_locals["protocol"].on_data.cancel()
         clear_variables(error, handled)
         raise
-
-
-async def _close(raw: Any, timeout: float) -> None:
-    with suppress(Exception):
-        async with asyncio.timeout(timeout):
-            await raw.close()
 
 
 def _is_lost(error: Exception) -> bool:

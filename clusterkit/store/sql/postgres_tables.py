@@ -22,6 +22,13 @@ from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_sche
 from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
 from clusterkit.store.sql.postgres_functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
+from clusterkit.store.sql.postgres_sharing import (
+    ADD_SHARING,
+    CAN_SHARE,
+    HAS_STANDBY,
+    create_sharing,
+    sharing_privileges,
+)
 from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
 
@@ -60,16 +67,18 @@ _META = f"""
         pronamespace::regnamespace::text AS schema, strpos(prosrc, '{FORMER_LOCK}') = 0 AS is_current, EXISTS (
             SELECT FROM pg_proc WHERE proname = 'clusterkit_add' AND pronamespace = function.pronamespace
                 AND has_function_privilege(oid, 'EXECUTE')
-        ) AS can_add
+        ) AS can_add, {CAN_SHARE} AS can_share, {HAS_STANDBY} AS has_standby
     FROM clusterkit_meta LEFT JOIN pg_proc AS function ON function.oid = to_regproc('clusterkit_commit')"""
 # A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
 _PLANNER = """
 SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
 SET enable_material = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 """
+_WARNINGS = "SET client_min_messages = warning;"  # see `Connection.commit`
 _CREATED_MEANWHILE = ("23505", "42P07")
 _NOT_ALLOWED = ("42501", "3F000")  # a privilege is missing, or the search path has no schema that exists
 _NOT_WRITABLE = ("25006", "42501", "53100", "P0001")  # read-only, without the privilege, full, or a trigger refuses
+_CANNOT_SHARE = (*_CREATED_MEANWHILE, *_NOT_WRITABLE, "0A000")  # or the server has no unlogged tables
 
 
 def _schema(prefix: str = "", *, is_repeatable: bool = False) -> str:
@@ -126,7 +135,12 @@ class Tables:
         self._id: str | None = None  # in clusterkit_meta
         self._pin = ""  # the statement that puts their schema first in the search path
         self._may_replace = ring is not None  # the functions; False after the server has refused that
+        self._may_add_sharing = ring is not None  # False after that has failed
         self.can_add = False
+        self.can_share = False
+        """Whether commits may use `clusterkit.store.sql.postgres_sharing`."""
+        self.has_standby = False
+        """Whether commits wait for a synchronous standby, as of the last `check`."""
         self.identity = ""
         """As of the last `check`. A restored copy has another one, and so has a renamed database."""
         self.lineage = ""
@@ -136,7 +150,7 @@ class Tables:
         """Set a new connection up. Behind a pooler nothing is set, because other programs would inherit it."""
         if is_direct:
             schema = self._url.schema
-            await raw.execute(_PLANNER + (f"SET search_path = {_quote(schema)}" if schema else self._pin))
+            await raw.execute(_PLANNER + _WARNINGS + (f"SET search_path = {_quote(schema)}" if schema else self._pin))
 
     async def _find(self, raw: Any) -> _Found:
         first, objects = await raw.fetchval("SELECT current_schema()::text"), await raw.fetch(_OBJECTS)
@@ -193,6 +207,7 @@ class Tables:
                 f" applications that use the tables in {home!r} run with schema={home}, because the new tables would hide them"
             )
         await self._update_functions(raw, meta)
+        await self._update_sharing(raw, meta)
         if self._ring or (self._ring is not None and not named):
             row = f"{_USED_BY}{self._ring}\0" if self._ring or is_borrowed else _FOUND_WITHOUT_RING
             if not await _has_keys(raw, row):  # so later starts need no write, which might have to wait
@@ -265,6 +280,23 @@ class Tables:
             return
         self.can_add = (await raw.fetchrow(_META))["can_add"]
 
+    async def _update_sharing(self, raw: Any, meta: Any) -> None:
+        """Create what lets commits share a sync, which earlier releases and some backups lack. All works without it."""
+        self.has_standby = meta["has_standby"]
+        self.can_share = self.can_add and meta["can_share"]
+        if self.can_share or not self.can_add or not self._may_add_sharing:
+            return
+        error = await _execute_unless(_CANNOT_SHARE, raw, _TAKE_TURNS + ADD_SHARING)
+        self.can_share = (await raw.fetchrow(_META))["can_share"]
+        if not self.can_share and self._may_add_sharing:
+            self._may_add_sharing = False
+            logger.warning(
+                "this node's writes to %s cannot share a sync with those of other processes, so they are slower when"
+                " many write (%s). Let the owner of the tables run what `clusterkit store ddl --schema %s --grant"
+                " <role>` prints; it keeps the data",
+                *(self._url, self._url.without_secrets(str(error or "a privilege is missing")), meta["schema"]),
+            )
+
     async def _may_borrow(self, raw: Any) -> bool:
         """Return whether the tables are empty, or have a row of this ring. Earlier releases left only those of locks."""
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
@@ -288,6 +320,7 @@ class Tables:
             raise StoreError(f"{self._url} has become another database since this node started: restart the node")
         self.identity = _identity_of(meta)
         await self._update_functions(connection.raw, meta)
+        await self._update_sharing(connection.raw, meta)
 
 
 async def _has_keys(raw: Any, prefix: str, schema: str = "") -> bool:
@@ -305,12 +338,13 @@ def ddl(schema: str = "", role: str = "") -> str:
     """Return the statements that create what is missing, optionally in a given schema, and let a role use it."""
     prefix = f"{_quote(schema)}." if schema else ""
     tables = _schema(prefix, is_repeatable=True) + postgres_job_schema(prefix)
-    statements = [tables.strip(), create_functions(prefix).strip()]
+    statements = [tables.strip(), create_functions(prefix).strip(), create_sharing(prefix).strip()]
     if role:
         grants = [
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in _TABLE_NAMES)}",
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in JOB_TABLE_NAMES)}",
             f"EXECUTE ON FUNCTION {', '.join(prefix + name for name in FUNCTION_NAMES)}",
+            *sharing_privileges(prefix),
             *([f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []),
         ]
         statements += (f"GRANT {grant} TO {_quote(role)};" for grant in grants)
