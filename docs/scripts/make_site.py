@@ -2,8 +2,8 @@
 
     pip install -e '.[docs]' && python -m docs.scripts.make_site      # into build/site; open build/site/index.html
 
-The README is the first page, and its table "Documentation" is the menu. The pages are copied to build/pages, with links changed to
-where the site has their files. A broken link is an error.
+The README is the first page, and docs/contents.md is the menu. The pages are copied to build/pages, with links changed
+to where the site has their files. A broken link is an error.
 """
 
 import json
@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-ROW = re.compile(r"^\| (\w[\w ]*) \| (\[.*) \|$", re.MULTILINE)
+SECTION = re.compile(r"^## (.+)\n\n((?:- .*\n)+)", re.MULTILINE)
 LINK = re.compile(r"\[([^]]+)\]\(([^)\s]+)\)")
 FOLDER = re.compile(r"\[([^]]+)\]\([^)\s]*/\)")
 CODE = re.compile(r"`[^`\n]+`")
@@ -144,15 +144,17 @@ HIDDEN_MEMBERS = {
 
 
 def menu() -> str:
-    """Write the menu: the README's table, and the reference."""
-    rows = ROW.findall((ROOT / "README.md").read_text(encoding="utf-8"))
-    sections = [(section, [(title, _moved(page)) for title, page in LINK.findall(pages)]) for section, pages in rows]
+    """Write the menu: the table of contents, and the reference."""
+    sections = [
+        (section, [(title, _link(page, "docs/contents.md")) for title, page in LINK.findall(pages)])
+        for section, pages in SECTION.findall((ROOT / "docs/contents.md").read_text(encoding="utf-8"))
+    ]
     sections.append(("API", [(title, f"api/{folder}.md") for folder, title in REFERENCE.items()]))
     listed = ", ".join(
         f"{{ {json.dumps(section)} = [{', '.join(f'{{ {json.dumps(title)} = {json.dumps(page)} }}' for title, page in pages)}] }}"
         for section, pages in sections
     )
-    return f'[{{ "clusterkit" = "index.md" }}, {listed}]'
+    return f'[{{ "clusterkit" = "index.md" }}, {{ "Contents" = "contents.md" }}, {listed}]'
 
 
 def exported() -> dict[str, list[tuple[str, str]]]:

@@ -1,4 +1,4 @@
-"""The site's menu is the README's complete list of pages, and the site builds without a broken link."""
+"""The site's menu is the complete table of contents, and the site builds without a broken link."""
 
 import re
 from importlib.util import find_spec
@@ -12,7 +12,7 @@ from docs.scripts import make_api_page
 from docs.scripts.make_site import ROOT, build, files, menu, page, reference
 
 
-def test_the_readme_lists_every_page() -> None:
+def test_docs_contents_lists_every_page() -> None:
     listed = set(re.findall(r'= "([\w/-]+\.md)"', menu()))
     pages = {page for page in listed if not page.startswith("api/")} - {"index.md"}
     assert pages == {path.relative_to(ROOT / "docs").as_posix() for path in (ROOT / "docs").rglob("*.md")} | {

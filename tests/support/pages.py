@@ -23,7 +23,8 @@ from typing import Any
 from clusterkit import Node
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "examples" / "README.md", *sorted((ROOT / "docs").glob("*/*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "examples" / "README.md", ROOT / "docs" / "contents.md"]
+PAGES += sorted((ROOT / "docs").glob("*/*.md"))
 FENCED = re.compile(
     r"^```(?P<kind>\w*)\n(?P<text>.*?)^```$(?:\n+```text\n(?P<prints>.*?)^```$)?", re.MULTILINE | re.DOTALL
 )

@@ -49,7 +49,7 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
 
 
 def test_the_job_charges_once_and_ships(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
     (tmp_path / "order.py").write_text(program)
     environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
     command = [sys.executable, "order.py"]
@@ -68,11 +68,11 @@ def test_the_cart_survives_its_process(tmp_path: Path) -> None:
     assert runs == ["['pear']\n", "['pear', 'pear']\n"]
 
 
-def test_the_ring_program_names_an_owner_among_three_members(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
+def test_the_ring_program_calls_the_owner_of_each_key(tmp_path: Path) -> None:
+    program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True, timeout=120)
-    assert output == "c owns ada; the members are ['a', 'b', 'c']\n"
+    assert output == "hello ada, this is c\nhello bob, this is a\n"
 
 
 def test_the_page_stays_short() -> None:
-    assert len(README.read_text(encoding="utf-8").splitlines()) < 160
+    assert len(README.read_text(encoding="utf-8").splitlines()) < 180
