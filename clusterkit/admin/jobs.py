@@ -5,6 +5,8 @@ command        options                                     answer
 =============  ==========================================  ==========================================================
 ``counts``                                                 ``jobs``: for each name, the fields of `JobCounts`
 ``list``       ``name``, ``state``, ``after``, ``limit``   ``jobs``: fields of `JobInfo` without large ones; ``more``
+``newest``     the same                                    the same, newest first; ``next``; ``is_sorting``
+``history``    ``name``                                    ``minutes``: this member's attempts, as rows of `Minute`
 ``show``       ``id``                                      ``job``: all fields of `JobInfo`; ``steps``; ``more``
 ``retry``      ``id``, or ``name`` and ``state``           ``changed``: the number of jobs; ``skipped``, if any were
 ``cancel``     the same                                    ``changed``
@@ -17,6 +19,9 @@ command        options                                     answer
 
 `clusterkit.admin.schedules` has the commands for schedules.
 
+For ``newest``, ``after`` is an id or the ``next`` of the previous page. While the index by time is being built, the
+answer has ``is_sorting`` and no jobs, and the caller asks again.
+
 With ``after`` (at first ""), a change of many jobs handles only one batch, and ``next`` is the ``after`` of the next one, or
 None at the end. ``skipped`` counts the children that were not retried, because a parent has handled their failure.
 ``retry`` also takes ``forget_failures``, as `JobHandle.retry` does. Members before 0.5.0 refuse that option.
@@ -24,9 +29,9 @@ None at the end. ``skipped`` counts the children that were not retried, because 
 An outbox has a ``name``, ``has_worker``, the number of rows as ``waiting`` (None if that is unknown), ``oldest_id``,
 ``oldest_age``, and the ``error`` that reading it or its oldest row has met.
 
-The requests ``job_queue`` and ``job_waits`` are the same as ``jobs``, but earlier members do not answer them. Those that know
-the first can pause jobs and change them in batches. Those that know the second can also send values, skip children and
-save schedules.
+The requests ``job_queue``, ``job_waits`` and ``job_times`` are the same as ``jobs``, but earlier members do not answer
+them. Those that know the first can pause jobs and change them in batches. Those that know the second can also send
+values, skip children and save schedules. Those that know the third have ``newest`` and ``history``.
 
 Times are Unix times, and each answer has the node's own as ``at``. A cluster without jobs answers without loading them.
 """
@@ -35,6 +40,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from datetime import datetime
+from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -46,16 +52,19 @@ from clusterkit.admin.views import AdminNode
 from clusterkit.errors import ConfigError, UnknownJob, UnsupportedPayload
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.model.constants import STORE
+from clusterkit.jobs.model.minutes import add_up
 from clusterkit.runtime import now, wall_time
 from clusterkit.store.stores import Stores
 from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
-    from clusterkit.jobs.member import Jobs
+    from clusterkit.jobs.model.info import JobInfo
+    from clusterkit.jobs.producing.queue import JobQueue
 
 _EMPTY: dict[str, JobsReply] = {
     "counts": {"jobs": []},
     "list": {"jobs": [], "more": False},
+    "newest": {"jobs": [], "more": False, "next": None},
     "show": {},
     "send": {},
     "retry": {"changed": 0},
@@ -64,7 +73,7 @@ _EMPTY: dict[str, JobsReply] = {
     "schedules": {"schedules": []},
     "outboxes": {"outboxes": []},
 }
-_COMMANDS = (*_EMPTY, "pause", "resume", "schedule", "unschedule")
+_COMMANDS = (*_EMPTY, "history", "pause", "resume", "schedule", "unschedule")
 _OPTIONS = ("id", "name", "state", "after", "limit", "value", "value_id", "prefix", "changes", "forget_failures")
 _BATCH_TIME = 0.3  # seconds after which a request changes no more jobs
 _MAX_STEPS, _MAX_CHILDREN = 100, 10  # that are shown of one job, and of one step
@@ -75,33 +84,57 @@ _COUNTED = ("scheduled", "waiting", "running", "done", "failed", "cancelled")
 
 async def answer_jobs(node: AdminNode, command: str, options: dict[str, Any]) -> JobsReply:
     """Answer one request. Raises `ConfigError`, `UnknownJob` and `NoQuorum`."""
+    _check(command, options)
+    lazy = LazyJobs.of(node)
+    if command == "history":
+        return {"at": wall_time(), "minutes": _history(lazy, options.get("name"))}
+    if lazy.used is None and command in _EMPTY and not await _has_records(node.store):
+        if "id" in options:
+            raise UnknownJob(f"there is no job {show(options['id'])}: this cluster has no jobs")
+        return {"at": wall_time(), **_EMPTY[command]}
+    if command == "outboxes":
+        outboxes = await lazy.get()._drainer.reports()  # noqa: SLF001 - hidden from programs
+        return {"at": wall_time(), "outboxes": outboxes}
+    return await answer_from_queue(lazy.get(), command, options, node.kernel.config.message_limit // 2)
+
+
+async def answer_from_queue(jobs: "JobQueue", command: str, options: dict[str, Any], room: int) -> JobsReply:
+    """Answer a request other than ``history`` and ``outboxes`` in about ``room`` bytes. It needs no member."""
+    _check(command, options)
+    answer = await _answer(jobs, command, options, room)
+    return {"at": wall_time(), **answer}
+
+
+def _history(lazy: LazyJobs, name: Any) -> list[list[float]]:
+    wanted = name and checked_text(name, "name")
+    worker = lazy.used and lazy.used._worker  # noqa: SLF001 - hidden from programs
+    histories = (
+        [stats.history.minutes for job, stats in worker.stats.items() if job == (wanted or job)] if worker else []
+    )
+    return [[*minute] for minute in add_up(chain.from_iterable(histories), wall_time()) if any(minute[1:])]
+
+
+def _check(command: str, options: dict[str, Any]) -> None:
     if checked_text(command, "command") not in _COMMANDS:
         raise ConfigError(f"command is {show(command)}: it must be one of {', '.join(_COMMANDS)}")
     if not isinstance(options, dict) or not set(options) <= set(_OPTIONS):
         raise ConfigError(f"options is {show(options)}: it must be a map of {', '.join(_OPTIONS)}")
     if command in ("show", "send") or "id" in options:
         checked_text(options.get("id"), "id")
-    lazy = LazyJobs.of(node)
-    if lazy.used is None and command in _EMPTY and not await _has_records(node.store):
-        if "id" in options:
-            raise UnknownJob(f"there is no job {show(options['id'])}: this cluster has no jobs")
-        return {"at": wall_time(), **_EMPTY[command]}
-    answer = await _answer(lazy.get(), command, options, node.kernel.config.message_limit // 2)
-    return {"at": wall_time(), **answer}
 
 
 async def _has_records(stores: Stores) -> bool:
     return stores.is_used and await anext(stores(STORE).items(), None) is not None
 
 
-async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> JobsReply:
+async def _answer(jobs: "JobQueue", command: str, options: dict[str, Any], room: int) -> JobsReply:
     name, state = options.get("name"), options.get("state")
     if command == "counts":
         return {"jobs": list(map(_fields, await jobs.counts()))}
     if command in SCHEDULE_COMMANDS:
         return await answer_schedules(jobs, command, options, room)
-    if command == "outboxes":
-        return {"outboxes": await jobs._drainer.reports()}  # noqa: SLF001 - hidden from programs
+    if command == "newest":
+        return await _newest(jobs, options, room)
     if command == "list":
         return await _list(jobs, options, room)
     if command == "show":
@@ -120,14 +153,14 @@ async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int
     return await _change_many(jobs, command, name, state, options)
 
 
-async def _send(jobs: "Jobs", name: str, options: dict[str, Any]) -> JobsReply:
+async def _send(jobs: "JobQueue", name: str, options: dict[str, Any]) -> JobsReply:
     handle = jobs.handle(options["id"])
     awaited = (await handle.info()).awaited_values
     is_new = await handle._send(name, options.get("value"), options.get("value_id"), is_json=True)  # noqa: SLF001
     return {"changed": int(is_new), "awaited_values": [*awaited]}
 
 
-async def _change_many(jobs: "Jobs", command: Any, name: Any, state: Any, options: dict[str, Any]) -> JobsReply:
+async def _change_many(jobs: "JobQueue", command: Any, name: Any, state: Any, options: dict[str, Any]) -> JobsReply:
     if command == "retry" and state not in (None, "failed"):
         raise ConfigError(f"state is {show(state)}: only failed jobs are retried together; give an id for others")
     forgets = options.get("forget_failures", False)
@@ -144,7 +177,7 @@ async def _change_many(jobs: "Jobs", command: Any, name: Any, state: Any, option
     return reply
 
 
-async def _show(jobs: "Jobs", job_id: str, room: int) -> JobsReply:
+async def _show(jobs: "JobQueue", job_id: str, room: int) -> JobsReply:
     """Describe a job and its latest steps. A step has the ``counts`` of its children by state, and a few of them."""
     job, steps = _fields(await jobs.handle(job_id).info()), await jobs.handle(job_id).steps()
     rows = [
@@ -170,17 +203,43 @@ def _by_urgency(child: tuple[str, str]) -> tuple[bool, bool]:
     return child[1] != "failed", child[1] == "done"
 
 
-async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> JobsReply:
-    limit = checked_count(options.get("limit", 100), "limit", _MAX_ROWS)
-    after = options.get("after") and checked_text(options["after"], "after")
-    rows: list[dict[str, Any]] = []
-    async for info in jobs.list(options.get("name"), state=options.get("state"), after=after or ""):
+class _Rows:
+    """One page of a listing, which is limited in rows and in bytes."""
+
+    def __init__(self, options: dict[str, Any], room: int) -> None:
+        self.rows: list[dict[str, Any]] = []
+        self.after = checked_text(options["after"], "after") if options.get("after") else ""
+        self._limit = checked_count(options.get("limit", 100), "limit", _MAX_ROWS)
+        self._room = room
+
+    def add(self, info: "JobInfo") -> bool:
+        """Add a job without its large fields, or return False if the page is full."""
         row = {field: value for field, value in _fields(info).items() if field not in _LARGE}
-        room -= len(encode(row))
-        if len(rows) == limit or room < 0:
-            return {"jobs": rows, "more": True}
-        rows.append(row)
-    return {"jobs": rows, "more": False}
+        self._room -= len(encode(row))
+        if len(self.rows) == self._limit or self._room < 0:
+            return False
+        self.rows.append(row)
+        return True
+
+
+async def _list(jobs: "JobQueue", options: dict[str, Any], room: int) -> JobsReply:
+    page = _Rows(options, room)
+    async for info in jobs.list(options.get("name"), state=options.get("state"), after=page.after):
+        if not page.add(info):
+            return {"jobs": page.rows, "more": True}
+    return {"jobs": page.rows, "more": False}
+
+
+async def _newest(jobs: "JobQueue", options: dict[str, Any], room: int) -> JobsReply:
+    page = _Rows(options, room)
+    cursor = page.after
+    async for info in jobs._newest(options.get("name"), options.get("state"), page.after):  # noqa: SLF001 - private
+        if info is None:
+            return {"jobs": page.rows, "more": True, "next": cursor, "is_sorting": not page.rows}
+        if not page.add(info):
+            return {"jobs": page.rows, "more": True, "next": cursor}
+        cursor = info.cursor
+    return {"jobs": page.rows, "more": False, "next": None}
 
 
 def _fields(info: Any) -> dict[str, Any]:

@@ -226,7 +226,7 @@ class WatchPage(TypedDict):
 
 
 class JobsReply(TypedDict, total=False):
-    """The reply to ``jobs``, ``job_queue`` and ``job_waits``. `clusterkit.admin.jobs` has the keys of each command."""
+    """The reply to ``jobs`` and its later names. `clusterkit.admin.jobs` has the keys of each command."""
 
     at: float
     jobs: list[dict[str, Any]]
@@ -240,6 +240,8 @@ class JobsReply(TypedDict, total=False):
     awaited_values: list[str]
     warning: str | None
     next: str | None
+    is_sorting: bool
+    minutes: list[list[float]]
 
 
 class ClassReport(TypedDict):
@@ -311,7 +313,7 @@ class Call(Protocol):
     async def __call__(self, command: Literal["invalidate"], /, *args: Any, **options: Any) -> InvalidationReport: ...
     @overload
     async def __call__(
-        self, command: Literal["jobs", "job_queue", "job_waits"], /, *args: Any, **options: Any
+        self, command: Literal["jobs", "job_queue", "job_waits", "job_times"], /, *args: Any, **options: Any
     ) -> JobsReply: ...
     @overload
     async def __call__(self, command: Literal["actors_by_key"], /, *args: Any, **options: Any) -> ClassReport: ...

@@ -18,14 +18,14 @@ from clusterkit.jobs.model.cron_rules import misleading_step
 from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
-    from clusterkit.jobs.member import Jobs
     from clusterkit.jobs.model.info import ScheduleInfo
+    from clusterkit.jobs.producing.queue import JobQueue
 
 SCHEDULE_COMMANDS = ("schedules", "schedule", "unschedule")
 _MAX_ROWS = 1_000
 
 
-async def answer_schedules(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> JobsReply:
+async def answer_schedules(jobs: "JobQueue", command: str, options: dict[str, Any], room: int) -> JobsReply:
     """Answer one request in at most ``room`` bytes. Raises `ConfigError`, `UsageError`, `UnknownSchedule` and `NoQuorum`."""
     if command == "schedules":
         return await _list(jobs, options, room)
@@ -65,7 +65,7 @@ def _with_json_arguments(changes: dict[str, Any]) -> dict[str, Any]:
     return changes
 
 
-def _problem_with_arguments(jobs: "Jobs", changes: dict[str, Any]) -> str | None:
+def _problem_with_arguments(jobs: "JobQueue", changes: dict[str, Any]) -> str | None:
     """Say why a new schedule does not fit this member's version of its job. Other workers may have another."""
     try:
         if (kind := jobs._known.get(changes["job"])) is not None:  # noqa: SLF001 - hidden from programs
@@ -75,7 +75,7 @@ def _problem_with_arguments(jobs: "Jobs", changes: dict[str, Any]) -> str | None
     return None
 
 
-async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> JobsReply:
+async def _list(jobs: "JobQueue", options: dict[str, Any], room: int) -> JobsReply:
     limit = checked_count(options.get("limit", _MAX_ROWS), "limit", _MAX_ROWS)
     prefix, after = options.get("prefix") or "", options.get("after") or ""
     found, rows = await jobs.schedules(prefix, job=options.get("name"), after=after, limit=limit + 1), []

@@ -5,6 +5,7 @@ import builtins
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import compress, starmap
 from typing import Any, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, Unpack, overload
 
@@ -52,6 +53,7 @@ from clusterkit.jobs.producing.schedules import ScheduleMethods
 from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.family import Families
+from clusterkit.jobs.storage.newest import NewestFirst
 from clusterkit.jobs.storage.obstacles import Obstacles
 from clusterkit.jobs.storage.table import RESERVED, JobTable, Stored
 from clusterkit.jobs.storage.watches import JobWatches
@@ -278,9 +280,7 @@ class JobQueue(ScheduleMethods):
     ) -> tuple[dict[str, Stored], str | None]:
         """Return some matching jobs that follow an id, and the id after which to continue, if any."""
         name = None if job is None else job_type(job).name
-        if state is not None and state not in STATES:
-            raise ConfigError(f"state is {state!r:.80}: it must be one of {', '.join(STATES)}")
-        states = [other for other in (_CHANGED_STATES[verb] if verb else STATES) if state in (None, other)]
+        states = [other for other in _states_of(state) if verb is None or other in _CHANGED_STATES[verb]]
         is_filtered = name is not None or len(states) < len(STATES)
         expiry, stored_states = Expiry(self._table), [*dict.fromkeys(CANCELLED if s == EXPIRED else s for s in states)]
         if state == EXPIRED and not after:
@@ -299,13 +299,34 @@ class JobQueue(ScheduleMethods):
         }, last
 
     async def list(
-        self, job: JobName | None = None, *, state: str | None = None, after: str = ""
+        self, job: JobName | None = None, *, state: str | None = None, after: str = "", newest_first: bool = False
     ) -> AsyncIterator[JobInfo]:
-        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids."""
+        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids.
+
+        With ``newest_first`` they are in the order of ``enqueued_at``, and ``after`` is a `JobInfo.cursor`, or else the
+        id of a job that still exists. See docs/guides/job-repair.md for the cost.
+        """
+        if newest_first:
+            async for info in self._newest(job, state, after):
+                if info is not None:
+                    yield info
+            return
         last: str | None = after
         while last is not None:
             jobs, last = await self._page(job, state, last)
             for job_id, stored in jobs.items():
+                yield describe_job(job_id, stored.record, wall_time())
+
+    async def _newest(self, job: JobName | None, state: str | None, after: str) -> AsyncIterator[JobInfo | None]:
+        """Yield the newest jobs, and None for each moment of building their index."""
+        name, states = None if job is None else job_type(job).name, _states_of(state)
+        if state == EXPIRED and not after:
+            await self._sweep()
+        listing = NewestFirst(self._table, name, states, self.ask_index, partial(self._page, job, state))
+        async for jobs in listing.pages(after):
+            if jobs is None:
+                yield None
+            for job_id, stored in (jobs or {}).items():
                 yield describe_job(job_id, stored.record, wall_time())
 
     async def retry_all(self, job: JobName | None = None, *, forget_failures: bool = False) -> int:
@@ -416,6 +437,12 @@ class JobQueue(ScheduleMethods):
         self._watches.close()
         self._sender.close()
         await self._watch_tasks.aclose()
+
+
+def _states_of(state: str | None) -> list[str]:
+    if state is not None and state not in STATES:
+        raise ConfigError(f"state is {state!r:.80}: it must be one of {', '.join(STATES)}")
+    return [*STATES] if state is None else [state]
 
 
 def _warn_of_skipped(skipped: int) -> None:
