@@ -18,6 +18,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
+from clusterkit.store.disposable import postgres_table as disposable
 from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
 from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
@@ -337,12 +338,13 @@ def _identity_of(meta: Any) -> str:
 def ddl(schema: str = "", role: str = "") -> str:
     """Return the statements that create what is missing, optionally in a given schema, and let a role use it."""
     prefix = f"{_quote(schema)}." if schema else ""
-    tables = _schema(prefix, is_repeatable=True) + postgres_job_schema(prefix)
+    tables = _schema(prefix, is_repeatable=True) + postgres_job_schema(prefix) + disposable.create_table(prefix)
     statements = [tables.strip(), create_functions(prefix).strip(), create_sharing(prefix).strip()]
     if role:
         grants = [
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in _TABLE_NAMES)}",
             f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in JOB_TABLE_NAMES)}",
+            f"SELECT, INSERT, UPDATE, DELETE ON {prefix}{disposable.TABLE_NAME}",
             f"EXECUTE ON FUNCTION {', '.join(prefix + name for name in FUNCTION_NAMES)}",
             *sharing_privileges(prefix),
             *([f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []),

@@ -1,0 +1,1 @@
+"""Data that may be lost, for the Django cache and the rate limits."""
