@@ -9,6 +9,7 @@ import threading
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, cast
@@ -63,11 +64,24 @@ class Settings(TypedDict, total=False):
     ready: bool
 
 
+class Claim(Enum):
+    """How the settings of one user count in its group. Each test may create the application anew."""
+
+    FIRM = auto()
+    """They apply, and another user with other values is refused."""
+    WEAK = auto()
+    """They apply, but a test's queue has stood in for the node, so another user with other values takes its place."""
+    NONE = auto()
+    """They were given during a test with such a queue, or were replaced. They apply if the user is used outside one."""
+
+
 class User(Protocol):
     """A `clusterkit.sync.shared.SharedNode`, as its group sees it."""
 
     may_block_loop: bool
     has_opened: bool
+    settings: dict[str, Any]
+    claim: Claim
 
 
 class Offer:
@@ -306,9 +320,13 @@ class SharedGroup:
             for client in (self.client, *self._former_clients):
                 steps.push_async_callback(client.aclose)
 
+    def claimants(self) -> list[User]:
+        """Return the users whose settings apply."""
+        return [user for user in self.users if user.claim is not Claim.NONE]
+
     def _forget_unused(self, next_settings: dict[str, Any]) -> None:
         """Forget the settings of users that were garbage collected before the node opened."""
-        if not self.users and not self.node.is_used:
+        if not self.claimants() and not self.node.is_used:
             if lost := sorted(self.settings.keys() - next_settings.keys()):
                 warn_once(
                     f"{lost[0]}= does not apply to the group {self.name!r}, because the clusterkit.sync.Node or back end that"
@@ -316,20 +334,38 @@ class SharedGroup:
                 )
             self.settings = {}
 
-    def add(self, user: User, settings: dict[str, Any]) -> None:
+    def _make_way_for(self, settings: dict[str, Any]) -> None:
+        """Forget the settings that contradict new ones, if the node is not open and nobody's claim is firm."""
+        keys = {key for key, value in settings.items() if self.settings.get(key, value) != value}
+        rivals = [user for user in self.claimants() if keys & user.settings.keys()]
+        if not keys or self.node.is_used or any(user.claim is Claim.FIRM for user in rivals):
+            return
+        for user in rivals:
+            user.claim = Claim.NONE
+        claimed = {key for user in self.claimants() for key in user.settings}
+        self.settings = {key: value for key, value in self.settings.items() if key in claimed}
+
+    def add_during_test(self, user: User) -> None:
+        """Add a user without its settings, under the lock of `groups`. Raises `ConfigError` if they are invalid."""
+        self._new_node(Hidden(self.settings | user.settings))
+        self.users.add(user)
+
+    def add(self, user: User) -> None:
         """Add a user and its settings, under the lock of `groups`. Raises `ConfigError`."""
-        settings = _with_django_settings(self.name, settings)
+        settings = _with_django_settings(self.name, user.settings)
         self._forget_unused(settings)
+        self._make_way_for(settings)
         for key, value in settings.items():
             if key in self.settings and self.settings[key] != value:
                 raise _conflict(self.name, f"was given two different values of {key}=")
             if key not in self.settings and self.node.is_used and self.opened_with.value.get(key) != value:
                 raise _conflict(self.name, f"is already open without {key}=")
         added = settings.keys() - self.settings.keys()
-        if added or not self.users:
+        if added or not self.claimants():
             self._new_node(Hidden(self.settings | settings))  # reports invalid settings now, and opens nothing
         self.settings = self.settings | settings
         self.users.add(user)
+        user.claim = Claim.FIRM
         groups.note_user(self.name, settings, user)
         if added & _CLIENT_SETTINGS and self.client.is_used:  # it may be connected to a ring with another database
             self._former_clients.append(self.client)
@@ -439,6 +475,13 @@ class _Groups:
         with self.lock:
             if self.host(name) is hosted:
                 del self._hosts[name]
+
+    def end_test(self) -> None:
+        """Let the next test give other settings. A fixture may have created this one's application before its queue."""
+        with self.lock:
+            for group in self.by_name.values():
+                for user in group.claimants():
+                    user.claim = Claim.WEAK
 
     def note_user(self, name: str, settings: dict[str, Any], user: User) -> None:
         """Prepare an application's member for a new user, or stop sharing it if it lacks the user's settings."""

@@ -1,6 +1,7 @@
 """The one node and the one client that a process has in each group, shared by `clusterkit.sync.Node` and all back ends."""
 
 import asyncio
+import gc
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
@@ -19,8 +20,8 @@ from clusterkit.node import Node
 from clusterkit.runtime import Tasks
 from clusterkit.sync import loop
 from clusterkit.sync.groups import MAX_STALL as MAX_STALL  # noqa: PLC0414 - imported from here
+from clusterkit.sync.groups import Claim, SharedGroup, groups, normalized
 from clusterkit.sync.groups import Settings as Settings  # noqa: PLC0414
-from clusterkit.sync.groups import SharedGroup, groups, normalized
 from clusterkit.sync.hosted import Hosted
 from clusterkit.sync.lazy import Lazy as Lazy  # noqa: PLC0414
 
@@ -36,6 +37,7 @@ class SharedNode:
 
     The node has the settings of all its users together. Raises `ConfigError` for an invalid setting, for one that another
     user gave a different value, and for a new one when the node is already open. ``make`` creates the node from them.
+    `Claim` has the exceptions for tests.
     ``may_block_loop`` says that this user may be called from an event loop, which then waits for it.
 
     While a web application of the group runs, the node is the application's: see `hosted`.
@@ -56,14 +58,31 @@ class SharedNode:
         self.may_block_loop = may_block_loop
         self.has_opened = False
         """Whether the program has made a blocking call with it, after which it counts on the node's data in memory."""
+        self.settings = normalized(settings)
+        self.claim = Claim.NONE
+        self._make = make
         self._is_closed = False
-        with groups.lock:
-            self._group = groups.by_name.get(group) or SharedGroup(group)
-            self._group.make = make or self._group.make
-            self._group.add(self, normalized(settings))
-            groups.by_name[group] = self._group
+        self._join()
         if may_block_loop and (hosted := self.hosted) is not None:
             hosted.wait_until_settled()
+
+    @hides_variables
+    def _join(self) -> None:
+        """Become a user of the group. An application that the program has dropped must not stand in the way."""
+        with suppress(ConfigError):
+            return self._try_to_join()
+        gc.collect()  # it is usually part of a reference cycle
+        return self._try_to_join()
+
+    def _try_to_join(self) -> None:
+        with groups.lock:
+            group = groups.by_name.get(self.group) or SharedGroup(self.group)
+            group.make = self._make or group.make
+            if isolation.current is None:
+                group.add(self)
+            else:
+                group.add_during_test(self)
+            self._group = groups.by_name[self.group] = group
 
     @property
     def hosted(self) -> Hosted | None:
@@ -110,7 +129,7 @@ class SharedNode:
     @property
     def opened(self) -> Node | None:
         """The node, if it is open in this process and this user has not closed it. A test's queue hides it."""
-        if self._is_closed or isolation.current is not None:
+        if self._is_closed or self.claim is Claim.NONE or isolation.current is not None:
             return None
         return self._group.node.opened if (hosted := self.hosted) is None else hosted.node
 
@@ -196,6 +215,8 @@ class SharedNode:
     def _check_open(self) -> None:
         if self._is_closed and not (self._group.users and self.declared.slots):  # jobs that continue may still use it
             raise UsageError(f"the node of {self.group!r} was closed: create a new one")
+        if self.claim is Claim.NONE and isolation.current is None and not self._is_closed:
+            self._join()
 
     async def _apply(self, work: Callable[[Node], Awaitable[T]]) -> T:
         return await work(await self.node())
@@ -223,12 +244,13 @@ class SharedNode:
 
     async def aclose(self) -> None:
         """Stop using the node, from any event loop. The last user closes it, and its settings are forgotten."""
-        if self._group.node.opened is not None and list(self._group.users) == [self]:
+        if self._group.node.opened is not None and self._group.claimants() == [self]:
             await loop.arun(self._group.drain())
         with groups.lock:
             self._is_closed = True
             self._group.users.discard(self)
-            if self._group.users or groups.by_name.get(self.group) is not self._group:
+            others = self._group.users if self.claim is Claim.NONE else self._group.claimants()
+            if others or groups.by_name.get(self.group) is not self._group:
                 return
             del groups.by_name[self.group]
         await loop.arun(self._group.aclose())

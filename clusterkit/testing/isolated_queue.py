@@ -63,6 +63,7 @@ class IsolatedQueue:
 
     def _withdraw(self) -> None:
         isolation.current = None
+        groups.end_test()
 
     def node_settings(self) -> dict[str, Any]:
         """Return the arguments for one more node of this queue."""
