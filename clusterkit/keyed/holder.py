@@ -398,8 +398,7 @@ class ClassHolder(GenServer):
         if has_one_left:
             self.alarm_clock.reload()
         for activation in list(self._running.values()) if self._options.save == "after" else ():
-            assert isinstance(activation, SharedActivation)
-            activation.save_early()
+            activation.saver.save_early()
 
     def _retire(self, activations: Iterator[Activation], reason: str) -> None:
         """Stop actors in batches, one per loop iteration. Stopping 20,000 in one go would block it for a second."""

@@ -38,8 +38,8 @@ class ReplyGate:
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
         process = self._process
-        if process.is_guarded:
-            barrier = process.barrier_for(request, is_error=False)
+        if process.saver.machine.is_guarded:
+            barrier = process.saver.barrier_for(request, is_error=False)
         else:
             barrier = None if process.commit() else process.state.when_saved
         if type(value) not in SCALARS and (request.link is None or barrier):  # it may change with the state
@@ -57,8 +57,8 @@ class ReplyGate:
         send = partial(process.kernel.fail, error=error, maybe=maybe)
         if issubclass(type(error), type(process.actor).crash_on):
             barrier = None
-        elif process.is_guarded:
-            barrier = process.barrier_for(request, is_error=True)
+        elif process.saver.machine.is_guarded:
+            barrier = process.saver.barrier_for(request, is_error=True)
         else:
             barrier = None if process.commit() else process.state.when_saved
         if barrier is None:
@@ -92,8 +92,7 @@ class KeyedDispatcher(Dispatcher):
         """Answer a call, or handle a cast that arrived as a call."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
-        if self._process.is_watched:
-            self._process.before_handler(request)
+        self._process.saver.before_handler(request)
         if (handler := self._actor.__handlers__.get(request.handler)) is not None and handler.kind == "cast":
             return self._cast(request)
         return Dispatcher.call(self, request)
@@ -122,24 +121,23 @@ class KeyedDispatcher(Dispatcher):
             await self._other(request)
 
     async def _other(self, request: Request) -> None:
-        if self._process.is_watched:
-            self._process.before_handler(request)
+        self._process.saver.before_handler(request)
         is_alarm = request.kind == SIGNAL and request.handler == ALARM
         await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
-        if not self._process.is_guarded:
+        if not self._process.saver.machine.is_guarded:
             self._process.commit()
 
     def _raised(self, request: Request, error: BaseException) -> Outcome:
         try:
             return super()._raised(request, error)
         except BaseException:
-            self._process.note_crash()  # a concurrent handler's task reports it only in the next iteration of the loop
+            self._process.saver.machine.crashed()  # a concurrent handler's task reports it only in the next iteration
             raise
 
     def leave_open(self, request: Request) -> None:
         """Keep a call that will be answered later, perhaps by an alarm that its handler has set."""
         super().leave_open(request)
-        self._process.save_alarms_soon()
+        self._process.saver.save_alarms_soon()
 
     def _not_taken(self, error: Exception, request: Request, *call: Any) -> None:
         """Fail an alarm that ``handle_info`` passes on to `GenServer`, so that it is kept. Other signals may be ignored."""

@@ -27,6 +27,7 @@ from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.session import Ticket
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import Database
+from clusterkit.system.timer import ResettableTimer
 
 _TURN = 0.02  # seconds for which one acquisition admits messages, and between two reads of a lock that another holds
 _RECHECK = 1.0  # seconds after which an actor that waits for its lock checks whether it is stopping
@@ -49,8 +50,7 @@ class SharedDispatcher(KeyedDispatcher):
     async def _verify_and_call(self, request: Request) -> Outcome:
         if not await self._admit(request):
             return "cancelled", None
-        if self._process.is_watched:
-            self._process.before_handler(request)
+        self._process.saver.before_handler(request)
         handler = self._actor.__handlers__.get(request.handler)
         is_cast = handler is not None and handler.kind == "cast"
         handling = self._cast(request) if is_cast else Dispatcher.call(self, request)
@@ -84,7 +84,7 @@ class SharedActivation(Activation):
         self._class_name = name
         self._ticket: Ticket | None = None
         self._turn_ends = 0.0
-        self._unlock_timer: asyncio.TimerHandle | None = None
+        self._unlock_timer = ResettableTimer(self.kernel.loop)
         self._is_handling = False  # whether `init` or a handler that is not concurrent is running
         self._admitting = asyncio.Lock()
 
@@ -120,18 +120,10 @@ class SharedActivation(Activation):
 
     def commit(self) -> bool:
         """Like `Activation.commit`, but a save is never postponed while other members may run the key."""
-        if self._save == "before":
-            return self.state.save()
         if self._lease.is_agreed:
-            return super().commit()
-        self._save_now()
+            return self.saver.commit()
+        self.saver.save_now()
         return self.state.failure is None and not self.state.is_saving
-
-    def save_early(self) -> None:
-        """Start a save that ``save="after"`` has postponed."""
-        if self._save_timer is not None:
-            self._save_timer.cancel()
-            self._save_between_turns()
 
     # -- the lock
 
@@ -161,11 +153,10 @@ class SharedActivation(Activation):
             self._unlock_later()
 
     def _unlock_later(self) -> None:
-        if self._ticket is not None and self._unlock_timer is None:
-            self._unlock_timer = self.kernel.loop.call_at(self._turn_ends, self._unlock_if_unused)
+        if self._ticket is not None and not self._unlock_timer.is_set:
+            self._unlock_timer.call_at(self._turn_ends, self._unlock_if_unused)
 
     def _unlock_if_unused(self) -> None:
-        self._unlock_timer = None
         if self._is_handling or self._admitting.locked():
             return
         if now() < self._turn_ends - 0.001:  # the turn was extended; timers are rounded
@@ -176,9 +167,7 @@ class SharedActivation(Activation):
             self._unlock()
 
     def _unlock(self) -> None:
-        if self._unlock_timer is not None:
-            self._unlock_timer.cancel()
-            self._unlock_timer = None
+        self._unlock_timer.cancel()
         if (ticket := self._ticket) is not None:
             self._ticket = None
             self._locks.leave_later(ticket)

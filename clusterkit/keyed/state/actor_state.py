@@ -57,6 +57,7 @@ class ActorState:
     """The fields and alarms of one actor. ``written`` is called after each write, with the error if it failed."""
 
     def __init__(self, persistence: Persistence, actor: Any, key: str, shown: str, written: OnSaved) -> None:
+        self.shown = shown
         self.alarms: dict[str, Alarm] = {}
         self.failure: NotSaved | None = None
         self.is_deleted = False
@@ -65,7 +66,6 @@ class ActorState:
         self._persistence = persistence
         self._actor = actor
         self._key = key
-        self._shown = shown
         self._written = written
         self._version = ""
         self._is_new = False  # whether the store was found to have no snapshot, and none has been submitted since
@@ -105,7 +105,7 @@ class ActorState:
 
     def _unreadable(self, error: Exception) -> StateUnreadable:
         why = text_of(error) if isinstance(error, ValueError) else f"{name_of(error)}: {text_of(error)}"
-        return StateUnreadable(f"the saved state of {self._shown} cannot be read, and is left unchanged: {why}")
+        return StateUnreadable(f"the saved state of {self.shown} cannot be read, and is left unchanged: {why}")
 
     async def is_current(self) -> bool:
         """Return whether no other activation of this key has saved since this one did. Raises `NoQuorum`."""
@@ -188,7 +188,7 @@ class ActorState:
 
     def _refuse_capture(self, error: Exception) -> None:
         self.save_captured()  # the changes of earlier handlers are still written
-        self._refuse_changes(_not_saved(self._shown, error))
+        self._refuse_changes(_not_saved(self.shown, error))
 
     def _submit(self, capture: Capture) -> bool:
         """Start writing a state if it differs from the latest one. Return True if everything is already saved."""
@@ -222,6 +222,12 @@ class ActorState:
         if self.failure is None:
             self._submit(Capture(self._latest.fields, dict(self.alarms), self._deletes))
         return is_unchanged
+
+    def keep_due_alarms(self, now: float) -> None:
+        """Undo ``init``'s changes to the times of due alarms, because one of them may have caused this start."""
+        for tag, saved in self.saved.alarms.items():
+            if tag in self.alarms and (saved.failures or saved.at <= now):
+                self.alarms[tag] = saved._replace(period=self.alarms[tag].period)
 
     def _warn_of_strays(self) -> None:
         self._attributes = len(vars(self._actor))
@@ -259,7 +265,7 @@ class ActorState:
         if self._deletes or bool(snapshot.alarms) != had_alarms:
             kept = None if self._deletes else snapshot
             steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms)
-            report_to(wrote, self._persistence.writers.spawn(steps, self._shown))
+            report_to(wrote, self._persistence.writers.spawn(steps, self.shown))
             return
         try:
             store.write(self._key, snapshot, self._version, wrote)
@@ -270,9 +276,9 @@ class ActorState:
         assert self._writing is not None
         snapshot, self._writing = self._writing, None
         if isinstance(outcome, BaseException):
-            self.fail(_not_saved(self._shown, outcome))
+            self.fail(_not_saved(self.shown, outcome))
         elif outcome.code != OK:
-            self.fail(_superseded(self._shown))
+            self.fail(_superseded(self.shown))
         else:
             self.saved, self._version = snapshot, outcome.version
             waiting, self._waiting, self._waiting_next = self._waiting, self._waiting_next, []

@@ -14,7 +14,6 @@ An actor that runs nothing alongside its turns pays nothing for this.
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from enum import Enum
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from clusterkit.actors.ending import ENDS_ALL
@@ -22,20 +21,13 @@ from clusterkit.actors.gen_server import Stop
 from clusterkit.actors.process import Process
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import current_turn
+from clusterkit.keyed.model.saving import Unsaved
 from clusterkit.keyed.state.actor_state import ActorState, Capture
 
 R = TypeVar("R")
 Role = Literal["task", "call", "alarm"]
 """The work of a coroutine: a task of ``create_task``, a concurrent handler or deferred reply, or an alarm's handler."""
 _NO_CRASH = (StopIteration, Stop, *ENDS_ALL)
-
-
-class Unsaved(Enum):
-    """Whose changes the state has, beyond those that are saved or kept for the next write."""
-
-    CLEAN = "clean"
-    TURN = "turn"
-    MIXED = "mixed"
 
 
 class Steps(Coroutine[Any, Any, R]):

@@ -1,11 +1,7 @@
-"""Decides when the state of an actor by key is saved: for replies, for its tasks, and for ``save_state``.
+"""Saves the state of an actor by key: for replies, for its tasks, and for ``save_state``.
 
-Rules:
-
-- A reply leaves once the changes that it may acknowledge are saved, or with ``save="after"`` captured.
-- A save for a task never includes the changes of an unfinished turn. Only ``save_state`` includes an unfinished
-  alarm, and so does the reply to a call that the alarm itself is waiting for. `clusterkit.keyed.state.changes` tells them apart.
-- Once a crash or a failed alarm has spoiled the state in memory, it is never captured again.
+`Saver` reports the actor's events to the machine of `clusterkit.keyed.model.saving`, which has the rules, and carries
+out its effects. `clusterkit.keyed.state.changes` finds out whose changes the state has.
 """
 
 import asyncio
@@ -13,9 +9,8 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from copy import copy
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
-from clusterkit.actors.gen_server import Stop
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import reason_text
 from clusterkit.core.backoff import Backoff
@@ -26,10 +21,11 @@ from clusterkit.errors import CallError, NotSaved, ServerDown, UsageError
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import current_turn
 from clusterkit.kernel.waits import awaits
-from clusterkit.keyed.model.options import Save
+from clusterkit.keyed.model.saving import Effect, Effects, Phase, Reply, SavingMachine, Unsaved
 from clusterkit.keyed.state.actor_state import ActorState, Capture
-from clusterkit.keyed.state.changes import ChangeTracker, Unsaved
-from clusterkit.runtime import now
+from clusterkit.keyed.state.changes import ChangeTracker
+from clusterkit.runtime import now, wall_time
+from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -40,12 +36,12 @@ Barrier = Callable[[Release], None]
 """Releases a reply later."""
 
 _SAVE_AFTER = 0.5  # seconds from a change to its write, with save="after" and for a running task
-_CAPTURE_BUDGET = 64 << 10  # bytes packed between two such writes; a large, busy state is not packed every time
 _FRESH = 0.02  # seconds for which a capture stays good enough for a task that has not taken a step
 _BATCH = 200  # actors whose tasks' changes are saved in one iteration of the loop
 _PAUSES = 0.002, 0.1  # seconds between two looks at a turn that ``save_state`` waits for
 _LONGEST_TURN = 60.0  # seconds for which it waits
 _MAX_WARNINGS = 32  # for one class; the names of tasks and the tags of timers may contain keys
+_SAVE, _CAPTURE = Effect.SAVE, Effect.CAPTURE  # one follows each message, and Python 3.11 looks them up slowly
 
 
 class Warnings:
@@ -65,216 +61,228 @@ class TaskSaves:
     """Saves the changes of the tasks of one class twice a second. One loop costs less than a timer for each actor."""
 
     def __init__(self) -> None:
-        self._actors: dict[SavingProcess, None] = {}
-        self._has_actors = asyncio.Event()
+        self._savers: dict[Saver, None] = {}
+        self._has_savers = asyncio.Event()
 
-    def add(self, actor: "SavingProcess") -> None:
-        """Call the actor's `SavingProcess.save_in_background` until it has nothing left to save."""
-        self._actors[actor] = None
-        self._has_actors.set()
+    def add(self, saver: "Saver") -> None:
+        """Call `Saver.save_in_background` until it has nothing left to save."""
+        self._savers[saver] = None
+        self._has_savers.set()
 
     async def run(self) -> None:
         """Keep saving, until cancelled."""
-        while await self._has_actors.wait():
+        while await self._has_savers.wait():
             await asyncio.sleep(_SAVE_AFTER)
-            for number, actor in enumerate(list(self._actors), 1):
-                if not actor.save_in_background():
-                    del self._actors[actor]
+            for number, saver in enumerate(list(self._savers), 1):
+                if not saver.save_in_background():
+                    del self._savers[saver]
                 if number % _BATCH == 0:
                     await asyncio.sleep(0)
-            if not self._actors:
-                self._has_actors.clear()
+            if not self._savers:
+                self._has_savers.clear()
 
 
-class SavingProcess(Process):
-    """A process with saved state. Its subclass sets the annotated attributes that have no value here."""
+class _DuringAlarm(NamedTuple):
+    held: list[Release]
+    """The replies that wait for the alarm."""
+    awaited: dict[Request, Capture | None]
+    """The state at the start of each call that the alarm waits for."""
 
-    copies_replies = True
 
-    state: ActorState
-    _save: Save
-    _shown: str
-    _task_saves: TaskSaves
-    _warnings: Warnings
+class Saver:
+    """Drives the `SavingMachine` of one process. ``tasks`` lists the tasks of its actor."""
 
-    # These stay in the class until they change, which keeps an idle actor small.
-    is_guarded = False
-    """Whether replies must ask `barrier_for` instead of calling `commit`."""
-    is_watched = False
-    """Whether `before_handler` must be called."""
-    _is_spoiled = False
-    _has_crashed = False  # set as soon as a task has failed, although the actor stops only between two turns
-    _is_ending = False  # whether it has crashed, or is cancelling its tasks
-    _has_continued = False  # whether ``init`` and its ``handle_continue`` have finished
-    _changes: ChangeTracker | None = None
-    _held: list[Release] | None = None  # while an alarm's handler runs: the replies that wait for it
-    _callbacks_began: dict[Request, Capture | None]  # then also: the state at the start of each call that it waits for
-    _task_count = 0
-    _has_task_changes = False  # whether a task has ended, and its last changes may not be captured
-    _task_captured_at = 0.0
-    _save_timer: asyncio.TimerHandle | None = None
-    _is_save_overdue = False
-    _captured_bytes = 0  # since the last write, with save="after"
-    _has_uncaptured = False  # whether a handler has finished since the state was last packed
+    __slots__ = (
+        "_alarm", "_changes", "_process", "_task_captured_at", "_task_saves", "_tasks", "_timer", "_warnings",
+        "has_started", "machine", "state",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        process: Process,
+        state: ActorState,
+        machine: SavingMachine,
+        tasks: Callable[[], Iterable[asyncio.Task[Any]]],
+        task_saves: TaskSaves,
+        warnings: Warnings,
+    ) -> None:
+        self.machine = machine
+        self.state = state
+        self.has_started = False
+        """Whether ``init`` and its ``handle_continue`` have finished, whatever has happened since."""
+        self._process = process
+        self._tasks = tasks
+        self._task_saves = task_saves
+        self._warnings = warnings
+        self._timer = ResettableTimer(process.kernel.loop)
+        self._changes: ChangeTracker | None = None
+        self._alarm: _DuringAlarm | None = None  # while `SavingMachine.in_alarm`
+        self._task_captured_at = 0.0
 
     @property
     def changes(self) -> ChangeTracker:
-        """The tracker of this actor's changes."""
+        """The tracker of this actor's changes. Most actors never need one."""
         if self._changes is None:
-            self._changes = ChangeTracker(self, self.state, self._side_tasks, self.note_crash)
+            self._changes = ChangeTracker(self._process, self.state, self._tasks, self.machine.crashed)
         return self._changes
 
-    def _side_tasks(self) -> Iterable[asyncio.Task[Any]]:
-        return () if self._side is None else self._side.tasks
+    @property
+    def _in_turn(self) -> bool:
+        """Whether a turn is unfinished. One that has a task of its own reports a failure only after it has ended."""
+        process = self._process
+        return process.current is not None or process.turn_task is not process.task
 
-    # -- after a handler
+    # -- effects
+
+    def _perform(self, effects: Effects) -> None:
+        for effect in effects:
+            if effect is _SAVE:
+                self.state.save()
+            elif effect is _CAPTURE:
+                self.machine.captured(self.state.capture())
+            elif effect is Effect.CAPTURE_FOR_TASKS:
+                self._capture_for_tasks()
+            elif effect is Effect.WRITE_CAPTURED:
+                self.state.save_captured()
+            elif effect is Effect.START_TIMER:
+                self._timer.call_later(_SAVE_AFTER, self._timer_fired)
+            elif effect is Effect.START_POLLING:
+                self._task_saves.add(self)
+            else:
+                self._pass_held(self.state.when_saved if effect is Effect.RELEASE_HELD else self._refuse)
+
+    def _capture_for_tasks(self) -> None:
+        """Capture the state. A task may be halfway through a change, so one that cannot be saved is no error yet."""
+        self.changes.has_stepped = False
+        self._task_captured_at = self._process.kernel.now()
+        present = self.state.peek()
+        if present is not None and self.state.keep(present):
+            self.machine.captured_for_tasks()
+            self.changes.note_saved()
+            return
+        try:
+            self.state.check()
+        except Exception as error:  # noqa: BLE001 - packing runs the code of the user's types
+            text = f"a change by a task of {self.state.shown} cannot be saved: {text_of(error)}"
+            self._warnings.log("task", "", text)
+
+    def _pass_held(self, barrier: Barrier) -> None:
+        assert self._alarm is not None
+        held = self._alarm.held.copy()
+        self._alarm.held.clear()
+        for release in held:
+            barrier(release)
+
+    def _refuse(self, release: Release) -> None:
+        text = f"{self._process.mailbox.shown} stopped before the changes of this call were saved"
+        release(ServerDown(text, executed="maybe"))
+
+    # -- handlers
+
+    def note_started(self) -> None:
+        """Note that ``init`` and its ``handle_continue`` have finished."""
+        if not self.has_started:
+            self.has_started = True
+            self.machine.started()
+            self.state.keep_due_alarms(wall_time())
+
+    def before_handler(self, request: Request) -> None:
+        """Capture the state before a handler changes it, if tasks or an alarm need that."""
+        if not (self.machine.tasks or self.machine.in_alarm):
+            return
+        process = self._process
+        if request is process.current:
+            if self.changes.has_stepped or process.since >= self._task_captured_at + _FRESH:
+                self._perform(self.machine.turn_beginning())
+        elif self._alarm is not None and process.turn in (request.chain or ()):
+            self._alarm.awaited[request] = self.state.peek()
 
     def commit(self) -> bool:
         """Save any changes as the ``save`` option requires. Return whether a reply may be sent immediately."""
-        if self._save == "before":
-            return self.state.save()
-        if self._save == "never":
-            return True
-        if self._is_save_overdue:
-            self._save_now()
-            return self.state.failure is None
-        if self._save_timer is None:
-            self._save_timer = self.kernel.loop.call_later(_SAVE_AFTER, self._save_between_turns)
-        self._has_uncaptured = self._captured_bytes >= _CAPTURE_BUDGET
-        if not self._has_uncaptured:  # the next handler may crash or hang in the middle of a change
-            self._captured_bytes += self.state.capture()
-        return self.state.failure is None
+        self._perform(self.machine.handler_finished())
+        return self.state.failure is None and not (self.machine.save == "before" and self.state.is_saving)
 
-    def _save_between_turns(self) -> None:
-        self._save_timer = None
-        if self._is_between_turns and not self.mailbox.closing:
-            self._save_now()
-        else:  # a handler may be in the middle of a change
-            self._is_save_overdue, self._captured_bytes = self._has_uncaptured, 0
-            self.state.save_captured()
-            if self._has_uncaptured and not self._is_ending:  # that handler may finish without a reply
-                self._save_timer = self.kernel.loop.call_later(_SAVE_AFTER, self._save_between_turns)
+    def save_now(self) -> None:
+        """Start saving the present state, unless it is spoiled."""
+        self._perform(self.machine.save_needed())
 
-    @property
-    def _is_between_turns(self) -> bool:
-        """Whether every turn so far has finished well. A turn's task reports its failure after the turn has ended."""
-        return self.current is None and self._turn_task is None and not self._is_ending
+    def save_early(self) -> None:
+        """Start a save that ``save="after"`` has postponed."""
+        if self.machine.has_timer:
+            self._timer.cancel()
+            self._timer_fired()
 
-    def _save_now(self) -> None:
-        if not self._is_spoiled:
-            self._is_save_overdue = self._has_uncaptured = False
-            self._captured_bytes = 0
-            self.state.save()
+    def _timer_fired(self) -> None:
+        self._perform(self.machine.timer_fired(in_turn=self._in_turn or self._process.mailbox.closing))
 
-    def _spoil(self) -> None:
-        """Discard the changes that have not been captured. The actor must stop."""
-        if self._save != "never":
-            self._is_spoiled = self.is_guarded = self._is_ending = True
-
-    def cancel_handlers(self) -> None:
-        """Kill the actor, because the changes of a cancelled handler must not be saved."""
-        if not self.is_exiting:
-            self.kill()
-
-    def note_crash(self) -> None:
-        """Stop saving in the background, because a failure is about to stop the actor."""
-        self._has_crashed = self._is_ending = True
-
-    def fail(self, error: BaseException) -> None:
-        """Crash the actor because one of its tasks failed."""
-        if not issubclass(type(error), Stop):
-            self.note_crash()
-        super().fail(error)
-
-    # -- replies during an alarm
+    # -- replies during an alarm or after a crash
 
     @contextmanager
-    def _guarding_alarm(self, method: str) -> Iterator[None]:
-        """Keep the changes of an alarm's handler out of other saves. The block saves them, or calls `_spoil`."""
-        self._held, self._callbacks_began = [], {}
-        self.is_guarded = self.is_watched = True
+    def guarding_alarm(self, method: str) -> Iterator[None]:
+        """Keep the changes of an alarm's handler out of other saves. The block saves, undoes or spoils them."""
+        self._alarm = _DuringAlarm([], {})
+        self.machine.alarm_began()
         self.changes.begin_alarm(method)
         try:
             yield
         finally:
-            self._release_held()
-            self._held = None
-            del self._callbacks_began
+            self._perform(self.machine.alarm_ended())
+            self._alarm = None
             self.changes.end_alarm()
-            self.is_guarded, self.is_watched = self._is_spoiled, bool(self._task_count)
-
-    def _release_held(self) -> None:
-        """Let the held replies wait for the write that has just been started, or fail them."""
-        if self._held:
-            held, self._held = self._held, []
-            for release in held:
-                self._refuse_reply(release) if self._is_spoiled else self.state.when_saved(release)
 
     def barrier_for(self, request: Request, *, is_error: bool) -> Barrier | None:
-        """Save what may be saved for a reply during an alarm or after a crash. Return what it has to wait for."""
-        if self._is_spoiled:
-            is_terminate = self.current is not None and self.current.handler == "terminate"
-            return None if is_error or is_terminate else self._refuse_reply
-        assert self._held is not None
-        unsaved = self.changes.unsaved()
-        if self.turn in (request.chain or ()):
-            self._save_for_callback(request, unsaved)
-        elif unsaved is Unsaved.MIXED or (unsaved is Unsaved.TURN and self.changes.is_in_turn()):
-            return self._held.append
-        self.state.save_captured()
+        """Save what may be saved for a reply while `SavingMachine.is_guarded`. Return what the reply has to wait for."""
+        match self._decide(request, is_error=is_error):
+            case Reply.SEND:
+                return None
+            case Reply.REFUSE:
+                return self._refuse
+            case Reply.HOLD:
+                assert self._alarm is not None
+                return self._alarm.held.append
+            case Reply.AFTER_SAVE:
+                text = (
+                    f"an alarm of {self.state.shown} waits for a call to {request.handler}, which changes the state."
+                    " The changes that the alarm had made until then are saved with it, and stay if the alarm fails"
+                    " and runs again"
+                )
+                self._warnings.log("callback", request.handler, text)
+                self._save_whole()
+            case Reply.AFTER_WRITE:
+                self.state.save_captured()
         return self.state.when_saved
 
-    def _save_for_callback(self, request: Request, unsaved: Unsaved) -> None:
-        """Save the changes of a call that the alarm is waiting for, and that therefore cannot wait for the alarm."""
-        began, present = self._callbacks_began.pop(request, None), self.state.peek()
-        if unsaved is Unsaved.MIXED and (began is None or present is None or not present.equals(began)):
-            text = (
-                f"an alarm of {self._shown} waits for a call to {request.handler}, which changes the state. The changes"
-                " that the alarm had made until then are saved with it, and stay if the alarm fails and runs again"
-            )
-            self._warnings.log("callback", request.handler, text)
-            self._save_whole()
-
-    def _refuse_reply(self, release: Release) -> None:
-        text = f"{self.mailbox.shown} stopped before the changes of this call were saved"
-        release(ServerDown(text, executed="maybe"))
-
-    def before_handler(self, request: Request) -> None:
-        """Capture the state before a handler changes it, if tasks or an alarm need that."""
-        if request is self.current:
-            if self.changes.has_stepped or self.since >= self._task_captured_at + _FRESH:
-                self._capture_for_tasks()
-        elif self._held is not None and self.turn in (request.chain or ()):
-            self._callbacks_began[request] = self.state.peek()
+    def _decide(self, request: Request, *, is_error: bool) -> Reply:
+        process = self._process
+        if self.machine.is_spoiled:
+            return self.machine.reply_when_spoiled(is_error=is_error, is_from_terminate=process.handling == "terminate")
+        assert self._alarm is not None
+        unsaved, is_awaited, has_changed = self.changes.unsaved(), process.turn in (request.chain or ()), True
+        if is_awaited:
+            began, present = self._alarm.awaited.pop(request, None), self.state.peek()
+            has_changed = began is None or present is None or not present.equals(began)
+        return self.machine.reply_during_alarm(
+            unsaved, is_from_alarm=self.changes.is_in_turn(), is_awaited=is_awaited, has_changed=has_changed
+        )
 
     # -- tasks
 
     def watch(self, work: Coroutine[Any, Any, R], *, is_task: bool) -> Coroutine[Any, Any, R]:
         """Return the coroutine that runs a task, a concurrent handler or a deferred reply."""
-        if not (is_task or self.state.alarms or self.is_watched):  # should an alarm follow, it has an unknown author
-            return work
-        if self._save == "never" or not asyncio.iscoroutine(work):
+        machine = self.machine
+        if not (is_task or self.state.alarms or machine.tasks or machine.in_alarm):
+            return work  # should an alarm follow, it has an unknown author
+        if machine.save == "never" or not asyncio.iscoroutine(work):
             return work
         return self.changes.watch(work, "task" if is_task else "call")
 
-    def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
-        """Run a task of the actor, and save its changes."""
-        task = super().create_task(work)
-        if self._save != "never":
-            self._task_count += 1
-            self.is_watched = True
-            self._task_saves.add(self)
-            task.add_done_callback(self._task_ended, context=self._tasks.context.copy())
-        return task
+    def task_started(self) -> None:
+        """Save the changes of a new task until `task_ended`."""
+        self._perform(self.machine.task_started())
 
-    def _task_ended(self, _: object) -> None:
-        self._task_count -= 1
-        self.is_watched = bool(self._task_count) or self._held is not None
-        self._has_task_changes = True
-        if self._is_between_turns:
-            self._capture_for_tasks()
-        if self._save == "before" and not self._is_ending:
-            self.state.save_captured()
+    def task_ended(self, _: object) -> None:
+        """Save the last changes of a task."""
+        self._perform(self.machine.task_ended(in_turn=self._in_turn))
 
     def save_alarms_soon(self) -> None:
         """Make sure that new alarms are saved and ring, even if no reply follows."""
@@ -283,105 +291,76 @@ class SavingProcess(Process):
 
     def save_in_background(self) -> bool:
         """Save what tasks have changed, and alarms that no reply has saved. Return whether to do so again later."""
-        if self._is_ending:
-            return False
-        has_new_alarms = self.state.alarms != self.state.newest.alarms
-        is_needed = bool(self._task_count or self._has_task_changes or has_new_alarms)
-        if is_needed and self._is_between_turns:
-            self._capture_for_tasks()
-        if is_needed or self._save_timer is None:
-            self.state.save_captured()
-        return bool(self._task_count) or (is_needed and not self._is_between_turns)
-
-    def _capture_for_tasks(self) -> None:
-        """Capture the state. A task may be halfway through a change, so one that cannot be saved is not an error yet."""
-        if self._is_ending or not self._has_continued:
-            return
-        self.changes.has_stepped = self._has_task_changes = False
-        self._task_captured_at = self.kernel.now()
-        if (present := self.state.peek()) is not None and self.state.keep(present):
-            self._has_uncaptured = False
-            self.changes.note_saved()
-            return
-        try:
-            self.state.check()
-        except Exception as error:  # noqa: BLE001 - packing runs the code of the user's types
-            self._warnings.log("task", "", f"a change by a task of {self._shown} cannot be saved: {text_of(error)}")
+        in_turn, has_new_alarms = self._in_turn, self.state.alarms != self.state.newest.alarms
+        is_needed_again = self.machine.needs_polling(in_turn=in_turn, has_new_alarms=has_new_alarms)
+        self._perform(self.machine.polled(in_turn=in_turn, has_new_alarms=has_new_alarms))
+        return is_needed_again
 
     # -- `GenServer.save_state`
 
     async def save_state(self) -> None:
         """Return when the present state is saved. Raises `NotSaved`."""
-        if self._save == "never":
-            raise UsageError(f'{type(self.actor).__name__} has save="never", so save_state() cannot save anything')
-        await self._wait_for_turn_to_end()
-        if self._is_spoiled:
-            raise NotSaved(f"{self._shown} has crashed, so its last changes are discarded", reason="invalid")
+        if self.machine.save == "never":
+            name = type(self._process.actor).__name__
+            raise UsageError(f'{name} has save="never", so save_state() cannot save anything')
+        await self.wait_for_turn_to_end()
+        if self.machine.is_spoiled:
+            raise NotSaved(f"{self.state.shown} has crashed, so its last changes are discarded", reason="invalid")
         self._save_whole()
-        saved: asyncio.Future[CallError | None] = self.kernel.loop.create_future()
+        saved: asyncio.Future[CallError | None] = self._process.kernel.loop.create_future()
         self.state.when_saved(partial(_resolve, saved))
         if (failure := await saved) is not None:
             raise copy(failure)
 
-    async def commit_task(self) -> None:
-        """Treat the changes of the running task as a reply would: save them, or with ``save="after"`` capture them."""
-        if self._save == "after":
-            await self._wait_for_turn_to_end()
-            if not self._is_spoiled and self.commit():
-                return
-        if self._save != "never":
-            await self.save_state()
-
     def _save_whole(self) -> None:
         """Start saving the state, with the changes of an unfinished turn."""
-        self._save_now()
+        if not self.has_started:
+            self.state.keep_due_alarms(wall_time())
+        self._perform(self.machine.whole_save_needed())
         self.changes.note_saved()
-        self._release_held()
 
-    async def _wait_for_turn_to_end(self) -> None:
+    async def wait_for_turn_to_end(self) -> None:
         """Wait while the state has changes of a turn that the caller is not part of, unless that turn waits for it."""
-        pauses, turn, deadline = Backoff(*_PAUSES), None, 0.0
-        while not (self._is_spoiled or self._may_save_whole()):
-            if self.current is not turn or not deadline:
-                turn, deadline = self.current, now() + _LONGEST_TURN
+        process, pauses, turn, deadline = self._process, Backoff(*_PAUSES), None, 0.0
+        while not (self.machine.is_spoiled or self._may_save_whole()):
+            if process.current is not turn or not deadline:
+                turn, deadline = process.current, now() + _LONGEST_TURN
             elif now() >= deadline:
-                text = f"save_state() has waited for {_LONGEST_TURN:g} s until {self._shown} finishes {self.handling!r}"
+                until = f"until {self.state.shown} finishes {process.handling!r}"
+                text = f"save_state() has waited for {_LONGEST_TURN:g} s {until}"
                 raise NotSaved(f"{text}: call it there, or let that handler return first", executed="maybe")
             await asyncio.sleep(pauses.next())
 
     def _may_save_whole(self) -> bool:
-        if self.current is None:
-            return self._turn_task is None and not self._has_crashed
+        process = self._process
+        if process.current is None:
+            return not self._in_turn and self.machine.phase is not Phase.CRASHED
         caller = current_turn()
-        if caller is not None and caller.holder is self and (self._held is None or self.turn in (caller.chain or ())):
-            return True  # its reply would save the same
+        if caller is not None and caller.holder is process:
+            is_awaited_by_alarm = self._alarm is not None and process.turn in (caller.chain or ())
+            if self._alarm is None or is_awaited_by_alarm:
+                return True  # its reply would save the same
         if self.changes.is_in_turn() or self.changes.unsaved() is Unsaved.CLEAN:
             return True
-        return self.turn_task is not None and awaits(self.turn_task, asyncio.current_task())
+        return process.turn_task is not None and awaits(process.turn_task, asyncio.current_task())
 
     # -- stopping
 
-    async def _end_tasks(self) -> None:
-        self._is_ending = True
-        await super()._end_tasks()
+    def cancel_timer(self) -> None:
+        """Leave a postponed save to the code that stops the actor."""
+        self._timer.cancel()
 
-    def _cancel_timers(self) -> None:
-        if self._save_timer is not None:
-            self._save_timer.cancel()
-
-    def _close(self, reason: object) -> None:
-        if self._has_uncaptured and self.state.failure is None:
+    def close(self, reason: object) -> None:
+        """Fail the replies that still wait, because the actor has exited."""
+        if self.machine.has_uncaptured and self.state.failure is None:
             text = 'the last changes of %s may be lost: it has save="after", and stopped (%s) before they were saved'
-            logger.warning(text, self._shown, one_line(reason_text(reason)))
+            logger.warning(text, self.state.shown, one_line(reason_text(reason)))
         if self.state.is_saving:
-            text = (
-                f"{self.mailbox.shown} was stopped before a majority had confirmed a change: it may or may not be saved"
-            )
+            shown = self._process.mailbox.shown
+            text = f"{shown} was stopped before a majority had confirmed a change: it may or may not be saved"
             self.state.fail(NotSaved(text, reason="unconfirmed", executed="maybe"))
-        self._spoil()
-        self._release_held()
-        self._cancel_timers()
-        super()._close(reason)
+        self._perform(self.machine.closed())
+        self._timer.cancel()
 
 
 def _resolve(future: "asyncio.Future[R]", result: R) -> None:

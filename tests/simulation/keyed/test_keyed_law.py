@@ -12,7 +12,7 @@ import pytest
 
 from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.state.changes import ChangeTracker, Unsaved
-from clusterkit.keyed.state.saving import SavingProcess
+from clusterkit.keyed.state.saving import Saver
 from tests.simulation.keyed.keyed_law import compare_runs
 
 
@@ -38,13 +38,13 @@ def save_half_an_alarm(self, request, *, is_error):
 
 
 FAULTS = {  # each with a seed that finds it
-    "a running task is not saved": (2, SavingProcess, "save_in_background", lambda self: False),
-    "a task is not saved when it ends": (16, SavingProcess, "_task_ended", lambda self, task: None),
-    "a task's change waits for the next handler": (2, SavingProcess, "before_handler", lambda self, request: None),
-    "a task saves half a handler": (2, SavingProcess, "_is_between_turns", True),
-    "a reply saves half an alarm": (1, SavingProcess, "barrier_for", save_half_an_alarm),
+    "a running task is not saved": (2, Saver, "save_in_background", lambda self: False),
+    "a task is not saved when it ends": (16, Saver, "task_ended", lambda self, task: None),
+    "a task's change waits for the next handler": (2, Saver, "before_handler", lambda self, request: None),
+    "a task saves half a handler": (2, Saver, "_in_turn", False),
+    "a reply saves half an alarm": (1, Saver, "barrier_for", save_half_an_alarm),
     "a writer does not wait for the alarm": (10, ChangeTracker, "unsaved", lambda self: Unsaved.TURN),
-    "save_state does not save": (0, SavingProcess, "_save_whole", lambda self: None),
+    "save_state does not save": (0, Saver, "_save_whole", lambda self: None),
     "a loss is not reported": (4, Schema, "take_warnings", lambda self: []),
 }
 

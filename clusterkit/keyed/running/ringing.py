@@ -1,0 +1,155 @@
+"""Handles the due alarms of a running actor, and enqueues the jobs that were saved as alarms.
+
+Rules:
+
+- None of the changes of a failed handler are saved. If it has made any, the actor stops.
+- A job is enqueued only after a snapshot with its alarm has been saved, and the alarm is removed only after that.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from clusterkit.actors.dispatch import Dispatcher
+from clusterkit.actors.ending import ENDS_ALL, log_fields
+from clusterkit.actors.gen_server import Stop
+from clusterkit.actors.process import Process
+from clusterkit.actors.signals import reason_text
+from clusterkit.core.foreign_errors import printable
+from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError, Conflict
+from clusterkit.kernel.request import SIGNAL, Request
+from clusterkit.keyed.alarms.setting import (
+    REPORT_AFTER,
+    alarm_signal,
+    check_alarm,
+    correct_alarms,
+    due_alarm,
+    end_alarm,
+    next_occurrence,
+)
+from clusterkit.keyed.model.options import ActorOptions
+from clusterkit.keyed.model.saving import Unsaved
+from clusterkit.keyed.model.snapshot import JOB_TAG, Alarm
+from clusterkit.keyed.running.dispatch import ALARM_SIGNAL
+from clusterkit.keyed.state.saving import Saver
+from clusterkit.runtime import wall_time
+
+logger = logging.getLogger("clusterkit.actors")
+
+
+class AlarmRunner:
+    """Works on the alarms of one actor. It has no state of its own.
+
+    ``set_clock`` schedules the next wake-up of the key, and ``on_failure`` gets an error that will stop the actor.
+    """
+
+    def __init__(
+        self,
+        process: Process,
+        saver: Saver,
+        options: ActorOptions,
+        set_clock: Callable[[], None],
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        self._process = process
+        self._saver = saver
+        self._state = saver.state
+        self._options = options
+        self._set_clock = set_clock
+        self._on_failure = on_failure
+
+    async def ring(self) -> None:
+        """Handle the most overdue alarm. It stays set until its handler has finished."""
+        correct_alarms(self._state.alarms)
+        if (tag := due_alarm(self._state.alarms)) is None:
+            if self._state.alarms == self._state.saved.alarms:
+                self._set_clock()
+            else:
+                self._saver.save_now()  # the write sets the clock
+            return
+        self._saver.save_now()  # the state that is kept if the handler fails
+        if self._state.failure is not None:
+            return
+        if (alarm := self._state.alarms[tag]).job:
+            await self.enqueue_jobs()
+            return
+        with self._saver.guarding_alarm(self._process.actor.__alarms__.get(tag, "handle_info")):
+            try:
+                stop = await self._saver.changes.watch(self._deliver(tag), "alarm")
+                self._state.check()
+            except ENDS_ALL:  # the actor is stopping, and the alarm will run again
+                if self._process.current is None or self._saver.changes.unsaved() is not Unsaved.CLEAN:
+                    self._saver.machine.spoiled()
+                raise
+            except BaseException as error:
+                if not self._retry_later(tag, alarm, error):
+                    self._on_failure(error)
+                    self._saver.machine.spoiled()
+                    raise
+                return
+            end_alarm(self._state.alarms, tag, alarm)
+            self._saver.save_now()  # even with save="after", because only a write sets the clock for the next alarm
+        if stop is not None:
+            raise stop
+
+    async def _deliver(self, tag: str) -> Stop | None:
+        cls = type(self._process.actor)
+        check_alarm(cls, tag)  # its method may have been renamed, or exist only in a newer version: keep the alarm
+        request = Request(SIGNAL, ALARM_SIGNAL, (alarm_signal(cls, tag),), None, self._process.kernel.id)
+        request.is_wanted = None
+        try:
+            await Dispatcher.other(self._process.handlers, request)
+        except Stop as stop:
+            return stop
+        return None
+
+    def _retry_later(self, tag: str, alarm: Alarm, error: BaseException) -> bool:
+        """Schedule the next attempt of a failed alarm, or give up on it. Return whether the actor may continue."""
+        options, attempts = self._options, alarm.failures + 1
+        following: Alarm | None = alarm.retried(wall_time(), options.alarm_backoff)
+        outcome = "it will be tried again"
+        limit = options.alarm_attempts
+        is_over = limit is not None and attempts >= limit
+        if is_over:
+            following, outcome = next_occurrence(alarm), "it will not be tried again"
+        if is_over or (limit is None and attempts == REPORT_AFTER):
+            reason = f"the alarm {tag!r:.80} has failed {attempts} times: {reason_text(error)}"
+            method = self._process.actor.__alarms__.get(tag, "handle_info")
+            kernel = self._process.kernel
+            kernel.dead(kernel.id, f"{self._state.shown}.{method}", reason, "maybe", "alarm_failed")
+        is_mixed = (
+            self._saver.changes.unsaved() is Unsaved.MIXED
+        )  # another handler's change may have hidden the alarm's
+        is_unchanged = self._state.replace_alarm(tag, alarm, following)
+        continues = is_unchanged and not is_mixed and not issubclass(type(error), self._process.actor.crash_on)
+        attempt = f"{attempts} of {limit}" if limit else attempts
+        self._process.handlers.context_of(error).run(
+            logger.log,
+            logging.ERROR if continues else logging.WARNING,  # a crash follows, and one error is enough for a tracker
+            "the alarm %.80r of %s failed (attempt %s), and %s: %s",
+            *(tag, self._state.shown, attempt, outcome, one_line(reason_text(error))),
+            exc_info=printable(error) if continues else None,
+            extra=log_fields(self._process) | {"alarm": tag, "attempt": attempts},
+        )
+        return continues
+
+    async def enqueue_jobs(self) -> None:
+        """Enqueue the jobs that are due once they are saved, and start saving that."""
+        due = {tag: alarm for tag, alarm in self._state.alarms.items() if alarm.job and alarm.at <= wall_time()}
+        if due and await self._state.flush():
+            await asyncio.gather(*(self._enqueue(tag, due[tag]) for tag in due if tag in self._state.saved.alarms))
+            self._saver.save_now()
+
+    async def _enqueue(self, tag: str, alarm: Alarm) -> None:
+        job_id = tag.removeprefix(JOB_TAG)
+        try:
+            await self._process.node.jobs._enqueue_packed(job_id, alarm.job)  # noqa: SLF001
+        except Conflict as error:
+            kernel = self._process.kernel
+            kernel.dead(kernel.id, f"{self._state.shown}.enqueue_after_save", str(error), "no", "alarm_failed")
+        except ClusterError as error:
+            logger.warning("%s will try again to enqueue job %s: %s", self._state.shown, job_id, error)
+            self._state.alarms[tag] = alarm.retried(wall_time(), self._options.alarm_backoff)
+            return
+        self._state.alarms.pop(tag, None)
