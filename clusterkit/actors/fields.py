@@ -11,7 +11,8 @@ from types import UnionType
 from typing import Any, ClassVar, Final, Union, get_args, get_origin
 
 from clusterkit.errors import ConfigError
-from clusterkit.values.annotations import codec_of, hints_of, names_in
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.hints import hints_of, names_in
 
 NOT_STATE_HINT = "if it is not state, begin its name with _"
 _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fractions.", "clusterkit.clocks.")

@@ -26,7 +26,7 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.kernel.exceptions import ControlFlow
 from clusterkit.kernel.mailbox import From, Mailbox
-from clusterkit.values.annotations import written_annotations
+from clusterkit.values.hints import written_annotations
 
 if TYPE_CHECKING:
     from clusterkit.actors.process import Process

@@ -15,7 +15,7 @@ from clusterkit.actors.threads import threaded
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
-from clusterkit.values.annotations import written_annotations
+from clusterkit.values.hints import written_annotations
 from clusterkit.values.signatures import UNTYPED, Signature, is_streaming, method_signature, signature_of
 
 if TYPE_CHECKING:

@@ -16,9 +16,8 @@ from clusterkit.actors.stream_ends import seen_from
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.values.codecs.singles import home_of
 from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.loaded_classes import class_at
+from clusterkit.values.loaded_classes import class_at, home_of
 from clusterkit.values.message_types import MessageType
 from clusterkit.values.references import RECEIVER, REF_NAME, STORING
 

@@ -10,9 +10,8 @@ from clusterkit.admin.replies import SavedState
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.keyed.fields.saved_values import parse
 from clusterkit.keyed.model.snapshot import ActorSnapshot
-from clusterkit.values.codecs.base import SECRET, Tagged, map_parts
+from clusterkit.values.codecs.base import SECRET, SavedMessage, Tagged, map_parts
 from clusterkit.values.payload import encode
-from clusterkit.values.stored import SavedMessage
 
 
 def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) -> SavedState:

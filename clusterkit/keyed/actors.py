@@ -19,7 +19,7 @@ from clusterkit.keyed.alarms.setting import describe_alarms
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.store.limits import check_key
-from clusterkit.values.annotations import written_annotations
+from clusterkit.values.hints import written_annotations
 from clusterkit.values.signatures import Signature
 
 A = TypeVar("A", bound=GenServer)

@@ -27,8 +27,7 @@ from clusterkit.keyed.state.storage import MAX_CLASS_NAME, ActorImports, Snapsho
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.stores import Stores
-from clusterkit.values.codecs.singles import home_of
-from clusterkit.values.loaded_classes import defined_as
+from clusterkit.values.loaded_classes import defined_as, home_of
 
 logger = logging.getLogger("clusterkit.actors")
 

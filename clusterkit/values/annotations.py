@@ -1,17 +1,15 @@
-"""Finds the codec (`clusterkit.values.codecs.base`) for an annotation.
+"""Compiles an annotation into its codec (`clusterkit.values.codecs.base`) and its check.
 
-`codec_of` never fails: a value with an unknown or unresolvable annotation is sent as if it had none. A type variable
+Messages, saved state, jobs and steps all use the result, so only this module decides what an annotation means.
+
+Compiling never fails: a value with an unknown or unresolvable annotation is sent as if it had none. A type variable
 stands for the type that a subclass gives it, or otherwise for its bound. Aliases and classes may be recursive.
 """
 
-import inspect
-import re
-import sys
 import types
 from collections import Counter, OrderedDict, abc, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from types import FunctionType
 from typing import (
     Annotated,
     Any,
@@ -28,9 +26,9 @@ from typing import (
     Unpack,
     get_args,
     get_origin,
-    get_type_hints,
 )
 
+from clusterkit.clocks.dotted import DottedVersionVectorSet
 from clusterkit.values.codecs.base import PLAIN, Codec
 from clusterkit.values.codecs.containers import (
     DictCodec,
@@ -43,15 +41,18 @@ from clusterkit.values.codecs.containers import (
     TypedDictCodec,
     UnionCodec,
 )
-from clusterkit.values.codecs.objects import DataclassCodec, ModelCodec, is_model, registered_codec
+from clusterkit.values.codecs.objects import DataclassCodec, MessageCodec, ModelCodec, registered_codec
 from clusterkit.values.codecs.singles import EnumCodec, PlainCodec, value_codec
-from clusterkit.values.dataclass_fields import MESSAGE_MARK, is_buildable
+from clusterkit.values.field_checks import CONTAINER_CHECKS, Check, MakeCheck, class_check, literal_check, union_check
+from clusterkit.values.hints import class_hints, is_alias, is_named_tuple, is_typed_dict, written_annotations
+from clusterkit.values.records import MESSAGE_MARK, DataclassRecord, ModelRecord, is_buildable, is_model
 from clusterkit.values.references import Reference, ReferenceCodec
 
 Variables = Mapping[Any, Codec]
-CodecOf = Callable[[Any], Codec]
+Compile = Callable[[Any], "Compiled"]
 
-_WRAPPERS = {Annotated, Final, ClassVar, Required, NotRequired}
+_MAX_DEPTH = 32  # of a checked annotation; a deeper one is an alias that contains itself
+_QUALIFIERS = {ClassVar, Required, NotRequired}
 _LISTS = {list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable}
 _SETS: dict[Any, Callable[[Any], Any] | None] = {set: set, frozenset: frozenset, abc.Set: None, abc.MutableSet: set}
 _DICTS: dict[Any, Callable[[Any], Any]] = {
@@ -64,112 +65,107 @@ _DICTS: dict[Any, Callable[[Any], Any]] = {
 _NO_BASES = {object, Generic, Protocol}
 
 
+class Compiled:
+    """One annotation, without wrappers such as `Annotated`, and its ``codec``.
+
+    ``make_check`` makes its check from its arguments and the checks of its ``parts``. Without one, only a class can be
+    checked.
+    """
+
+    def __init__(
+        self, annotation: Any, codec: Codec, make_check: MakeCheck | None = None, parts: Sequence["Compiled"] = ()
+    ) -> None:
+        self.annotation = annotation
+        self.codec = codec
+        self.make_check = make_check
+        self.parts = parts
+
+    def check(self, allows_class: Callable[[type], bool]) -> Check:
+        """Return the check (`clusterkit.values.field_checks`). Raises `TypeError` if values cannot be checked.
+
+        ``allows_class`` says whether the annotation may name a class that msgpack lacks.
+
+        >>> compile_annotation(tuple[int, str | None]).check(allows_class=lambda kind: False)([1, None])
+        (1, None)
+        """
+        made: dict[Compiled, Check] = {}  # an alias is checked once, however many paths lead to it
+
+        def check_of(compiled: Compiled, depth_left: int) -> Check:
+            if not depth_left:
+                raise TypeError("the annotation is nested too deep; does an alias contain itself?")
+            if compiled.make_check is None:
+                return class_check(compiled.annotation, allows_class)
+            if compiled not in made:
+                checks = [check_of(part, depth_left - 1) for part in compiled.parts]
+                made[compiled] = compiled.make_check(get_args(compiled.annotation), checks)
+            return made[compiled]
+
+        return check_of(self, _MAX_DEPTH)
+
+
+def compile_annotation(annotation: Any) -> Compiled:
+    """Compile an annotation."""
+    return _Compiler({}, {}).compile(annotation)
+
+
 def codec_of(annotation: Any) -> Codec:
     """Return the codec of an annotation."""
-    return _Compiler({}, {}).codec(annotation)
+    return compile_annotation(annotation).codec
 
 
-def codecs_in(cls: type) -> dict[type, CodecOf]:
-    """Return a function like `codec_of` for a class and each of its bases: their type variables differ."""
-    return {base: compiler.codec for base, compiler in _Compiler({}, {}).owners(cls).items()}
-
-
-def names_in(cls: type) -> dict[str, Any]:
-    """Return the extra names that a class's annotations may use: the class itself and its type variables."""
-    return {cls.__name__: cls} | {variable.__name__: variable for variable in getattr(cls, "__type_params__", ())}
-
-
-def is_typed_dict(kind: Any) -> bool:
-    """Return whether a class is a `TypedDict`, also of ``typing_extensions``, which pydantic needs in Python 3.11."""
-    return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
-
-
-def without_modules(annotation: str) -> str:
-    """Return the text of an annotation as it is wherever its types are defined.
-
-    >>> without_modules("list[shop.models.Line] | None")
-    'list[Line] | None'
-    """
-    return re.sub(r"(?:(?:[^\W\d]\w*|<locals>)\.)+", "", annotation)
-
-
-def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the resolvable annotations of a function or class. ``names`` are added to its module's names."""
-    names = dict(names)
-    try:
-        return get_type_hints(owner, localns=names)
-    except Exception:  # noqa: BLE001 - a quoted annotation may be any expression
-        hints: dict[str, Any] = {}
-    for base in reversed(owner.__mro__) if isinstance(owner, type) else [owner]:
-        for name, annotation in written_annotations(base).items():
-            hints.pop(name, None)
-            hints.update(_one_hint(base, name, annotation, names))
-    return hints
-
-
-def unresolved_in(owner: Any, names: Mapping[str, Any]) -> dict[str, str]:
-    """Describe the annotations that `hints_of` leaves out, by the name of their parameter or field."""
-    hints, bases = hints_of(owner, names), reversed(owner.__mro__) if isinstance(owner, type) else [owner]
-    return {
-        name: f"the annotation `{name}: {getattr(hint, '__forward_arg__', hint)}` of {owner.__qualname__}"
-        for base in bases
-        for name, hint in written_annotations(base).items()
-        if name not in hints
-    }
-
-
-def written_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations written on a function or class. From Python 3.14, unknown names become references."""
-    library: Any = sys.modules.get("annotationlib")  # `inspect` imports it where it exists
-    if library is None:
-        return inspect.get_annotations(owner)
-    return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
-
-
-def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any]) -> dict[str, Any]:
-    module = vars(sys.modules.get(owner.__module__, types))
-    alone = FunctionType(_one_hint.__code__, {})
-    alone.__annotations__ = {name: annotation}
-    try:
-        return get_type_hints(alone, module, names)
-    except Exception:  # noqa: BLE001 - as above
-        return {}
+def compilers_in(cls: type) -> dict[type, Compile]:
+    """Return a function like `compile_annotation` for a class and each of its bases: their type variables differ."""
+    return {base: compiler.compile for base, compiler in _Compiler({}, {}).owners(cls).items()}
 
 
 class _Compiler:
-    """Builds codecs. ``variables`` maps type variables to codecs, and ``known`` caches classes and aliases."""
+    """Compiles annotations. ``variables`` maps type variables to codecs, and ``known`` caches classes and aliases."""
 
-    def __init__(self, variables: Variables, known: dict[Any, Codec]) -> None:
+    def __init__(self, variables: Variables, known: dict[Any, Compiled]) -> None:
         self.variables = variables
         self._known = known
 
-    def codec(self, annotation: Any) -> Codec:
-        """Return the codec of an annotation. It may be any object, so its code may raise any error."""
+    def compile(self, annotation: Any) -> Compiled:
+        """Compile an annotation. It may be any object, so its code may raise any error."""
         try:
-            return self._codec(annotation)
+            return self._compile(annotation)
         except Exception:  # noqa: BLE001
-            return PLAIN
+            return Compiled(annotation, PLAIN)
 
-    def _codec(self, annotation: Any) -> Codec:
+    def codec(self, annotation: Any) -> Codec:
+        return self.compile(annotation).codec
+
+    def _compile(self, annotation: Any) -> Compiled:
         if isinstance(annotation, TypeVar):
-            return self._variable(annotation)
+            return Compiled(annotation, self._variable(annotation))
         if isinstance(annotation, NewType):
-            return self.codec(annotation.__supertype__)
+            return self.compile(annotation.__supertype__)
         origin, args = get_origin(annotation), get_args(annotation)
-        if origin in _WRAPPERS:
-            return self.codec(args[0])
+        if origin in {Annotated, Final}:
+            return self.compile(args[0])
+        if origin in _QUALIFIERS:
+            return Compiled(annotation, self.codec(args[0]))
         if origin is Unpack and is_typed_dict(args[0]):
-            return OptionsCodec(self.fields(args[0]))
+            return Compiled(annotation, OptionsCodec(self.fields(args[0])))
         if origin is Literal:  # it may hold enum members
-            return UnionCodec([self._literal(value_type, args) for value_type in dict.fromkeys(map(type, args))])
+            codecs = [self._literal(value_type, args) for value_type in dict.fromkeys(map(type, args))]
+            return Compiled(annotation, UnionCodec(codecs), literal_check)
         if origin in {Union, types.UnionType}:
-            return UnionCodec([self.codec(member) for member in args])
+            members = [*map(self.compile, args)]
+            return Compiled(annotation, UnionCodec([member.codec for member in members]), union_check, members)
         kind: Any = type(None) if annotation is None else origin or annotation
-        if type(kind).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
-            return self._once(kind, args, lambda inner: inner.codec(kind.__value__))
-        if not isinstance(kind, type):
-            return PLAIN
-        return self._container(kind, args) or registered_codec(kind) or value_codec(kind) or self._object(kind, args)
+        if is_alias(kind):
+            aliased = self._once(kind, args, lambda inner: inner.compile(kind.__value__))
+            return Compiled(annotation, aliased.codec) if args else aliased
+        return self._class(annotation, kind, args) if isinstance(kind, type) else Compiled(annotation, PLAIN)
+
+    def _class(self, annotation: Any, kind: type, args: tuple[Any, ...]) -> Compiled:
+        """Compile a class, with its type arguments if it has any."""
+        if (container := self._container(annotation, kind, args)) is not None:
+            return container
+        codec = registered_codec(kind) or value_codec(kind) or self._object(kind, args)
+        has_unchecked_arguments = issubclass(kind, Reference) or kind is DottedVersionVectorSet
+        return Compiled(kind if has_unchecked_arguments or annotation is None else annotation, codec)
 
     def _literal(self, kind: type, values: tuple[Any, ...]) -> Codec:
         codec = self.codec(kind)
@@ -195,10 +191,10 @@ class _Compiler:
         try:  # the text is a part of the key, because unions in another order are equal
             key = repr(annotation), annotation, *map(self.variables.get, variables)
             if key not in self._known:
-                self._known[key] = self.codec(annotation)
+                self._known[key] = self.compile(annotation)
         except TypeError:  # it cannot be hashed
             return self.codec(annotation)
-        return self._known[key]
+        return self._known[key].codec
 
     def owners(self, kind: Any) -> dict[type, "_Compiler"]:
         """Return the compilers of a class (this one) and of its bases."""
@@ -209,56 +205,70 @@ class _Compiler:
                 found = self._inside(origin, get_args(base)).owners(origin) | found
         return found
 
-    def _once(self, kind: Any, args: tuple[Any, ...], make: Callable[["_Compiler"], Codec]) -> Codec:
-        """Build the codec of a class or alias only once. A `RecursiveCodec` represents recursive references to it."""
+    def _once(self, kind: Any, args: tuple[Any, ...], make: Callable[["_Compiler"], Compiled]) -> Compiled:
+        """Compile a class or alias only once. A `RecursiveCodec` represents recursive references to it."""
         inner = self._inside(kind, args)
         key = kind, *inner.variables.values()
         if key not in self._known:
-            link = self._known[key] = RecursiveCodec()
-            codec = self._known[key] = make(inner)
-            link.parts = (codec,)
+            link = self._known[key] = Compiled(kind, RecursiveCodec(), lambda _, checks: checks[0])
+            compiled = self._known[key] = make(inner)
+            link.parts, link.codec.parts = (compiled,), (compiled.codec,)
         return self._known[key]
 
-    def _container(self, kind: Any, args: tuple[Any, ...]) -> Codec | None:
-        def part(index: int) -> Codec:
-            return self.codec(args[index]) if index < len(args) else PLAIN
-
-        if kind is tuple:
-            is_open = not args or args[-1] is Ellipsis
-            return TupleCodec([part(0)] if is_open else [self.codec(argument) for argument in args], is_open=is_open)
-        if kind in _LISTS:
-            return ListCodec(part(0))
-        if kind in _SETS:
-            return SetCodec(_SETS[kind], part(0))
-        if kind is defaultdict:
-            return DictCodec(partial(defaultdict, _default_of(args)), part(0), part(1))
-        return DictCodec(_DICTS[kind], part(0), part(1)) if kind in _DICTS else None
+    def _container(self, annotation: Any, kind: Any, args: tuple[Any, ...]) -> Compiled | None:
+        if not (kind in {tuple, defaultdict} or kind in _LISTS or kind in _SETS or kind in _DICTS):
+            return None
+        parts = [self.compile(argument) for argument in (args[:1] if kind is tuple and args[1:] == (...,) else args)]
+        codec = _container_codec(kind, args, [part.codec for part in parts])
+        if kind not in CONTAINER_CHECKS:
+            return Compiled(annotation, codec)
+        if not hasattr(annotation, "__args__"):  # a bare `list`, or the `List` of typing
+            return Compiled(kind, codec)
+        return Compiled(annotation, codec, CONTAINER_CHECKS[kind], parts)
 
     def _object(self, kind: Any, args: tuple[Any, ...]) -> Codec:
         if issubclass(kind, Reference):
             return ReferenceCodec((get_origin(args[0]) or args[0]) if args else None)
         if MESSAGE_MARK in vars(kind):
-            return PlainCodec(kind)
-        if is_typed_dict(kind):
-            return self._once(kind, args, lambda inner: TypedDictCodec(inner.fields(kind), kind=kind))
-        if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-            return self._once(kind, args, lambda inner: _named_tuple(kind, inner.fields(kind)))
-        if is_model(kind):
-            return self._once(kind, args, lambda inner: ModelCodec(kind, lambda: inner.model_fields(kind)))
-        if is_buildable(kind):
-            return self._once(kind, args, lambda inner: DataclassCodec(kind, lambda: inner.fields(kind)))
+            is_marked = getattr(vars(kind)[MESSAGE_MARK], "cls", None) is kind  # not a copy of a marked class
+            return MessageCodec(kind, lambda: _Compiler({}, {}).fields(kind)) if is_marked else PlainCodec(kind)
+        if is_typed_dict(kind) or is_named_tuple(kind) or is_model(kind) or is_buildable(kind):
+            return self._once(kind, args, lambda inner: Compiled(kind, inner.with_fields(kind))).codec
         return PLAIN
+
+    def with_fields(self, kind: Any) -> Codec:
+        """Return the codec of a typed dict, a named tuple, a model or a dataclass."""
+        if is_typed_dict(kind):
+            return TypedDictCodec(self.fields(kind), kind=kind)
+        if is_named_tuple(kind):
+            codecs = self.fields(kind)
+            return NamedTupleCodec(kind, [codecs.get(name, PLAIN) for name in kind._fields])
+        if is_model(kind):
+            return ModelCodec(ModelRecord(kind), lambda: self.model_fields(kind))
+        return DataclassCodec(DataclassRecord(kind), lambda: self.fields(kind))
 
     def fields(self, kind: Any) -> dict[str, Codec]:
         owners, codecs = self.owners(kind), {}
         homes = {name: base for base in reversed(kind.__mro__) for name in written_annotations(base)}
-        for name, hint in hints_of(kind, names_in(kind)).items():
+        for name, hint in class_hints(kind).items():
             codecs[name] = owners.get(homes.get(name, kind), self).codec(hint)
         return codecs
 
     def model_fields(self, kind: Any) -> dict[str, Codec]:
         kind.model_rebuild(raise_errors=False)  # resolves names that were defined later
         return {name: self.codec(info.annotation) for name, info in kind.model_fields.items()}
+
+
+def _container_codec(kind: Any, args: tuple[Any, ...], parts: list[Codec]) -> Codec:
+    first, second, *_ = *parts, PLAIN, PLAIN
+    if kind is tuple:
+        is_open = not args or args[-1] is Ellipsis
+        return TupleCodec([first] if is_open else parts, is_open=is_open)
+    if kind in _LISTS:
+        return ListCodec(first)
+    if kind in _SETS:
+        return SetCodec(_SETS[kind], first)
+    return DictCodec(partial(defaultdict, _default_of(args)) if kind is defaultdict else _DICTS[kind], first, second)
 
 
 def _default_of(args: tuple[Any, ...]) -> Callable[[], Any] | None:
@@ -268,7 +278,3 @@ def _default_of(args: tuple[Any, ...]) -> Callable[[], Any] | None:
     if kind is defaultdict:
         return partial(defaultdict, _default_of(get_args(value)))
     return kind if isinstance(kind, type) and kind not in {Any, object, Union, types.UnionType} else None
-
-
-def _named_tuple(kind: Any, codecs: dict[str, Codec]) -> Codec:
-    return NamedTupleCodec(kind, [codecs.get(name, PLAIN) for name in kind._fields])

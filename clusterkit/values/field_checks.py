@@ -1,8 +1,9 @@
-"""Checks the fields of messages against their annotations.
+"""Checks values against their annotations: the fields of messages, the arguments of jobs, and the results of steps.
 
-`compile_check` turns an annotation into a function. The function returns the value with the container types that the
-annotation names (a tuple arrives as a list and becomes a tuple again), or raises `Mismatch` with the path of the wrong
-part. Sender and receiver use the same function, so the sender rejects whatever the receiver would.
+`clusterkit.values.annotations` puts the check of an annotation together from these parts. A check returns the value
+with the container types that the annotation names (a tuple arrives as a list and becomes a tuple again), or raises
+`Mismatch` with the path of the wrong part. Sender and receiver use the same check, so the sender rejects whatever the
+receiver would.
 
 Rules:
 
@@ -13,20 +14,19 @@ Rules:
 - A check never runs code of the classes that it checks for.
 """
 
-import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import is_dataclass
 from datetime import datetime
 from enum import Enum, Flag
-from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
+from typing import Any, TypeVar, get_origin
 
-from clusterkit.clocks.dotted import DottedVersionVectorSet
-
+T = TypeVar("T")
 Check = Callable[[Any], Any]
-Compile = Callable[[Any], Check]
+MakeCheck = Callable[[tuple[Any, ...], list[Check]], Check]
+"""Makes a check from the arguments of an annotation, and the checks of those that are annotations."""
 
-_MAX_DEPTH = 32  # of an annotation; a deeper one is an alias that contains itself
 _MAX_SHOWN = 60
+_MAX_REASON = 1024
 _SEQUENCES = (list, tuple)
 _ADMITTED: dict[type, tuple[type, ...]] = {
     type(None): (type(None),),
@@ -37,13 +37,7 @@ _ADMITTED: dict[type, tuple[type, ...]] = {
     bytes: (bytes, bytearray, memoryview),
     datetime: (datetime,),
 }
-_BARE: dict[type, Any] = {
-    list: list[Any],
-    tuple: tuple[Any, ...],
-    dict: dict[str, Any],
-    set: set[Any],
-    frozenset: frozenset[Any],
-}
+_BARE: dict[type, tuple[Any, ...]] = {list: (Any,), tuple: (Any, ...), set: (Any,), frozenset: (Any,)}
 _ALLOWED = "None, bool, int, float, str, bytes, datetime, list, tuple, dict, set, Literal, unions and @message classes"
 
 
@@ -69,52 +63,23 @@ def shown(text: str) -> str:
     return repr(text if len(text) <= _MAX_SHOWN else f"{text[: _MAX_SHOWN - 1]}...")
 
 
-def compile_check(annotation: Any, is_message: Callable[[type], bool]) -> Check:
-    """Return the check for an annotation; raises `TypeError` if values cannot be checked against it.
-
-    ``is_message`` returns whether the objects of a class can be sent.
-
-    >>> check = compile_check(tuple[int, str | None], is_message=lambda kind: False)
-    >>> check([1, None])
-    (1, None)
-    """
-    return _compile(annotation, is_message, _MAX_DEPTH, {})
+def summary(error: Exception) -> str:
+    """Describe an error from user code in one line. Never raises."""
+    try:
+        return f"{type(error).__name__}: {error}"[:_MAX_REASON]
+    except Exception:  # noqa: BLE001 - a user's __str__ may raise anything
+        return type(error).__name__
 
 
-def _compile(annotation: Any, is_message: Callable[[type], bool], depth_left: int, aliases: dict[Any, Check]) -> Check:
-    if not depth_left:
-        raise TypeError("the annotation is nested too deep; does an alias contain itself?")
-
-    def inner(part: Any) -> Check:
-        return _compile(part, is_message, depth_left - 1, aliases)
-
-    if type(annotation).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
-        if annotation not in aliases:  # once, however many paths lead to it
-            aliases[annotation] = inner(annotation.__value__)
-        return aliases[annotation]
-    if (wrapped := _wrapped(annotation)) is not annotation:
-        return inner(wrapped)
-    origin = get_origin(annotation)
-    if origin in _BARE and not hasattr(annotation, "__args__"):  # List, Tuple, Dict of typing
-        return inner(origin)
-    if origin in _MAKERS:
-        return _MAKERS[origin](get_args(annotation), inner)
-    if annotation is None or isinstance(annotation, type):
-        return _class_check(annotation or type(None), is_message, inner)
-    raise TypeError(_refusal(annotation))
-
-
-def _wrapped(annotation: Any) -> Any:
-    """Unwrap Annotated, Final or a NewType. Any other annotation is returned unchanged."""
-    if get_origin(annotation) in {Annotated, Final}:
-        return get_args(annotation)[0]
-    if isinstance(origin := get_origin(annotation), type) and getattr(origin, "_clusterkit_unchecked", False):
-        return origin  # the class of a reference's actor is not checked
-    if origin is DottedVersionVectorSet:  # its values are not checked
-        return DottedVersionVectorSet
-    if isinstance(annotation, NewType):
-        return annotation.__supertype__
-    return annotation
+def first_fit(members: Iterable[T], attempt: Callable[[T], Any]) -> Any:
+    """Return the first result for the members of a union, or raise the `Mismatch` of the one that got furthest."""
+    failures = []
+    for member in members:
+        try:
+            return attempt(member)
+        except Mismatch as error:
+            failures.append(error)
+    raise max(failures, key=lambda error: len(error.path))
 
 
 def _refusal(annotation: Any) -> str:
@@ -133,17 +98,22 @@ def _unlike(expected: str, value: Any) -> Mismatch:
     return Mismatch(f"expected {expected}, got {_named(type(value))}")
 
 
-def _class_check(kind: type, is_message: Callable[[type], bool], inner: Compile) -> Check:
+def class_check(kind: Any, allows_class: Callable[[type], bool]) -> Check:
+    """Return the check for a class without arguments. Raises `TypeError` for any other annotation."""
+    if not isinstance(kind, type):
+        raise TypeError(_refusal(kind))
     if kind in (Any, object):
         return _anything
     if kind in _ADMITTED:
         return _plain_check(kind)
-    if kind in _BARE and not (kind is dict and is_message(kind)):  # in a message, a bare dict has str keys
-        return inner(_BARE[kind])
+    if kind in _BARE:
+        return CONTAINER_CHECKS[kind](_BARE[kind], [_anything])
     if issubclass(kind, Enum) and issubclass(kind, int | str) and not issubclass(kind, Flag):
         return _enum_check(kind)
-    if is_message(kind):
+    if allows_class(kind):
         return _instance_check(kind, (kind,))
+    if kind is dict:  # in a message, a bare dict has str keys
+        return _dict_check((str, Any), [_plain_check(str), _anything])
     raise TypeError(_refusal(kind))
 
 
@@ -198,9 +168,9 @@ def unadorned(member: Any, plain: Any) -> Any:
     return plain.__getnewargs__(member)[0]
 
 
-def _list_maker(args: tuple[Any, ...], inner: Compile) -> Check:
+def _list_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
     [part] = args
-    return _elements_check(f"list[{_named(part)}]", inner(part))
+    return _elements_check(f"list[{_named(part)}]", checks[0])
 
 
 def _elements_check(expected: str, check_one: Check) -> Check:
@@ -218,11 +188,10 @@ def _elements_check(expected: str, check_one: Check) -> Check:
     return check
 
 
-def _tuple_maker(args: tuple[Any, ...], inner: Compile) -> Check:
+def _tuple_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
     if args[1:] == (...,):
-        check_all = _elements_check(f"tuple[{_named(args[0])}, ...]", inner(args[0]))
+        check_all = _elements_check(f"tuple[{_named(args[0])}, ...]", checks[0])
         return lambda value: tuple(check_all(value))
-    checks = [inner(argument) for argument in args]
     expected = f"tuple[{', '.join(map(_named, args)) or '()'}]"
 
     def check(value: Any) -> Any:
@@ -241,9 +210,10 @@ def _tuple_maker(args: tuple[Any, ...], inner: Compile) -> Check:
     return check
 
 
-def _dict_maker(args: tuple[Any, ...], inner: Compile) -> Check:
+def _dict_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
     key, part = args
-    check_key, check_one, expected = inner(key), inner(part), f"dict[{_named(key)}, {_named(part)}]"
+    check_key, check_one = checks
+    expected = f"dict[{_named(key)}, {_named(part)}]"
 
     def check(value: Any) -> Any:
         if not isinstance(value, dict):
@@ -260,10 +230,10 @@ def _dict_maker(args: tuple[Any, ...], inner: Compile) -> Check:
     return check
 
 
-def _set_maker(args: tuple[Any, ...], inner: Compile) -> Check:
+def _set_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
     """Return the check for a set. Sets and frozensets accept each other's values."""
     [part] = args
-    check_one, expected = inner(part), f"a set of {_named(part)}"
+    check_one, expected = checks[0], f"a set of {_named(part)}"
 
     def check(value: Any) -> Any:
         if not isinstance(value, set | frozenset):
@@ -273,26 +243,25 @@ def _set_maker(args: tuple[Any, ...], inner: Compile) -> Check:
     return check
 
 
-def _union_maker(args: tuple[Any, ...], inner: Compile) -> Check:
-    checks = [inner(argument) for argument in args]
+def union_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
+    """Return the check for a union."""
     expected, takes_none = " | ".join(map(_named, args)), type(None) in args
 
     def check(value: Any) -> Any:
         if value is None and takes_none:
             return None
-        deepest = _unlike(expected, value)
-        for check_member in checks:
-            try:
-                return check_member(value)
-            except Mismatch as error:
-                if len(error.path) > len(deepest.path):
-                    deepest = error  # this member accepts all but one part
-        raise deepest
+        try:
+            return first_fit(checks, lambda check_member: check_member(value))
+        except Mismatch as error:
+            if error.path:  # a member accepts all but one part
+                raise
+        raise _unlike(expected, value)
 
     return check
 
 
-def _literal_maker(args: tuple[Any, ...], inner: Compile) -> Check:  # noqa: ARG001 - all makers have this signature
+def literal_check(args: tuple[Any, ...], _checks: list[Check]) -> Check:
+    """Return the check for a `Literal`."""
     admitted = {(type(literal), literal): literal for literal in args}
     if any(kind not in _ADMITTED for kind, _ in admitted):
         raise TypeError(f"Literal{list(args)} cannot be checked on arrival; use None, bool, int, str and bytes")
@@ -307,13 +276,10 @@ def _literal_maker(args: tuple[Any, ...], inner: Compile) -> Check:  # noqa: ARG
     return check
 
 
-_MAKERS: dict[Any, Callable[[tuple[Any, ...], Compile], Check]] = {
-    list: _list_maker,
-    tuple: _tuple_maker,
-    dict: _dict_maker,
-    set: _set_maker,
-    frozenset: _set_maker,
-    Union: _union_maker,
-    types.UnionType: _union_maker,
-    Literal: _literal_maker,
+CONTAINER_CHECKS: dict[type, MakeCheck] = {
+    list: _list_check,
+    tuple: _tuple_check,
+    dict: _dict_check,
+    set: _set_check,
+    frozenset: _set_check,
 }

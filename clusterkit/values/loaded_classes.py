@@ -9,8 +9,12 @@ from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any
 
-from clusterkit.core.module_names import find_module
-from clusterkit.values.codecs.singles import home_of
+from clusterkit.core.module_names import find_module, shared_name
+
+
+def home_of(kind: type) -> str:
+    """Return the name by which a class is sent."""
+    return f"{shared_name(kind.__module__)}.{kind.__qualname__}"
 
 
 def class_at(home: str) -> type | None:

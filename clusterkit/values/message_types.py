@@ -28,12 +28,12 @@ from clusterkit.clocks.dotted import DottedVersionVectorSet
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.core.identity import NodeId
-from clusterkit.core.module_names import shared_name
 from clusterkit.errors import ConfigError
-from clusterkit.values.annotations import codec_of
+from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Codec, all_parts
-from clusterkit.values.dataclass_fields import MESSAGE_MARK, Fields, is_init_var, summary
-from clusterkit.values.field_checks import Check, Mismatch, compile_check, shown
+from clusterkit.values.field_checks import Check, Mismatch, shown, summary
+from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.records import MESSAGE_MARK, DataclassRecord, is_init_var
 from clusterkit.values.references import NODE_ID_NAME, STORING, ReferenceCodec
 
 T = TypeVar("T")
@@ -120,9 +120,9 @@ class MessageType:
         _check_class(cls)
         self.cls = cls
         self.form = cls  # the dataclass that declares the fields
-        self.home = f"{shared_name(cls.__module__)}.{cls.__qualname__}"
+        self.home = home_of(cls)
         self.name = _check_name(self.home if name is None else name, self.home)
-        self._fields = Fields(cls, self.home)
+        self._fields = DataclassRecord(cls)
         self._checks: dict[str, Check] | None = None
         self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
 
@@ -155,13 +155,13 @@ class MessageType:
             typed.append(cls)
             return codec.packs or codec.unpacks
 
+        compiled = compile_annotation(annotation)
         try:
-            check = compile_check(annotation, can_be_sent)
+            check = compiled.check(allows_class=can_be_sent)
         except TypeError as error:
             raise TypeError(f"{self.home}.{name}: {error}") from error
-        codec = codec_of(annotation)
-        if typed or any(part.packs or type(part) is ReferenceCodec for part in all_parts(codec)):
-            self.typed[name] = codec
+        if typed or any(part.packs or type(part) is ReferenceCodec for part in all_parts(compiled.codec)):
+            self.typed[name] = compiled.codec
         return check
 
     def _ready_checks(self) -> dict[str, Check]:

@@ -5,9 +5,12 @@
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, Any, get_args, get_origin, get_type_hints
+from types import GenericAlias
+from typing import Annotated, Any, get_type_hints
+
+from clusterkit.values.hints import is_alias, walk
 
 
 class ModelInput:
@@ -21,11 +24,12 @@ class ModelInput:
             choices = getattr(field.validation_alias, "choices", [field.validation_alias])
             if (alias := next((choice for choice in choices if type(choice) is str), name)) != name:
                 self._aliases[name] = alias
-            hint = Annotated[field.annotation, None, *field.metadata]  # type: ignore[name-defined]
             with suppress(Exception):  # a name is not defined, or the annotation works only in its model
-                if any(map(_is_decoder, parts_of_hint(hint))):
+                if any(map(_is_decoder, _parts_of(field))):
                     adapter = sys.modules["pydantic"].TypeAdapter
-                    self._encoders[name] = adapter(tuple[hint], config={"arbitrary_types_allowed": True})
+                    self._encoders[name] = adapter(
+                        GenericAlias(tuple, (_hint_of(field),)), config={"arbitrary_types_allowed": True}
+                    )
 
     def validate(self, values: dict[str, Any]) -> Any:
         """Return the model. Raises whatever its validation raises."""
@@ -62,20 +66,48 @@ class ModelInput:
         return None
 
 
-def parts_of_hint(hint: Any) -> Iterator[Any]:
-    """Yield the types and the metadata in an annotation, except those of models and dataclasses, which arrive built."""
-    waiting, seen = [hint], set()
-    for part in waiting:
-        yield part
-        waiting += get_args(part)
-        if id(kind := get_origin(part) or part) not in seen:
-            seen.add(id(kind))
-            if isinstance(kind, type) and issubclass(kind, dict | tuple):
-                waiting += get_type_hints(kind, include_extras=True).values()
-            elif type(kind).__name__ == "TypeAliasType":
-                waiting.append(kind.__value__)
+def _hint_of(field: Any) -> Any:
+    return Annotated[field.annotation, None, *field.metadata]
+
+
+def _parts_of(field: Any) -> Iterator[Any]:
+    """Yield the types and the metadata of a field, except those inside models and dataclasses, which arrive built."""
+    return walk(_hint_of(field), _inside)
+
+
+def _inside(kind: Any) -> Iterable[Any]:
+    if isinstance(kind, type) and issubclass(kind, dict | tuple):
+        return get_type_hints(kind, include_extras=True).values()
+    return [kind.__value__] if is_alias(kind) else []
 
 
 def _is_decoder(part: Any) -> bool:
     types = sys.modules["pydantic.types"]
     return part is types.Json or isinstance(part, (types.Json, types.EncodedStr, types.EncodedBytes))
+
+
+def prepares_input(model: Any) -> bool:
+    """Return whether a model's own code sees its input before its fields do."""
+    decorators = model.__pydantic_decorators__
+    is_prepared = any(validator.info.mode != "after" for validator in decorators.model_validators.values())
+    is_custom = model.__pydantic_custom_init__ or any(map(_has_own_schema, model.__mro__))
+    return bool(is_prepared or is_custom or decorators.root_validators or decorators.validators)
+
+
+def prepares_field(model: Any, name: str) -> bool:
+    """Return whether a field may accept other input than its type does."""
+    validators = [validator.info for validator in model.__pydantic_decorators__.field_validators.values()]
+    if any(validator.mode != "after" and {name, "*"} & {*validator.fields} for validator in validators):
+        return True
+    return model.model_config.get("coerce_numbers_to_str") or any(map(_converts, _parts_of(model.model_fields[name])))
+
+
+def _has_own_schema(base: type) -> bool:
+    return "__get_pydantic_core_schema__" in vars(base) and base.__module__ != "pydantic.main"
+
+
+def _converts(part: Any) -> bool:
+    """Return whether a part of a field's annotation may change what pydantic accepts. A constraint only narrows it."""
+    if isinstance(part, type) and issubclass(part, sys.modules["pydantic"].BaseModel):
+        return False
+    return any(hasattr(part, name) for name in ("__get_pydantic_core_schema__", "coerce_numbers_to_str", "metadata"))

@@ -9,9 +9,9 @@ import msgpack
 
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.dataclass_fields import is_init_var
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.message_types import MessageType, sent_type_of
+from clusterkit.values.records import is_init_var
 from clusterkit.values.segments import NARROW
 from clusterkit.values.signatures import LazyCodec
 from clusterkit.values.wide import MAX_ITEMS

@@ -38,7 +38,6 @@ class Reference:
     """The base class of `Ref`, by which this layer recognizes it."""
 
     __slots__ = ()
-    _clusterkit_unchecked = True  # in a message's annotation, its type argument cannot be checked
 
     def _as_class(self, cls: type) -> "Reference":
         """Return a reference to the same actor, whose class is ``cls`` or one derived from it."""

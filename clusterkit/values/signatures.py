@@ -7,12 +7,13 @@ and the actor does the reverse. Codecs are built on first use, when all names in
 import inspect
 import re
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, get_args
 
-from clusterkit.values.annotations import codec_of, codecs_in, hints_of, names_in, unresolved_in
+from clusterkit.values.annotations import Compile, Compiled, compile_annotation, compilers_in
 from clusterkit.values.codecs.base import PLAIN, Codec, all_parts
 from clusterkit.values.codecs.containers import ListCodec, OptionsCodec, TypedDictCodec
+from clusterkit.values.hints import hints_of, names_in, unresolved_in
 
 
 class LazyCodec:
@@ -78,21 +79,31 @@ class LazyCodec:
 
 
 class Signature:
-    """The codecs of one handler: of positional arguments, of keyword arguments, and of the result."""
+    """The codecs of one handler: of positional arguments, of keyword arguments, and of the result.
 
-    __slots__ = ("_codecs", "_make", "arguments", "named", "result")
+    ``compile_hints`` compiles its annotations by name, and ``arrange`` makes the three codecs from their codecs.
+    """
 
-    def __init__(self, make: Callable[[], "Codecs"], unresolved: Callable[[str], str] | None = None) -> None:
-        self._make = make
-        self._codecs: Codecs | None = None
-        self.arguments = LazyCodec(lambda: self._made()[0], unresolved=unresolved)
-        self.named = LazyCodec(lambda: self._made()[1], unresolved=unresolved)
-        self.result = LazyCodec(lambda: self._made()[2], is_result=True, unresolved=unresolved)
+    def __init__(
+        self,
+        compile_hints: Callable[[], Mapping[str, Compiled]],
+        arrange: Callable[[Mapping[str, Codec]], "Codecs"],
+        unresolved: Callable[[str], str] | None = None,
+    ) -> None:
+        self._compile_hints = compile_hints
+        self._arrange = arrange
+        self.arguments = LazyCodec(lambda: self._codecs[0], unresolved=unresolved)
+        self.named = LazyCodec(lambda: self._codecs[1], unresolved=unresolved)
+        self.result = LazyCodec(lambda: self._codecs[2], is_result=True, unresolved=unresolved)
 
-    def _made(self) -> "Codecs":
-        if self._codecs is None:
-            self._codecs = self._make()
-        return self._codecs
+    @cached_property
+    def compiled(self) -> Mapping[str, Compiled]:
+        """The annotations that could be resolved, by the name of their parameter, or as "return"."""
+        return self._compile_hints()
+
+    @cached_property
+    def _codecs(self) -> "Codecs":
+        return self._arrange({name: compiled.codec for name, compiled in self.compiled.items()})
 
 
 Codecs = tuple[Codec, Codec, Codec]
@@ -123,33 +134,32 @@ class ArgumentsCodec(ListCodec):
         return self.parts[min(index, len(self.parts) - 1)]
 
 
-def signature_of(function: Any) -> Signature:
-    """Return the signature of a function, without regard to its class."""
-    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of)), partial(_unresolved, function, {}, 1))
+def signature_of(function: Any, first: int = 1) -> Signature:
+    """Return the signature of a function from parameter ``first`` on, without regard to its class."""
+    compile_hints = partial(_compile_hints, function, {}, compile_annotation)
+    return Signature(compile_hints, partial(_arrange, function, first=first), partial(_unresolved, function, {}, first))
 
 
 def function_signature(function: Any) -> Signature:
     """Return the signature of a plain function, which has no ``self``."""
-    return Signature(
-        lambda: _arrange(function, _codecs(function, {}, codec_of), first=0), partial(_unresolved, function, {}, 0)
-    )
+    return signature_of(function, first=0)
 
 
 def method_signature(cls: type, attribute: str) -> Signature:
     """Return the signature of a class's method. Missing annotations come from the method that it overrides."""
 
-    def make() -> Codecs:
-        codecs: dict[str, Codec] = {}
-        known = codecs_in(cls)
+    def compile_hints() -> dict[str, Compiled]:
+        compiled: dict[str, Compiled] = {}
+        compilers = compilers_in(cls)
         for base, function in reversed(_versions(cls, attribute)):
-            codecs |= _codecs(function, names_in(base), known.get(base, codec_of))
-        return _arrange(getattr(cls, attribute), codecs)
+            compiled |= _compile_hints(function, names_in(base), compilers.get(base, compile_annotation))
+        return compiled
 
     def unresolved(path: str) -> str:
         versions = ((function, names_in(base)) for base, function in _versions(cls, attribute))
         return next(filter(None, (_unresolved(*version, 1, path) for version in versions)), "")
 
-    return Signature(make, unresolved)
+    return Signature(compile_hints, lambda codecs: _arrange(getattr(cls, attribute), codecs), unresolved)
 
 
 def _versions(cls: type, attribute: str) -> list[tuple[type, Any]]:
@@ -174,11 +184,11 @@ def _unresolved(function: Any, names: dict[str, Any], first: int, path: str) -> 
     return unresolved_in(function, names | _names_of(function)).get(name, "")
 
 
-def _codecs(function: Any, names: dict[str, Any], codec: Callable[[Any], Codec]) -> dict[str, Codec]:
+def _compile_hints(function: Any, names: dict[str, Any], compile_hint: Compile) -> dict[str, Compiled]:
     hints = hints_of(function, names | _names_of(function))
     if "return" in hints and is_streaming(function):  # its results are the items
         hints["return"] = next(iter(get_args(hints["return"])), Any)
-    return {name: codec(hint) for name, hint in hints.items()}
+    return {name: compile_hint(hint) for name, hint in hints.items()}
 
 
 def is_streaming(function: Any) -> bool:
@@ -201,5 +211,5 @@ def _names_of(function: Any) -> dict[str, Any]:
     return names
 
 
-UNTYPED = Signature(lambda: (PLAIN, PLAIN, PLAIN))
+UNTYPED = Signature(dict, lambda _: (PLAIN, PLAIN, PLAIN))
 """The signature of a handler whose class the caller does not know."""

@@ -12,27 +12,21 @@ still exists and has not been imported. Nothing is imported here.
 Messages between running nodes do not use these rules, because there an unknown name is more likely a missing import.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 import msgpack
 
-from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged, all_parts, map_parts
-from clusterkit.values.codecs.containers import DictCodec, ListCodec, SetCodec, TypedDictCodec
-from clusterkit.values.codecs.objects import ObjectCodec
-from clusterkit.values.codecs.singles import PlainCodec, ValueCodec, home_of
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.loaded_classes import class_at, former_module, is_unimported
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Children, Codec, SavedMessage, Tagged, all_parts
+from clusterkit.values.codecs.containers import SetCodec, TypedDictCodec
+from clusterkit.values.codecs.objects import MessageCodec, ObjectCodec
+from clusterkit.values.field_checks import Mismatch, first_fit, shown
+from clusterkit.values.hints import required_keys
+from clusterkit.values.loaded_classes import class_at, former_module, home_of, is_unimported
 from clusterkit.values.message_types import find_type, marked_types, type_of_class
 from clusterkit.values.payload import MESSAGE_EXT, TYPED_EXT, PayloadError, decode
 from clusterkit.values.signatures import LazyCodec
-
-
-class SavedMessage(Tagged):
-    """An object of a `message` class in a tree: the name of the class, and the fields."""
-
-    __slots__ = ()
 
 
 def parse_tree(packed: bytes) -> Any:
@@ -87,25 +81,6 @@ def field_names(kind: type) -> list[str]:
     return next((list(getattr(kind, holder)) for holder in holders if hasattr(kind, holder)), [])
 
 
-def parts_of(tree: Any, codec: Codec) -> Iterable[tuple[str | int, Any, Codec]] | None:
-    """Return the place, tree and codec of each part of a tree, or None if it is not this codec's kind of container."""
-    parts: Iterable[tuple[Any, Any, Codec]] | None = None
-    if isinstance(codec, ListCodec) and type(tree) is list:
-        parts = ((index, part, codec.codec_at(index)) for index, part in enumerate(tree))
-    elif isinstance(codec, SetCodec) and codec.matches_shallowly(tree):
-        parts = ((index, part, codec.parts[0]) for index, part in enumerate(tree.value))
-    elif isinstance(codec, TypedDictCodec) and type(tree) is dict:
-        parts = ((key, part, codec.places.get(key, codec.rest)) for key, part in tree.items())
-    elif isinstance(codec, DictCodec) and codec.matches_shallowly(tree):
-        keys, values = (list(tree), tree.values()) if type(tree) is dict else map_parts(tree.value)
-        places = [key if type(key) in (str, int) else index for index, key in enumerate(keys)]
-        sides = zip((keys, values), codec.parts, strict=True)
-        parts = ((place, part, inner) for side, inner in sides for place, part in zip(places, side, strict=True))
-    elif isinstance(codec, ObjectCodec) and codec.matches(tree) and type(tree.value) is dict:
-        parts = ((name, part, codec.codecs.get(name, PLAIN)) for name, part in tree.value.items())
-    return parts
-
-
 class _Moves:
     def __init__(self, codec: Codec) -> None:
         self.found: dict[str, type] = {}
@@ -117,14 +92,15 @@ class _Moves:
         choices = codec.choices(tree)
         if isinstance(tree, Tagged) and tree.tag not in self._named:
             self._rename(tree, choices)
-        inner = [parts for choice in choices if (parts := parts_of(tree, choice)) is not None]
+        inner = [parts for choice in choices if (parts := choice.children(tree)) is not None]
         for parts in inner or [untyped_parts(tree)]:
             for _, part, part_codec in parts:
                 self.follow(part, part_codec)
 
     def _rename(self, node: Tagged, choices: list[Codec]) -> None:
         is_message = type(node) is SavedMessage
-        expected = [kind for kind in map(_class_of, choices) if kind and bool(type_of_class(kind)) == is_message]
+        classes = [choice.tagged_class for choice in choices]
+        expected = [kind for kind in classes if kind and bool(type_of_class(kind)) == is_message]
         if is_message and node.tag not in marked_types() and not any(former_module(node.tag, k) for k in expected):
             expected = [marked.cls for marked in marked_types().values() if former_module(node.tag, marked.cls)]
             expected = [kind for kind in expected if not is_unimported(former_module(node.tag, kind))]
@@ -138,7 +114,7 @@ class _Moves:
             self.found[node.tag], node.tag = kind, tag_of(kind)
 
 
-def untyped_parts(tree: Any) -> Iterable[tuple[str | int, Any, Codec]]:
+def untyped_parts(tree: Any) -> Children:
     """Return the parts of a message, or of a container without an annotation, which may hold messages."""
     if type(tree) is SavedMessage and tree.tag in marked_types():
         codecs = find_type(tree.tag).codecs
@@ -147,19 +123,51 @@ def untyped_parts(tree: Any) -> Iterable[tuple[str | int, Any, Codec]]:
     return (("", part, PLAIN) for part in parts)
 
 
-def _class_of(codec: Codec) -> type | None:
-    """Return the class of a codec whose nodes are tagged with the module of that class."""
-    if isinstance(codec, PlainCodec):
-        return codec.kinds[0] if type_of_class(codec.kinds[0]) else None
-    is_named = isinstance(codec, ObjectCodec | ValueCodec) and codec.tag == home_of(codec.kind)
-    return codec.kind if is_named else None  # type: ignore[attr-defined]
-
-
 def _tags_in(codec: Codec) -> Iterator[str]:
     seen, waiting = set(), [codec]
     while waiting:
         for part in all_parts(waiting.pop()):
-            if (kind := _class_of(part)) is not None and kind not in seen:
+            if (kind := part.tagged_class) is not None and kind not in seen:
                 seen.add(kind)
                 waiting += part.codecs.values() if isinstance(part, ObjectCodec) else ()
                 yield tag_of(kind)
+
+
+# -- changed annotations
+
+
+def check_fit(tree: Any, codec: Codec, *, allows_unknown: bool) -> None:
+    """Raise `Mismatch` unless a tree has the type of an annotation, with all required keys of its typed dicts."""
+    first_fit(codec.choices(tree), lambda choice: _check_choice(tree, choice, allows_unknown=allows_unknown))
+
+
+def _check_choice(tree: Any, codec: Codec, *, allows_unknown: bool) -> None:
+    if (parts := codec.children(tree)) is None or not _has_outline(tree, codec):
+        is_message = isinstance(codec, MessageCodec) and type(tree) is SavedMessage and tree.tag == codec.tag
+        if not (is_message or codec.matches(tree)):
+            raise Mismatch("the saved value does not have the type of the annotation")
+        return
+    is_object = isinstance(codec, ObjectCodec)
+    for place, part, inner in parts:
+        try:
+            if part is not None or not is_object:  # None is a common default, whatever the annotation says
+                check_fit(part, inner, allows_unknown=allows_unknown)
+        except Mismatch as error:
+            error.put_under(f".{place}" if is_object else f"[{shown(place) if type(place) is str else place}]")
+            raise
+    if isinstance(codec, TypedDictCodec):
+        for problem in _key_problems(tree, codec, allows_unknown=allows_unknown):
+            raise Mismatch(problem)
+
+
+def _has_outline(tree: Any, codec: Codec) -> bool:
+    if isinstance(codec, SetCodec):
+        return codec.matches(Tagged(tree.tag, []))
+    return isinstance(codec, TypedDictCodec) or codec.matches_shallowly(tree)
+
+
+def _key_problems(tree: dict[str, Any], codec: TypedDictCodec, *, allows_unknown: bool) -> Iterator[str]:
+    for key in sorted(required_keys(codec.kind) - tree.keys()):
+        yield f"the saved {codec.kind.__name__} lacks the key {key!r}"
+    for key in () if allows_unknown else sorted(tree.keys() - codec.places.keys()):
+        yield f"{codec.kind.__name__} has no key {shown(key)}"

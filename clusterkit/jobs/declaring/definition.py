@@ -14,14 +14,15 @@ from clusterkit.core.checks import Duration
 from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.declaring.fingerprints import fingerprint_of
-from clusterkit.jobs.declaring.json_values import JsonDict, JsonList, from_json, is_marked, mark_json
+from clusterkit.jobs.declaring.json_values import JsonDict, JsonList, is_marked, mark_json
 from clusterkit.jobs.declaring.keys import Call, UniqueBy, call_key_function, short_text, unique_key
 from clusterkit.jobs.model.queues import check_queue
 from clusterkit.jobs.model.records import QUEUE, SOFT
 from clusterkit.jobs.model.transitions import Policy
-from clusterkit.values.annotations import hints_of
+from clusterkit.values.annotations import compile_annotation
 from clusterkit.values.codecs.base import Codec
-from clusterkit.values.field_checks import Check, Mismatch, compile_check
+from clusterkit.values.field_checks import Check, Mismatch
+from clusterkit.values.hints import hints_of
 from clusterkit.values.loaded_classes import defined_as
 from clusterkit.values.payload import decode_plain, encode_stored
 from clusterkit.values.signatures import UNTYPED, function_signature
@@ -369,13 +370,16 @@ class JobType:
         """The checks of the parameters whose annotations can be checked."""
         checks = {}
         for name, parameter in self._signature.parameters.items():
-            hint: Any = self._hints.get(name, Any)
+            compiled = self._codecs.compiled.get(name)
+            if compiled is None or name not in self._hints:  # a name from a closure only converts values
+                continue
+            hint: Any = self._hints[name]
             if parameter.kind is parameter.VAR_POSITIONAL:
-                hint = list[hint]
+                compiled = compile_annotation(list[hint])
             elif parameter.kind is parameter.VAR_KEYWORD:
-                hint = dict[str, hint]
+                compiled = compile_annotation(dict[str, hint])
             with suppress(TypeError, ValueError):
-                checks[name] = compile_check(hint, _has_instances)
+                checks[name] = compiled.check(allows_class=_has_instances)
         return checks
 
     @cached_property
@@ -471,7 +475,7 @@ class JobType:
 
         def convert(place: int | str, value: Any, codec: Codec) -> Any:
             try:
-                return from_json(value, codec)
+                return codec.from_json(value)
             except Mismatch as error:
                 problems.append(f"argument {place}{error.path}: {error.reason}")
                 return value

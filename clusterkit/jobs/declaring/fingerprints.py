@@ -7,7 +7,7 @@ that is too deep for any earlier release to have finished gets a flat descriptio
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, reduce
@@ -16,7 +16,7 @@ from operator import xor
 from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 from zlib import crc32
 
-from clusterkit.values.annotations import hints_of, names_in
+from clusterkit.values.hints import class_hints, walk
 
 Text = list[tuple[int, str]]
 """Pieces of text, each after a number of backslashes. A piece has no backslash, and a ``'`` only at its start."""
@@ -45,7 +45,7 @@ def _describe(hint: Any) -> Text:
     try:
         return _nested(hint, [], _MAX_DEPTH)
     except Exception:  # noqa: BLE001 - it is too deep, or an alias in it has a name that is not defined
-        return _repr(list(_flat(hint)))
+        return _repr(_flat(hint))
 
 
 def _nested(hint: Any, seen: list[Any], depth_left: int) -> Text:
@@ -67,21 +67,20 @@ def _nested(hint: Any, seen: list[Any], depth_left: int) -> Text:
     return _listed([*parts, *(_quoted(_nested(part, seen, depth_left - 1)) for part in inner)])
 
 
-def _flat(hint: Any) -> Iterator[str]:
+def _flat(hint: Any) -> list[str]:
     """Describe each class and alias in an annotation once."""
-    waiting, seen = [hint], set()
-    for part in waiting:
-        yield _text(part)
-        waiting += get_args(part)
-        if id(kind := get_origin(part) or part) in seen:
-            continue
-        seen.add(id(kind))
-        waiting += _aliased(kind)
-        if isinstance(kind, type):
-            hints = hints_of(kind, names_in(kind))
-            fields = {name: field for name, field in hints.items() if get_origin(field) is not ClassVar}
-            yield repr([(name, hasattr(kind, name)) for name in fields]) + repr(_names(kind))
-            waiting += fields.values()
+    lines: list[str] = []
+
+    def describe_inside(kind: Any) -> list[Any]:
+        if not isinstance(kind, type):
+            return _aliased(kind)
+        fields = {name: field for name, field in class_hints(kind).items() if get_origin(field) is not ClassVar}
+        lines.append(repr([(name, hasattr(kind, name)) for name in fields]) + repr(_names(kind)))
+        return [*_aliased(kind), *fields.values()]
+
+    for part in walk(hint, describe_inside):
+        lines.append(_text(part))  # noqa: PERF401 - the lines of classes come in between
+    return lines
 
 
 def _text(hint: Any) -> str:

@@ -15,12 +15,12 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload
 from clusterkit.jobs.declaring.control import FailJob
-from clusterkit.jobs.declaring.json_shapes import check_shape, shape_of
-from clusterkit.jobs.declaring.json_values import from_json
+from clusterkit.jobs.declaring.json_shapes import check_shape
 from clusterkit.jobs.model.history import Step
-from clusterkit.values.annotations import codec_of, hints_of, without_modules
+from clusterkit.values.annotations import Compiled, codec_of, compile_annotation
 from clusterkit.values.codecs.base import PLAIN
-from clusterkit.values.field_checks import Check, Mismatch, compile_check
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.hints import hints_of, without_modules
 from clusterkit.values.loaded_classes import defined_as, find_class, is_unimported
 from clusterkit.values.payload import PayloadError, decode_plain, encode_stored
 from clusterkit.values.signatures import UNTYPED, LazyCodec, function_signature
@@ -30,6 +30,7 @@ logger = logging.getLogger("clusterkit.jobs")
 
 _MAX_DEPTH = 32
 _MAX_SHAPE = 32 << 10  # bytes
+_SHAPE_DEPTH = 5  # below that, anything is accepted
 
 
 class Results:
@@ -40,9 +41,10 @@ class Results:
         if callable(function) and not inspect.isfunction(inspect.unwrap(function)):
             function = type(function).__call__
         is_written = inspect.isfunction(inspect.unwrap(function))
-        self._codec = function_signature(function).result if is_written else UNTYPED.result
-        self._hint = hints_of(function, {}).get("return", Any) if is_written else Any
-        self.annotation = "" if self._hint is Any else str(self._hint)
+        self._signature = function_signature(function) if is_written else UNTYPED
+        self._codec = self._signature.result
+        hint = hints_of(function, {}).get("return", Any) if is_written else Any
+        self.annotation = "" if hint is Any else str(hint)
         self._module = function.__module__ if is_written else ""
         self._modules = len(sys.modules)  # before the function runs
 
@@ -65,9 +67,9 @@ class Results:
             if self._codec.is_untyped and step.annotation.startswith("="):
                 return _unpack_unannotated(packed, step, self._module)
             result = decode_stored(packed, "result", self._codec)
-            is_changed = step.annotation != self.annotation and not self._codec.is_untyped
+            is_changed = self.annotation not in ("", step.annotation) and not self._codec.is_untyped
             if is_changed and without_modules(step.annotation) != without_modules(self.annotation):
-                _check_of(self._hint)(result)
+                _check(result, self._signature.compiled["return"])
             return result
 
 
@@ -153,12 +155,9 @@ def warn_once(text: str) -> None:
     logger.warning("%s", one_line(text))
 
 
-def _check_of(hint: Any) -> Check:
-    def check(value: Any) -> None:
-        with suppress(TypeError, ValueError):  # an annotation that cannot be checked
-            compile_check(hint, lambda _: True)(value)
-
-    return check
+def _check(value: Any, compiled: Compiled) -> None:
+    with suppress(TypeError, ValueError):  # an annotation that cannot be checked
+        compiled.check(allows_class=lambda _: True)(value)
 
 
 @contextmanager
@@ -181,7 +180,11 @@ class Expected:
             raise ConfigError(f"{hint!r:.80} is not a type: write run.wait(name, bool, timeout=...), for example")
         self.annotation = "" if hint is Any else hint.__qualname__ if type(hint) is type else str(hint)
         self._hint = hint
-        self._codec = LazyCodec(lambda: codec_of(hint))
+        self._codec = LazyCodec(lambda: self._compiled.codec)
+
+    @cached_property
+    def _compiled(self) -> Compiled:
+        return compile_annotation(self._hint)
 
     def unpack(self, packed: bytes) -> Any:
         """Return a value. Raises `PayloadError` and `Mismatch`."""
@@ -189,7 +192,8 @@ class Expected:
             with suppress(PayloadError):
                 return decode_stored(packed, "value", self._codec)
             return decode_plain(packed)
-        _check_of(self._hint)(value := decode_stored(packed, "value", self._codec))
+        value = decode_stored(packed, "value", self._codec)
+        _check(value, self._compiled)
         return value
 
     def problem_with(self, packed: bytes) -> str:
@@ -203,7 +207,7 @@ class Expected:
     def converted(self, packed: bytes) -> tuple[bytes, str]:
         """Pack the value that some JSON stands for. If there is none, return the JSON as it is, and the reason."""
         try:
-            return encode_stored(from_json(decode_plain(packed), self._codec.inner), "value", self._codec), ""
+            return encode_stored(self._codec.inner.from_json(decode_plain(packed)), "value", self._codec), ""
         except Mismatch as error:
             return packed, f"value{error.path}: {error.reason}"
         except (PayloadError, UnsupportedPayload, RecursionError) as error:
@@ -213,7 +217,7 @@ class Expected:
     def shape(self) -> bytes:
         """The annotation and the JSON that fits it, for `json_problem`; empty if that could be anything."""
         with suppress(Exception):  # without it, only the worker refuses a value
-            shape = shape_of(self._codec.inner)
+            shape = self._codec.inner.json_shape(_SHAPE_DEPTH)
             if shape is not None and len(packed := msgpack.packb([self.annotation, shape])) <= _MAX_SHAPE:
                 return bytes(packed)
         return b""

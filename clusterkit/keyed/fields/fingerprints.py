@@ -21,9 +21,10 @@ from typing import Any
 import msgpack
 
 from clusterkit.values.codecs.base import SCALARS, Codec
-from clusterkit.values.codecs.objects import is_model, registered_codec
+from clusterkit.values.codecs.objects import registered_codec
 from clusterkit.values.codecs.singles import value_codec
 from clusterkit.values.message_types import type_of_class
+from clusterkit.values.records import is_model, is_simple_model
 
 Fingerprint = tuple[bytes, tuple[Any, ...]]
 """The bytes to compare, and the objects whose ids are in them."""
@@ -78,7 +79,7 @@ def _bulk_reader(kind: Any) -> Reader | None:
         return None
     if issubclass(kind, tuple):
         return lambda parts: [[*map(len, parts)], [*chain.from_iterable(parts)]]
-    if is_model(kind) and kind.model_config.get("extra") != "allow" and not kind.__private_attributes__:
+    if is_simple_model(kind):
         return lambda parts: [[*map(_ATTRIBUTES, parts)], [*map(" ".join, map(_SET_FIELDS, parts))]]
     if issubclass(kind, _CONTAINERS) or not hasattr(kind, "__dataclass_fields__"):
         return None
@@ -128,10 +129,10 @@ def _contents_reader(kind: type, mark: int) -> Reader | None:  # noqa: PLR0911 -
         return lambda value: [mark, *value]
     if issubclass(kind, bytearray):
         return lambda value: [mark, bytes(value)]
-    if is_model(kind):
-        if kind.model_config.get("extra") == "allow" or kind.__private_attributes__:  # type: ignore[attr-defined]
-            return lambda value: [mark, value.__dict__, value.__pydantic_extra__, _private(value), *_SET_FIELDS(value)]
+    if is_simple_model(kind):
         return lambda value: [mark, value.__dict__, *value.__pydantic_fields_set__]
+    if is_model(kind):
+        return lambda value: [mark, value.__dict__, value.__pydantic_extra__, _private(value), *_SET_FIELDS(value)]
     if is_dataclass(kind):
         names = [field.name for field in fields(kind)]
         if _has_plain_attributes(kind):

@@ -13,7 +13,6 @@ are in the order of their `repr`. For a datetime or a time, the form is ``["time
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from datetime import datetime, time, timezone
 from decimal import Decimal
 from enum import Enum
@@ -26,8 +25,9 @@ from zoneinfo import ZoneInfo
 from clusterkit.keyed.fields.inferred import FieldClasses, is_data_class
 from clusterkit.keyed.fields.tuple_order import MovedFieldsError, TupleOrder
 from clusterkit.values.codecs.base import SCALARS
-from clusterkit.values.codecs.objects import is_model, registered_codec
+from clusterkit.values.codecs.objects import registered_codec
 from clusterkit.values.field_checks import shown
+from clusterkit.values.records import is_record, is_simple_model, record_of
 
 Form = list[Any] | None
 
@@ -64,7 +64,7 @@ class Comparison:
             self._lose_class(value, loaded)
         elif kind in _NAMES and kind is not Decimal:
             self._lose("will be loaded with another value")
-        elif is_dataclass(kind) or is_model(kind):
+        elif is_record(kind):
             return self._object(value, loaded)
         elif isinstance(value, datetime | time):
             return self._moment(value, loaded)
@@ -150,7 +150,8 @@ class Comparison:
         return _form(self._class(value, loaded), _runs_of(form for _, form in forms))
 
     def _object(self, value: Any, loaded: Any) -> Form:
-        saved, theirs = _fields_of(value), _fields_of(loaded)
+        record = record_of(type(value))
+        saved, theirs = record.peek(value), record.peek(loaded)
         parts = {}
         for name, part in saved.items():
             if type(part) in SCALARS and type(part) is type(other := theirs.get(name)) and part == other:
@@ -220,7 +221,7 @@ def _contents(values: list[Any]) -> list[Any]:
     if len(kinds := set(map(type, values))) != 1:
         return []
     kind: Any = kinds.pop()
-    if is_model(kind) and kind.model_config.get("extra") != "allow" and not kind.__private_attributes__:
+    if is_simple_model(kind):
         kind, values = dict, [*map(vars, values)]
     if kind is dict:
         return [*map(len, values), *chain(*values), *chain(*map(dict.values, values))]
@@ -235,13 +236,6 @@ def _runs_of(forms: Iterable[Form]) -> list[Any]:
             runs.append([start, stop, form])
         start = stop
     return runs
-
-
-def _fields_of(value: Any) -> dict[str, Any]:
-    if is_dataclass(value):
-        return {field.name: getattr(value, field.name, None) for field in fields(value)}
-    known = type(value).__pydantic_fields__
-    return {name: part for name, part in vars(value).items() if name in known} | (value.__pydantic_extra__ or {})
 
 
 def _is_rebuilt(value: Any, loaded: Any) -> bool:
@@ -338,7 +332,7 @@ class Restoration:
         return parts
 
     def _fields(self, forms: dict[str, Any], loaded: Any) -> None:
-        present = _fields_of(loaded) if is_dataclass(loaded) or is_model(type(loaded)) else {}
+        present = record_of(type(loaded)).peek(loaded) if is_record(type(loaded)) else {}
         extras = getattr(loaded, "__pydantic_extra__", None) or {}
         for name in forms.keys() & present.keys():
             value = self.apply(forms[name], present[name])

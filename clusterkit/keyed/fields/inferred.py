@@ -6,7 +6,6 @@ as an annotation with their own class would tag them. A tag selects a class amon
 
 import sys
 from collections.abc import Callable, Collection
-from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from enum import Enum
 from pathlib import Path
@@ -15,10 +14,12 @@ from typing import Any
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged
 from clusterkit.values.codecs.containers import DictCodec, ListCodec, SetCodec
-from clusterkit.values.codecs.objects import ObjectCodec, is_model, registered_as, registered_codec
-from clusterkit.values.codecs.singles import ValueCodec, home_of
+from clusterkit.values.codecs.objects import ObjectCodec, registered_as, registered_codec
+from clusterkit.values.codecs.singles import ValueCodec
 from clusterkit.values.field_checks import Mismatch, shown
-from clusterkit.values.loaded_classes import class_at, find_class
+from clusterkit.values.hints import is_named_tuple
+from clusterkit.values.loaded_classes import class_at, find_class, home_of
+from clusterkit.values.records import is_record
 
 
 class FieldClasses:
@@ -57,8 +58,7 @@ class FieldClasses:
 
 def is_data_class(kind: type) -> bool:
     """Return whether stored data may select a class, because its objects consist of their data."""
-    is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_fields")
-    return is_named_tuple or issubclass(kind, Enum) or is_dataclass(kind) or is_model(kind) or _is_registered(kind)
+    return is_named_tuple(kind) or issubclass(kind, Enum) or is_record(kind) or _is_registered(kind)
 
 
 def _is_registered(kind: type) -> bool:

@@ -12,17 +12,17 @@ from enum import Enum
 from functools import cached_property, partial
 from typing import Any
 
-from clusterkit.keyed.fields.definitions import check_fit, is_moved
-from clusterkit.keyed.fields.saved_values import FieldPacker, field_hints, is_same, plain, shape_of, text_of_hint
+from clusterkit.keyed.fields.saved_values import FieldPacker, is_same, plain
 from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged, convert_at
+from clusterkit.values.checksums import field_hints, is_moved, shape_of, text_of_hint
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, SavedMessage, Tagged, convert_at
 from clusterkit.values.codecs.objects import ModelCodec, ObjectCodec, registered_as
 from clusterkit.values.codecs.singles import PlainCodec
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.loaded_classes import class_at
 from clusterkit.values.message_types import find_type
-from clusterkit.values.stored import SavedMessage, follow_moves, tag_of
+from clusterkit.values.stored import check_fit, follow_moves, tag_of
 
 Build = Callable[[dict[str, Any]], Any]
 _COPIED = frozenset({list, dict, set})  # a validator may change them in place
@@ -106,8 +106,8 @@ class FieldLoader:
         kind = find_type(node.tag)
         return self._build(node, kind.cls, kind.codecs, kind.build, checks_types=False)
 
-    def _object(self, codec: ObjectCodec, node: Tagged) -> Any:
-        build = partial(self._model, codec, node) if isinstance(codec, ModelCodec) else codec.build
+    def _object(self, codec: ObjectCodec[Any], node: Tagged) -> Any:
+        build = partial(self._model, codec, node) if isinstance(codec, ModelCodec) else codec.record.build
         return self._build(node, codec.kind, codec.codecs, build, checks_types=True)
 
     def _build(self, node: Tagged, cls: type, codecs: Mapping[str, Codec], build: Build, *, checks_types: bool) -> Any:
@@ -153,9 +153,9 @@ class FieldLoader:
         if not fields.keys() <= values.keys() and codec.kind.model_config.get("extra") in (None, "ignore"):
             values = plain(node.value) | values  # its own validator may convert a former field
         try:
-            return codec.validate(values, node.unset)
+            return codec.record.validate(values, node.unset)
         except Mismatch as error:
-            model = codec.build_with_defaults(values, node.unset, error)
+            model = codec.record.build_with_defaults(values, node.unset, error)
             self.invalid_defaults[node.tag] = error.reason
             return model
 

@@ -20,25 +20,16 @@ from zlib import crc32
 
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.fields.definitions import check_fit, definitions_checksum, is_moved, named_types
 from clusterkit.keyed.fields.forms import Restoration
 from clusterkit.keyed.fields.loading import FieldLoader
-from clusterkit.keyed.fields.migration import tree_of
 from clusterkit.keyed.fields.packing import OWN, StateField, StatePacker
-from clusterkit.keyed.fields.saved_values import (
-    FieldPacker,
-    checksum,
-    forms_of,
-    is_same,
-    parse,
-    plain,
-    shapes_of,
-    text_of_hint,
-)
+from clusterkit.keyed.fields.saved_values import FieldPacker, forms_of, is_same, parse, plain, shapes_of
 from clusterkit.keyed.fields.tuple_order import ORDER, MovedFieldsError, TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
+from clusterkit.values.checksums import checksum, definitions_checksum, is_moved, named_types, text_of_hint
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload_checks import misfit
+from clusterkit.values.stored import check_fit
 
 _DEFINITIONS = "_defined:"  # followed by the name of a field
 _MODULE = "_module:"  # followed by a module that has a type of the annotations
@@ -220,7 +211,7 @@ class StateRestorer:
         except (Mismatch, UnsupportedPayload):
             if not may_convert:
                 raise
-            tree = parse(FieldPacker().pack(tree_of(value, codec)))
+            tree = parse(FieldPacker().pack(codec.from_plain(value)))
             value = FieldLoader(unknown, checks_all=True).load(tree, codec, is_strict=True)
         if _DEFINITIONS + name in self._types:
             self._keep_unfit(name, tree, unknown, "")

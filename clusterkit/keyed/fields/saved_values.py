@@ -8,29 +8,24 @@ Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagg
 be packed again unchanged, which preserves the fields that this version of the program does not know.
 """
 
-import re
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import fields, is_dataclass
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta, timezone
-from functools import lru_cache
-from typing import Any, NamedTuple, Self, get_args
-from zlib import crc32
+from typing import Any, NamedTuple, Self
 from zoneinfo import ZoneInfo
 
 import msgpack
 
-from clusterkit.values.annotations import hints_of, names_in
-from clusterkit.values.codecs.base import SECRET, Tagged
-from clusterkit.values.message_types import type_of, type_of_class
+from clusterkit.values.checksums import shape_of
+from clusterkit.values.codecs.base import SECRET, SavedMessage, Tagged
+from clusterkit.values.message_types import type_of
 from clusterkit.values.payload import MESSAGE_EXT, TYPED_EXT
 from clusterkit.values.references import REF_NAME
-from clusterkit.values.stored import SavedMessage, parse_tree
+from clusterkit.values.stored import parse_tree
 
 Shapes = Mapping[str, Mapping[str, int]]
 """For each class, by the name under which it is saved: a checksum of the annotation of each field."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 
 
 class SavedZone(NamedTuple):
@@ -79,45 +74,6 @@ def forms_of(packed: bytes) -> Mapping[str, Any]:
 def is_same(one: bytes, other: bytes) -> bool:
     """Return whether two packed states have the same values, of the same types and in the same time zones."""
     return one is other or (one == other and zones_of(one) == zones_of(other) and forms_of(one) == forms_of(other))
-
-
-def field_hints(cls: Any) -> dict[str, Any]:
-    """Return the annotations of the fields of a dataclass or a pydantic model."""
-    if (kind := type_of_class(cls)) is not None:
-        cls = kind.form
-    if is_dataclass(cls):
-        hints = hints_of(cls, names_in(cls))  # type: ignore[arg-type]
-        return {field.name: hints.get(field.name) for field in fields(cls)}
-    return {name: field.annotation for name, field in cls.model_fields.items()}
-
-
-def _shape_of(cls: Any) -> dict[str, int]:
-    return {name: checksum(hint) for name, hint in field_hints(cls).items()}
-
-
-shape_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_shape_of)
-"""Return the checksums of the fields of a dataclass or a pydantic model."""
-
-
-def checksum(hint: Any) -> int:
-    """Return a checksum of an annotation. Every release must compute the same one."""
-    return crc32(text_of_hint(hint).encode())
-
-
-def text_of_hint(hint: Any) -> str:
-    """Describe an annotation, with the fields of named tuples, which are saved without names."""
-    return _ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set())))
-
-
-def _tuple_fields(hint: Any, seen: set[type]) -> Iterator[str]:
-    parts = get_args(hint)
-    if isinstance(hint, type) and issubclass(hint, tuple) and hint not in seen:
-        seen.add(hint)
-        hints = hints_of(hint, names_in(hint))
-        parts = tuple(hints.get(name) for name in getattr(hint, "_fields", ()))
-        yield from map(repr, parts)
-    for part in parts:
-        yield from _tuple_fields(part, seen)
 
 
 class FieldPacker:

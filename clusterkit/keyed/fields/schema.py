@@ -7,8 +7,6 @@ the field. `clusterkit.keyed.fields.packing` saves them, and `clusterkit.keyed.f
 
 import sys
 from collections.abc import Callable, Collection, Mapping, MutableMapping, MutableSequence, MutableSet, Sized
-from dataclasses import fields as dataclass_fields
-from dataclasses import is_dataclass
 from datetime import timedelta
 from functools import cached_property, partial
 from inspect import getattr_static, isfunction
@@ -24,10 +22,10 @@ from clusterkit.keyed.fields.overwrites import overwritten
 from clusterkit.keyed.fields.packing import StateField, StatePacker
 from clusterkit.keyed.fields.restoring import StateRestorer, checksums_of
 from clusterkit.keyed.fields.saved_values import is_same
-from clusterkit.keyed.fields.survey import is_mutable
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
-from clusterkit.values.annotations import codec_of, hints_of, names_in, written_annotations
-from clusterkit.values.codecs.objects import is_model
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.hints import class_hints, written_annotations
+from clusterkit.values.records import is_record, record_of
 
 
 class Loaded(NamedTuple):
@@ -49,7 +47,7 @@ class Schema:
     """
 
     def __init__(self, cls: type, factory: Callable[[], Any], reserved: Collection[str] = ()) -> None:
-        sample, hints = factory(), hints_of(cls, names_in(cls))
+        sample, hints = factory(), class_hints(cls)
         annotated = [name for base in reversed(cls.__mro__) for name in written_annotations(base)]
         shared = {name: value for base in reversed(type(sample).__mro__) for name, value in vars(base).items()}
         slots = [name for name, value in shared.items() if isinstance(value, MemberDescriptorType)]
@@ -216,10 +214,8 @@ def _is_blank(value: Any) -> bool:
     >>> [_is_blank(value) for value in (None, False, 0.0, "", {}, [0], "A")]
     [True, True, True, True, True, False, False]
     """
-    if is_dataclass(type(value)):
-        return all(_is_blank(getattr(value, field.name, None)) for field in dataclass_fields(value))
-    if is_model(type(value)):
-        return all(_is_blank(part) for _, part in value)
+    if is_record(type(value)):
+        return all(map(_is_blank, record_of(type(value)).peek(value).values()))
     if isinstance(value, Number | timedelta):
         return not value
     try:
@@ -232,7 +228,7 @@ def _looks_like_state(value: Any) -> bool:
     """Return whether a class attribute is data that a handler can change in place."""
     if isinstance(value, MutableSequence | MutableMapping | MutableSet):
         return True
-    return (is_dataclass(type(value)) or is_model(type(value))) and is_mutable(type(value))
+    return is_record(type(value)) and not record_of(type(value)).is_frozen
 
 
 def missing_defaults(actor: Any, reserved: Collection[str]) -> dict[str, Any]:

@@ -11,7 +11,6 @@ all lines of a cart, so that the loops run in C.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import is_dataclass
 from datetime import UTC, datetime, time, timezone
 from itertools import chain
 from pathlib import Path
@@ -20,7 +19,7 @@ from zoneinfo import ZoneInfo
 
 from clusterkit.keyed.fields.forms import zone_name
 from clusterkit.keyed.fields.inferred import InferredCodec
-from clusterkit.keyed.fields.saved_values import shape_of
+from clusterkit.values.checksums import shape_of
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, all_parts
 from clusterkit.values.codecs.containers import (
     DictCodec,
@@ -30,9 +29,11 @@ from clusterkit.values.codecs.containers import (
     TupleCodec,
     TypedDictCodec,
 )
-from clusterkit.values.codecs.objects import DataclassCodec, ObjectCodec, is_model, registered_codec
+from clusterkit.values.codecs.objects import DataclassCodec, ObjectCodec, registered_codec
 from clusterkit.values.codecs.singles import BytearrayCodec, EnumCodec, FlagCodec, PlainCodec, ValueCodec
+from clusterkit.values.hints import is_named_tuple
 from clusterkit.values.payload_checks import MAX_DEPTH, MAX_WIDTH, STR_ONLY
+from clusterkit.values.records import is_record, record_of
 
 _flat = chain.from_iterable
 _ANY_LIST, _ANY_DICT = ListCodec(PLAIN), DictCodec(dict, PLAIN, PLAIN)
@@ -110,7 +111,7 @@ class Survey:
                 same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
                 if may_change:
                     same = self._unseen(same)
-                if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+                if is_named_tuple(kind):
                     self.named_tuples.setdefault(self._field, set()).add(kind)
                 if depth > MAX_DEPTH:
                     self.is_plain = False  # packing them raises the error
@@ -240,7 +241,7 @@ def _value_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Co
         return True, Survey.look_at_zones, codec
     if not issubclass(kind, (*SCALARS, bytearray)):  # it is tagged, so only a codec with the same tag can take it
         others = [choice for choice in others if getattr(choice, "tag", "") == getattr(codec, "tag", None)]
-    if is_dataclass(kind) or is_model(kind):
+    if is_record(kind):
         is_passive = isinstance(codec, DataclassCodec) and not hasattr(kind, "__post_init__")
         return is_passive and not others, Survey.look_at_fields, codec
     return codec is not PLAIN and not others, None, codec
@@ -256,10 +257,7 @@ def _builds(codec: Codec, kind: type) -> bool:
 
 def is_mutable(kind: Any) -> bool:
     """Return whether the objects of a class can be changed in place."""
-    if is_model(kind):
-        return not kind.model_config.get("frozen")
-    options = getattr(kind, "__dataclass_params__", None)
-    return kind.__hash__ is None if options is None else not options.frozen
+    return not record_of(kind).is_frozen if is_record(kind) else kind.__hash__ is None
 
 
 def _container_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Codec]:

@@ -9,9 +9,9 @@ from typing import Any
 
 from clusterkit.values.codecs.base import SCALARS, Codec
 from clusterkit.values.codecs.containers import NamedTupleCodec
-from clusterkit.values.codecs.singles import home_of
 from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.stored import parts_of, untyped_parts
+from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.stored import untyped_parts
 
 ORDER = "_order:"
 """Followed by the name of a field, this is the key of its `names_of` among the forms."""
@@ -74,13 +74,13 @@ class TupleOrder:
             return []
         if (id(tree), codec) not in known:
             options = [(choice, self._ordered(tree, choice)) for choice in codec.choices(tree)]
-            options = [(choice, ordered) for choice, ordered in options if parts_of(ordered, choice) is not None]
+            options = [(choice, ordered) for choice, ordered in options if choice.children(ordered) is not None]
             if len(options) > 1:  # if no member of a union fits yet, it is the one whose tuples are to be reordered
                 options = [(choice, ordered) for choice, ordered in options if choice.matches(ordered)][:1] or options
             changes: Changes = []
             for choice, ordered in options or [(codec, tree)]:
                 changes = [] if ordered is tree else [(tree, ordered)]
-                for _, part, inner in parts_of(ordered, choice) or untyped_parts(tree):
+                for _, part, inner in choice.children(ordered) or untyped_parts(tree):
                     changes += self._changes(part, inner, known)
                 if changes:
                     break

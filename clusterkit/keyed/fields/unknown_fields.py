@@ -16,7 +16,8 @@ from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import Any, NamedTuple
 
-from clusterkit.keyed.fields.saved_values import Shapes, as_node, shape_of
+from clusterkit.keyed.fields.saved_values import Shapes, as_node
+from clusterkit.values.checksums import shape_of
 
 Place = tuple[Any, ...] | None
 _LARGEST_SHARED = 256  # Python has only one object for each int up to this

@@ -9,15 +9,18 @@ Rules:
 - Only `Tagged` values become objects, so a str stays a str where a date is expected. The exceptions are tuples, named
   tuples, and enums that are a str or a number, because these have always been sent untagged.
 - A tag that the annotation does not name raises `Mismatch`. No class is ever looked up by its tag.
+
+Everything else that depends on the type is a method of its codec too: finding the parts of a stored value, and reading
+the plain values that ``migrate`` returns and the JSON of the command line.
 """
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import Any, TypeVar
 
-from clusterkit.values.dataclass_fields import MESSAGE_MARK
 from clusterkit.values.field_checks import Mismatch, shown
+from clusterkit.values.records import MESSAGE_MARK
 
 T = TypeVar("T")
 SECRET = "secret"  # noqa: S105 - the tag of secrets
@@ -56,6 +59,18 @@ class Tagged:
         return _HIDDEN if self.tag == SECRET else self.value
 
 
+class SavedMessage(Tagged):
+    """An object of a `message` class in a tree (`clusterkit.values.stored`): the name of the class, and the fields."""
+
+    __slots__ = ()
+
+
+Children = Iterable[tuple[Any, Any, "Codec"]]
+"""The place, the tree and the codec of each part of a tree."""
+JsonShape = list[Any] | None
+"""Describes the JSON that can become a value (`clusterkit.jobs.declaring.json_shapes`)."""
+
+
 class Codec:
     """Converts the values of one annotation. The base class is for types that need no conversion."""
 
@@ -63,6 +78,7 @@ class Codec:
     unpacks = False  # whether untagged values may have to be converted on arrival
     parts: tuple["Codec", ...] = ()
     literals: tuple[Any, ...] = ()  # the values of its type that a `Literal` names; only JSON is checked against them
+    tagged_class: type | None = None  # the class of its values, if their tag has the module of that class
 
     def pack(self, value: Any) -> Any:
         """Convert a value for sending; raises `Mismatch` with the path of a part that cannot be sent."""
@@ -84,6 +100,31 @@ class Codec:
     def choices(self, value: Any) -> list["Codec"]:  # noqa: ARG002 - subclasses use it
         """Return the codecs that may unpack a value: this one, or the members of a union."""
         return [self]
+
+    def children(self, tree: Any) -> Children | None:  # noqa: ARG002 - subclasses use it
+        """Return the parts of a tree, or None if it is not this codec's kind of container."""
+        return None
+
+    def from_plain(self, value: Any) -> Any:
+        """Return the tree of a value in which objects, decimals, sets and the like may be given as plain values.
+
+        A part that does not fit is left unchanged, and is refused when the tree is loaded.
+        """
+        return value if type(value) is dict else self.pack(value)
+
+    def from_json(self, value: Any) -> Any:
+        """Return the value that some JSON stands for. Raises `Mismatch`."""
+        if not self.matches(value) or (self.literals and value not in self.literals):
+            raise unfit(value)
+        return self.unpack(value)
+
+    def json_shape(self, depth: int, *, is_lax: bool = False) -> JsonShape:
+        """Describe ``depth`` levels of what `from_json` may accept. In a model, which converts more, it ``is_lax``."""
+        return self._json_shape(depth - 1, is_lax=is_lax) if depth else None
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:  # noqa: ARG002 - subclasses use them
+        """Like `json_shape`, with the depth of the parts."""
+        return None
 
 
 PLAIN = Codec()
@@ -133,6 +174,11 @@ def convert_at(place: Any, convert: Callable[[Any], T], value: Any) -> T:
     except Mismatch as error:
         error.put_under(f"[{place if type(place) is int else shown(str(place))}]")
         raise
+
+
+def unfit(value: Any) -> Mismatch:
+    """Make the error for JSON of another type."""
+    return Mismatch(f"{shown(value) if type(value) is str else f'{value!r:.60}'} does not have the annotated type")
 
 
 # -- values for receivers without the annotation

@@ -1,14 +1,28 @@
 """Codecs for lists, tuples, sets, dictionaries and unions."""
 
+import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged, convert_at, is_sendable, map_parts
+from clusterkit.values.codecs.base import (
+    PLAIN,
+    SCALARS,
+    Children,
+    Codec,
+    JsonShape,
+    SavedMessage,
+    Tagged,
+    convert_at,
+    is_sendable,
+    map_parts,
+    unfit,
+)
 from clusterkit.values.codecs.singles import PlainCodec
-from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.field_checks import Mismatch, first_fit, summary
 
 _SEQUENCES = (list, tuple)
 _STR_ONLY = frozenset({str})
@@ -47,6 +61,27 @@ class ListCodec(Codec):
         """Return the codec of the element at an index."""
         return self.parts[0]
 
+    def children(self, tree: Any) -> Children | None:
+        """Return the elements of a list."""
+        if type(tree) is not list:
+            return None
+        return ((index, part, self.codec_at(index)) for index, part in enumerate(tree))
+
+    def from_plain(self, value: Any) -> Any:
+        """Convert each element."""
+        if type(value) not in _SEQUENCES:
+            return super().from_plain(value)
+        return [self.codec_at(index).from_plain(item) for index, item in enumerate(value)]
+
+    def from_json(self, value: Any) -> Any:
+        """Convert each element."""
+        if not self.matches_shallowly(value):
+            raise unfit(value)
+        return [convert_at(index, self.codec_at(index).from_json, item) for index, item in enumerate(value)]
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        return ["list", self.parts[0].json_shape(depth, is_lax=is_lax)]
+
 
 def _listed(value: Any) -> Any:
     numpy = sys.modules.get("numpy")
@@ -77,6 +112,15 @@ class TupleCodec(ListCodec):
             return self.parts[0]
         return self.parts[index] if index < len(self.parts) else PLAIN
 
+    def from_json(self, value: Any) -> Any:
+        """Turn a list into a tuple."""
+        return tuple(super().from_json(value))
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        if self._is_open:
+            return super()._json_shape(depth, is_lax=is_lax)
+        return ["tuple", [part.json_shape(depth, is_lax=is_lax) for part in self.parts]]
+
 
 class NamedTupleCodec(TupleCodec):
     """Named tuples, sent as lists. Trailing fields with defaults may be missing, for the sake of older senders."""
@@ -99,6 +143,19 @@ class NamedTupleCodec(TupleCodec):
         longest = len(self.kind._fields)
         return longest - len(self.kind._field_defaults) <= len(value) <= longest
 
+    def from_json(self, value: Any) -> Any:
+        """Turn a list into the named tuple."""
+        parts = super().from_json(value)
+        try:
+            return self.kind(*parts)
+        except TypeError as error:
+            raise Mismatch(summary(error)) from error
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        if is_lax:
+            return None  # in a model, its fields may have validators
+        return ["list", None] if self.kind._field_defaults else super()._json_shape(depth, is_lax=False)
+
 
 def _hashable(value: Any) -> Any:
     """Turn a list back into a tuple, because set elements and keys cannot have been lists."""
@@ -113,6 +170,7 @@ class SetCodec(Codec):
     def __init__(self, kind: Callable[[Any], Any] | None, element: Codec) -> None:
         self.kind = kind  # None: set or frozenset, as it was sent
         self.parts = (element,)
+        self._elements = ListCodec(element)
 
     def pack(self, value: Any) -> Any:
         """Turn a set into a tagged list."""
@@ -136,11 +194,32 @@ class SetCodec(Codec):
     def matches(self, value: Any) -> bool:
         """Return whether the value is a set whose elements match."""
         is_kind = self.matches_shallowly(value) and self.kind in (None, _SETS[value.tag])
-        return is_kind and ListCodec(self.parts[0]).matches(value.value)
+        return is_kind and self._elements.matches(value.value)
 
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a set."""
         return type(value) is Tagged and value.tag in _SETS
+
+    def children(self, tree: Any) -> Children | None:
+        """Return the elements of a set."""
+        return self._elements.children(tree.value) if self.matches_shallowly(tree) else None
+
+    def from_plain(self, value: Any) -> Any:
+        """Turn a list into a set."""
+        if type(value) is not list:
+            return super().from_plain(value)
+        return Tagged("frozenset" if self.kind is frozenset else "set", self._elements.from_plain(value))
+
+    def from_json(self, value: Any) -> Any:
+        """Turn a list into a set."""
+        elements = self._elements.from_json(value)
+        try:
+            return (self.kind or set)(elements)
+        except TypeError as error:
+            raise Mismatch(summary(error)) from error
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        return ["list", self.parts[0].json_shape(depth, is_lax=is_lax)]
 
 
 _SETS: dict[str, Callable[[Any], Any]] = {"set": set, "frozenset": frozenset}
@@ -164,18 +243,13 @@ class DictCodec(Codec):
         key_codec, value_codec = self.parts
         keys = [convert_at(key, key_codec.pack, key) for key in value]
         values = [convert_at(key, value_codec.pack, value[key]) for key in value]
-        if all(isinstance(key, str) for key in keys):
-            return dict(zip(keys, values, strict=True))
-        return Tagged("map", [keys, values])
+        return _map_of(keys, values)
 
     def unpack(self, value: Any) -> Any:
         """Turn a map, or tagged keys and values, into a dictionary."""
-        if type(value) is dict:
-            keys, values = list(value), list(value.values())
-        elif type(value) is Tagged and value.tag == "map":
-            keys, values = map_parts(value.value)
-        else:
+        if not self.matches_shallowly(value):
             return super().unpack(value)
+        keys, values = _sides_of(value)
         key_codec, value_codec = self.parts
         try:
             made = {
@@ -188,17 +262,73 @@ class DictCodec(Codec):
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a dictionary whose keys and values match."""
-        if type(value) is Tagged and value.tag == "map":
-            keys, values = map_parts(value.value)
-        elif type(value) is dict:
-            keys, values = list(value), list(value.values())
-        else:
+        if not self.matches_shallowly(value):
             return False
+        keys, values = _sides_of(value)
         return all(map(self.parts[0].matches, keys)) and all(map(self.parts[1].matches, values))
 
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a dictionary."""
         return type(value) is dict or (type(value) is Tagged and value.tag == "map")
+
+    def children(self, tree: Any) -> Children | None:
+        """Return the keys of a dictionary, and then its values."""
+        if not self.matches_shallowly(tree):
+            return None
+        keys, values = _sides_of(tree)
+        places = [key if type(key) in (str, int) else index for index, key in enumerate(keys)]
+        sides = zip((keys, values), self.parts, strict=True)
+        return ((place, part, codec) for side, codec in sides for place, part in zip(places, side, strict=True))
+
+    def from_plain(self, value: Any) -> Any:
+        """Convert keys and values."""
+        if type(value) is not dict:
+            return super().from_plain(value)
+        return _map_of([*map(self._key_from_plain, value)], [*map(self.parts[1].from_plain, value.values())])
+
+    def from_json(self, value: Any) -> Any:
+        """Convert keys and values."""
+        if type(value) is not dict:
+            raise unfit(value)
+        items = value.items()
+        return self.kind(
+            {self._key_from_json(key): convert_at(key, self.parts[1].from_json, item) for key, item in items}
+        )
+
+    def _key_from_plain(self, key: Any) -> Any:
+        """Convert a key. In a plain dict all keys are strings, even if they were numbers."""
+        codec = self.parts[0]
+        if type(key) is str and not codec.matches(key):
+            with suppress(ValueError):
+                if codec.matches(int(key)):
+                    return int(key)
+        return codec.from_plain(key)
+
+    def _key_from_json(self, text: str) -> Any:
+        """Convert a key, which JSON writes as a string even if it is a number."""
+        try:
+            return convert_at(text, self.parts[0].from_json, text)
+        except Mismatch:
+            with suppress(ValueError):
+                key = json.loads(text)
+                if not isinstance(key, list | dict):
+                    return convert_at(text, self.parts[0].from_json, key)
+            raise
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        return ["map", self.parts[1].json_shape(depth, is_lax=is_lax)]
+
+
+def _map_of(keys: list[Any], values: list[Any]) -> Any:
+    """Return the packed form of a dictionary."""
+    if all(isinstance(key, str) for key in keys):
+        return dict(zip(keys, values, strict=True))
+    return Tagged("map", [keys, values])
+
+
+def _sides_of(packed: Any) -> tuple[list[Any], list[Any]]:
+    """Reverse `_map_of`. Raises `Mismatch`."""
+    return (list(packed), list(packed.values())) if type(packed) is dict else map_parts(packed.value)
 
 
 class TypedDictCodec(Codec):
@@ -225,6 +355,34 @@ class TypedDictCodec(Codec):
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a dictionary of known keys."""
         return type(value) is dict and value.keys() <= self.places.keys()
+
+    def children(self, tree: Any) -> Children | None:
+        """Return the values of a dictionary."""
+        if type(tree) is not dict:
+            return None
+        return ((key, part, self.places.get(key, self.rest)) for key, part in tree.items())
+
+    def from_plain(self, value: Any) -> Any:
+        """Convert each value."""
+        if type(value) is not dict:
+            return super().from_plain(value)
+        return {key: self.places.get(key, self.rest).from_plain(item) for key, item in value.items()}
+
+    def from_json(self, value: Any) -> Any:
+        """Convert each value. The required keys must be there."""
+        if type(value) is not dict:
+            raise unfit(value)
+        if missing := [key for key in self._required() if key not in value]:
+            raise Mismatch(f"the key {missing[0]!r} is missing")
+        return self._each(value, "from_json")
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        if is_lax:
+            return None  # in a model, its fields may have validators
+        return ["object", {key: part.json_shape(depth) for key, part in self.places.items()}, self._required(), False]
+
+    def _required(self) -> list[str]:
+        return sorted(getattr(self.kind, "__required_keys__", ()))
 
     def _each(self, value: dict[Any, Any], way: str) -> dict[Any, Any]:
         return {
@@ -257,13 +415,8 @@ class UnionCodec(Codec):
         for part in self.parts:
             if part.matches(value):
                 return part.unpack(value)
-        failures: list[Mismatch] = []
-        for part in sorted(self.parts, key=lambda part: not part.matches_shallowly(value)):
-            try:
-                return part.unpack(value)
-            except Mismatch as error:
-                failures.append(error)
-        raise max(failures, key=lambda error: len(error.path))
+        members = sorted(self.parts, key=lambda part: not part.matches_shallowly(value))
+        return first_fit(members, lambda part: part.unpack(value))
 
     def matches(self, value: Any) -> bool:
         """Return whether one of the codecs matches."""
@@ -276,6 +429,23 @@ class UnionCodec(Codec):
     def choices(self, value: Any) -> list[Codec]:
         """Return the members. A union among them is replaced by its own members."""
         return [choice for part in self.parts for choice in part.choices(value)]
+
+    def from_plain(self, value: Any) -> Any:
+        """Convert a value that fits no member as it is, if it fits exactly one after that."""
+        packed = self.pack(value)
+        if self.matches(packed):
+            return packed
+        trees = [(part, part.from_plain(value)) for part in self.parts]
+        fitting = [tree for part, tree in trees if type(tree) is SavedMessage or part.matches(tree)]
+        return fitting[0] if len(fitting) == 1 else packed  # never guess between two classes
+
+    def from_json(self, value: Any) -> Any:
+        """Take the first member that fits. One that needs no conversion comes first, so ``UUID | str`` gives a str."""
+        members = sorted(self.parts, key=lambda part: not part.matches(value))
+        return first_fit(members, lambda part: part.from_json(value))
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
+        return ["any of", [part.json_shape(depth, is_lax=is_lax) for part in self.parts]]
 
 
 class RecursiveCodec(Codec):
@@ -296,3 +466,15 @@ class RecursiveCodec(Codec):
     def choices(self, value: Any) -> list[Codec]:
         """Return the choices of the codec that this one stands for."""
         return self.parts[0].choices(value)
+
+    def from_plain(self, value: Any) -> Any:
+        """Convert with the codec that this one stands for."""
+        return self.parts[0].from_plain(value)
+
+    def from_json(self, value: Any) -> Any:
+        """Convert with the codec that this one stands for."""
+        return self.parts[0].from_json(value)
+
+    def json_shape(self, depth: int, *, is_lax: bool = False) -> JsonShape:
+        """Return the shape of the codec that this one stands for."""
+        return self.parts[0].json_shape(depth, is_lax=is_lax)

@@ -9,15 +9,18 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from enum import Enum, Flag
 from functools import partial
+from numbers import Number
 from pathlib import PurePath
 from typing import Any
 
-from clusterkit.core.module_names import shared_name
-from clusterkit.values.codecs.base import SCALARS, SECRET, Codec, Tagged, array_parts, refuse_tags
-from clusterkit.values.dataclass_fields import MESSAGE_MARK, summary
-from clusterkit.values.field_checks import Mismatch, shown, unadorned
+from clusterkit.values.codecs.base import SCALARS, SECRET, Codec, JsonShape, Tagged, array_parts, refuse_tags, unfit
+from clusterkit.values.field_checks import Mismatch, shown, summary, unadorned
+from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.records import MESSAGE_MARK
 
 Convert = Callable[[Any], Any]
+
+_JSON_SCALARS = (type(None), bool, int, float, str)
 
 
 class PlainCodec(Codec):
@@ -35,6 +38,14 @@ class PlainCodec(Codec):
         """Return whether the value is of that type."""
         return isinstance(value, self.kinds) and (type(value) is not bool or bool in self.kinds)
 
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:  # noqa: ARG002 - it has no parts
+        kind = self.kinds[0]
+        if is_lax and kind not in (str, type(None)):
+            return ["numeric"] if kind in (int, float) else None
+        if self.literals and kind in _JSON_SCALARS:
+            return ["one of", [*self.literals]]
+        return ["is", [one.__name__ for one in self.kinds]]
+
 
 class ValueCodec(Codec):
     """Objects that are sent as one plain value, with the functions that convert in both directions."""
@@ -44,6 +55,7 @@ class ValueCodec(Codec):
     def __init__(self, kind: type, tag: str, pack: Convert, unpack: Convert) -> None:
         self.kind = kind
         self.tag = tag
+        self.tagged_class = kind if tag == home_of(kind) else None
         self._pack = pack
         self._unpack = unpack
 
@@ -73,6 +85,30 @@ class ValueCodec(Codec):
     def matches(self, value: Any) -> bool:
         """Return whether the value has this tag."""
         return type(value) is Tagged and value.tag == self.tag
+
+    def from_plain(self, value: Any) -> Any:
+        """Tag a plain value."""
+        is_plain = type(value) in (str, bytes, int, float, list, dict)
+        return Tagged(self.tag, value) if is_plain else super().from_plain(value)
+
+    def from_json(self, value: Any) -> Any:
+        """Build the object from its text, or a `timedelta` from seconds."""
+        if issubclass(self.kind, Enum):
+            return _member_from_json(self.kind, value)
+        if isinstance(value, self.kind):
+            return value
+        if type(value) in (int, float) and issubclass(self.kind, Number):
+            value = str(value)  # so that 9.9 does not become Decimal("9.9000000000000003...")
+        if type(value) not in ((int, float) if self.kind is timedelta else (str,)):
+            raise unfit(value)
+        return self.unpack(Tagged(self.tag, value))
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:  # noqa: ARG002 - it has no parts
+        if issubclass(self.kind, Enum):
+            return _shape_of_enum(self.kind, is_lax=is_lax)
+        if home_of(self.kind) in ("uuid.UUID", "decimal.Decimal") or (self.kind in _TIMES and not is_lax):
+            return ["as", self.kind.__name__]
+        return None if is_lax else ["is", ["str", "int", "float", self.kind.__name__]]
 
 
 class DateCodec(ValueCodec):
@@ -130,6 +166,13 @@ class EnumCodec(Codec):
         """Return whether a member has this value."""
         return type(value) is self.plain and value in self._members
 
+    def from_json(self, value: Any) -> Any:
+        """Return the member with a value, or else with a name."""
+        return _member_from_json(self.kind, value, self.literals)
+
+    def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:  # noqa: ARG002 - it has no parts
+        return _shape_of_enum(self.kind, is_lax=is_lax)
+
 
 class FlagCodec(Codec):
     """Flags that are an int, and are sent as such."""
@@ -153,6 +196,10 @@ class FlagCodec(Codec):
             return False
         return True
 
+    def from_json(self, value: Any) -> Any:
+        """Return the flags with a value, or else the member with a name."""
+        return _member_from_json(self.kind, value)
+
 
 def _enum_codec(kind: type[Enum]) -> Codec:
     if issubclass(kind, Flag):  # several members may be set: such a combination has no name
@@ -163,13 +210,26 @@ def _enum_codec(kind: type[Enum]) -> Codec:
     return ValueCodec(kind, home_of(kind), lambda member: member.name, partial(_find_member, kind))
 
 
+def _member_from_json(kind: type[Enum], value: Any, literals: tuple[Any, ...] = ()) -> Enum:
+    try:
+        member: Enum | None = kind(value)
+    except Exception:  # noqa: BLE001 - `_missing_` is the user's code
+        member = kind.__members__.get(value) if type(value) is str else None
+    if member is None or (literals and member not in literals):
+        raise Mismatch(f"{kind.__qualname__} has no member {value!r:.60} here")
+    return member
+
+
+def _shape_of_enum(kind: type[Enum], *, is_lax: bool) -> JsonShape:
+    values = [member.value for member in kind]
+    has_hook = issubclass(kind, Flag) or any("_missing_" in vars(base) for base in kind.__mro__ if base is not Enum)
+    if has_hook or not all(type(value) in ((str,) if is_lax else _JSON_SCALARS) for value in values):
+        return None
+    return ["one of", [*dict.fromkeys(values if is_lax else [*values, *kind.__members__])]]
+
+
 def _value_of(member: Any) -> Any:
     return member.value
-
-
-def home_of(kind: type) -> str:
-    """Return the name by which a class is sent."""
-    return f"{shared_name(kind.__module__)}.{kind.__qualname__}"
 
 
 def unless_redefined(value: Any, kind: type) -> Any:

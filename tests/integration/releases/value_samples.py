@@ -41,7 +41,7 @@ def outcome(function, *args):
         text = repr(function(*args))
     except Exception as error:
         text = f"raises {type(error).__name__}: {error}"
-    return re.sub(r" at 0x\w+", "", text)
+    return re.sub(r" at 0x\w+|<clusterkit[\w.]+Tagged object[^']*", "", text)  # the second is a key in an error's path
 
 
 class Sample:

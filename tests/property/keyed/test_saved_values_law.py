@@ -11,9 +11,9 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit.keyed.fields import fingerprints, forms, packing, restoring, saved_values, survey
-from clusterkit.keyed.fields.definitions import named_types
 from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
+from clusterkit.values.checksums import named_types
 from tests.support.marks import long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 from tests.support.state_values import HOME, actor_class, describe, generate_fields

@@ -12,7 +12,8 @@ from typing import Annotated, Any, Dict, Final, List, Literal, NewType, Optional
 
 import pytest
 
-from clusterkit.values.field_checks import Check, Mismatch, compile_check
+from clusterkit.values.annotations import compile_annotation
+from clusterkit.values.field_checks import Check, Mismatch
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 Cents = NewType("Cents", int)
@@ -62,7 +63,7 @@ class TypeAliasType:
 
 
 def compiled(annotation: Any) -> Check:
-    return compile_check(annotation, lambda kind: kind is Point)
+    return compile_annotation(annotation).check(lambda kind: kind is Point)
 
 
 POINT = Point(1)
@@ -214,7 +215,7 @@ WRAPS: list[Callable[[Any], Any]] = [
 def test_an_alias_that_contains_itself_is_a_type_error(wrap: Callable[[Any], Any]) -> None:
     alias = TypeAliasType(None)
     alias.__value__ = wrap(alias)
-    with pytest.raises(TypeError, match="does an alias contain itself"):
+    with pytest.raises(TypeError, match=r"does an alias contain itself|cannot be checked"):
         compiled(alias)
 
 

@@ -6,8 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from clusterkit.values.codecs.singles import home_of
-from clusterkit.values.loaded_classes import find_class, is_unimported
+from clusterkit.values.loaded_classes import find_class, home_of, is_unimported
 
 
 def define(monkeypatch: pytest.MonkeyPatch, module: str, name: str) -> type:

@@ -12,9 +12,9 @@ from typing import Any, ClassVar, Generic, Self, TypeVar, assert_type
 import pytest
 
 from clusterkit.values import message_types
-from clusterkit.values.dataclass_fields import MESSAGE_MARK
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.message_types import MessageType, find_type, message, type_of
+from clusterkit.values.records import MESSAGE_MARK
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from typing import Any, Literal
 import pytest
 
 from clusterkit.values import message_types
-from clusterkit.values.field_checks import compile_check
+from clusterkit.values.annotations import compile_annotation
 from clusterkit.values.message_types import message
 from clusterkit.values.payload import MAX_DEPTH, MAX_WIDTH, MESSAGE_EXT, TYPED_EXT, decode, encode
 from tests.unit.wire_page import PAGE, rows
@@ -61,4 +61,4 @@ def test_every_documented_annotation_can_be_checked() -> None:
     told = [each for row in rows("6.1 Payloads") for each in re.findall("`([^`@]+)`", row[0].replace("\\", ""))]
     assert len(told) == 18
     for annotation in told:
-        compile_check(eval(annotation.replace("Literal[...]", "Literal['x']"), meaning), lambda cls: False)
+        compile_annotation(eval(annotation.replace("Literal[...]", "Literal['x']"), meaning)).check(lambda cls: False)

@@ -7,9 +7,9 @@ import pytest
 
 from clusterkit import message
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.annotations import codec_of
+from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.field_checks import Mismatch, compile_check
+from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload import decode, encode
 from clusterkit.values.references import RECEIVER, Reference
 
@@ -57,7 +57,7 @@ def test_a_plain_value_in_place_of_a_reference_is_kept_and_a_tagged_one_is_refus
 
 
 def test_a_field_of_a_message_is_checked_without_the_class_of_the_actor():
-    check, handle = compile_check(Handle[Worker], lambda kind: kind is Handle), Handle(int)
+    check, handle = compile_annotation(Handle[Worker]).check(lambda kind: kind is Handle), Handle(int)
     assert check(handle) is handle
     with pytest.raises(Mismatch):
         check("worker")

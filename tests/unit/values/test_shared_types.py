@@ -6,8 +6,8 @@ from typing import Annotated, Generic, TypeVar
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.field_checks import Mismatch, compile_check
+from clusterkit.values.annotations import codec_of, compile_annotation
+from clusterkit.values.field_checks import Mismatch
 
 T = TypeVar("T")
 
@@ -28,7 +28,7 @@ def test_a_type_argument_need_not_be_hashable() -> None:
 
 def test_an_alias_is_checked_at_each_of_its_places() -> None:
     count = TypeAliasType("count", int)
-    check = compile_check(tuple[count, count], lambda _: False)
+    check = compile_annotation(tuple[count, count]).check(lambda _: False)
     assert check([1, 2]) == (1, 2)
     with pytest.raises(Mismatch):
         check([1, "2"])

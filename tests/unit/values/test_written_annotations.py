@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.values.annotations import written_annotations
+from clusterkit.values.hints import written_annotations
 
 
 class Base:

@@ -12,8 +12,9 @@ from pydantic import SecretStr
 
 from clusterkit import UnsupportedPayload
 from clusterkit.clocks import VectorClock
-from clusterkit.keyed.fields.saved_values import FieldPacker, is_same, text_of_hint
+from clusterkit.keyed.fields.saved_values import FieldPacker, is_same
 from clusterkit.keyed.model.snapshot import unpack_snapshot
+from clusterkit.values.checksums import text_of_hint
 from clusterkit.values.codecs.base import Tagged
 from clusterkit.values.payload import decode_plain
 from clusterkit.values.references import REF_NAME
