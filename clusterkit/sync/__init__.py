@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from clusterkit.sync.cluster import Node as Node
     from clusterkit.sync.cluster import Stores as Stores
     from clusterkit.sync.cluster import connect as connect
+    from clusterkit.sync.cluster import only_node as only_node
     from clusterkit.sync.jobs import JobHandle as JobHandle
     from clusterkit.sync.jobs import JobQueue as JobQueue
     from clusterkit.sync.jobs import Jobs as Jobs

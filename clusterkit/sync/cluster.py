@@ -15,9 +15,11 @@ from clusterkit.config import Config
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
 from clusterkit.core.redaction import Hidden, hides_variables
-from clusterkit.errors import ClusterError, UsageError
+from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.importing.moved import former_arguments
+from clusterkit.introspection.loops import running_loop
+from clusterkit.jobs import isolation
 from clusterkit.keyed.model.options import ActorOptions, Save
 from clusterkit.settings.node import resolve_settings
 from clusterkit.store.protocol.merging import Merge
@@ -28,7 +30,7 @@ from clusterkit.sync.actors import Actors, Ref, check_class
 from clusterkit.sync.jobs import JobQueue, Jobs
 from clusterkit.sync.locks import Job, Lock, Locks
 from clusterkit.sync.shared import Lazy, Settings, SharedNode
-from clusterkit.sync.source import Source, Wrapper, blocking
+from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
 from clusterkit.sync.stores import Store
 from clusterkit.sync.topics import Topic
 from clusterkit.transport.tls import TLS
@@ -36,6 +38,8 @@ from clusterkit.transport.tls import TLS
 A = TypeVar("A", bound=GenServer)
 T = TypeVar("T")
 C = TypeVar("C")
+
+_nodes: weakref.WeakValueDictionary[int, "Node"] = weakref.WeakValueDictionary()  # by id
 
 
 class ActorSettings(TypedDict, total=False):
@@ -82,6 +86,14 @@ class _Features(Wrapper[C]):
     def run(self, function: Callable[[C], Awaitable[T]]) -> T:
         """Await ``function`` with the async node or client, on its event loop, for what has no blocking wrapper."""
         return self._run(function)
+
+    @property
+    def runs_on_this_loop(self) -> bool:
+        """Whether the caller is on the event loop that serves this object, where nothing may wait for it, even through a thread."""
+        if (running := running_loop()) is None:
+            return False
+        home = self._source if isinstance(self._source, Pinned) else self._owner and self._owner.hosted
+        return loop.is_current() or (home is not None and home.home is running)
 
     @property
     def store(self) -> Stores:
@@ -152,6 +164,7 @@ class Node(_Features[node.Node]):
             group = resolve_settings(None, **settings).address
         self._shared = SharedNode(group, **settings)
         super().__init__(self._shared.node)
+        _nodes[id(self)] = self
 
     def __repr__(self) -> str:
         return f"<sync.Node {self._shared.group!r}, {'open' if self._shared.is_member else 'not open'}>"
@@ -233,6 +246,30 @@ class Node(_Features[node.Node]):
         """Stop an actor of this process after its queued messages, as `clusterkit.Node.stop` does."""
         find = ref._make if isinstance(ref, Ref) else lambda _: ref
         self.run(lambda member: member.stop(find(member), reason, timeout=timeout, drain=drain))
+
+
+def only_node() -> Node:
+    """Return the `Node` of this process, for code that is given none. A worker command has one too.
+
+    Raises `ConfigError` if there is none, or if there are nodes of several groups. Inside
+    `clusterkit.testing.IsolatedJobs`, where all nodes lead to the test's queue, it always returns one.
+    """
+    if isolation.current is not None:
+        stand_in = Node("isolated-jobs")
+        return _nodes.pop(id(stand_in))
+    alive = filter(None, (reference() for reference in _nodes.valuerefs()))  # a copy, since other threads add nodes
+    nodes = {node._shared.group: node for node in alive if not node._shared._is_closed}  # noqa: SLF001
+    if len(nodes) == 1:
+        return next(iter(nodes.values()))
+    if nodes:
+        raise ConfigError(
+            f"this process has a sync.Node in each of the groups {' and '.join(map(repr, sorted(nodes)))}: choose one"
+            " with node.jobs.enqueue(...), or reach the others with sync.connect"
+        )
+    raise ConfigError(
+        'this process has no open sync.Node: put node = clusterkit.sync.Node("shop", database=...) into a module that it'
+        " imports"
+    )
 
 
 class _ClientOfProcess:

@@ -18,6 +18,7 @@ from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.django_tasks import PREFIX
 from clusterkit.jobs.model.queues import DEFAULT, UNSTATED, check_queue, takes
 from clusterkit.node import Node
+from clusterkit.sync import cluster
 from clusterkit.sync.reloading import Reloader
 from clusterkit.sync.shared import SharedNode
 
@@ -83,11 +84,13 @@ def run_worker(  # noqa: PLR0913 - keyword options
             empty_looks = empty_looks + 1 if burst and await _is_empty(node, retried) else 0
         return "the queue is empty"
 
+    blocking = cluster.Node(shared.group)  # so that `only_node` finds the worker from any thread
     try:
         say(one_line(f"{shared.wait_for_signal(work)}: stopping when the running jobs have finished"))
     finally:
         if shared.is_open:
             shared.run(Node.aclose)  # although the modules may still refer to it
+        blocking.close()
         shared.close()
     say("stopped")
 

@@ -44,7 +44,8 @@ def written_docstring(module: str, name: str) -> str | None:
     for statement, following in zip(body, [*body[1:], None], strict=True):
         match statement:
             case ast.ClassDef(name=found) | ast.FunctionDef(name=found) if found == name:
-                return ast.get_docstring(statement)
+                if (docstring := ast.get_docstring(statement)) is not None:  # an overload has none
+                    return docstring
             case ast.AnnAssign(target=ast.Name(id=found)) | ast.Assign(targets=[ast.Name(id=found)]) if found == name:
                 return ast.literal_eval(following.value) if isinstance(following, ast.Expr) else None
     return None

@@ -98,6 +98,9 @@ REFERENCE = {
 SUBPACKAGES = ("sync", "web", "dashboard", "metrics", "portal", "testing", "contrib", "hooks")
 IN_MODULES = {
     "contrib": [
+        ("clusterkit.contrib.celery.task", "shared_task"),
+        ("clusterkit.contrib.celery.task", "Task"),
+        ("clusterkit.contrib.celery.result", "AsyncResult"),
         ("clusterkit.contrib.channels.layer", "ChannelLayer"),
         ("clusterkit.contrib.django.cache", "Cache"),
         ("clusterkit.contrib.django.project", "get_node"),

@@ -37,6 +37,7 @@ from clusterkit import (
     on,
     sync,
 )
+from clusterkit.contrib.celery import AsyncResult, Task, shared_task
 from clusterkit.testing import isolated
 
 T = TypeVar("T")
@@ -338,3 +339,27 @@ async def durations(node: Node) -> None:
     async with node.lock("report", timeout=minute):
         await node.store("carts").with_(retry=3, timeout=minute).put("ada", 1, ttl=minute)
     Config(call_timeout="5")  # type: ignore[arg-type]  # pyright: ignore  # a duration as text
+
+
+@shared_task
+def plain_task(order: int) -> str:
+    return str(order)
+
+
+@shared_task(bind=True, max_retries=None)
+def bound_task(self: Task[..., Any], order: int) -> int:
+    return order + self.request.retries
+
+
+@shared_task(queue="mail")
+async def async_task(order: int) -> int:
+    return order
+
+
+def celery_tasks() -> None:
+    assert_type(plain_task(7), str)
+    assert_type(plain_task.delay(order=7), AsyncResult[str])
+    assert_type(bound_task.apply_async([7], countdown=1).get(timeout=5), int)
+    assert_type(async_task.delay(7).get(), int)
+    bound_task.delay_on_commit("7")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument type
+    plain_task.s(7)  # type: ignore[attr-defined]  # pyright: ignore  # there is no canvas

@@ -35,7 +35,7 @@ from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.foreign_errors import module_of, name_of, trace_of
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
 from clusterkit.jobs import isolation
-from clusterkit.jobs.declaring.control import FailJob, RetryJob
+from clusterkit.jobs.declaring.control import FailJob, RetryJob, allowed_retries
 from clusterkit.jobs.declaring.definition import (
     JobOptions,
     JobType,
@@ -260,7 +260,8 @@ class TaskBackend(BaseTaskBackend):
                 attempts[-1] = attempts[-1]._replace(error_class=kind, traceback=trace)
                 note()
                 is_retried = isinstance(error, (RetryJob, options.retry_on)) and not isinstance(error, FailJob)
-                if not is_retried or run.attempt > options.policy.retries:
+                retries = allowed_retries(error)
+                if not is_retried or run.attempt > (options.policy.retries if retries is None else retries):
                     finish("failed")
             raise
         if not run.is_cancelled:

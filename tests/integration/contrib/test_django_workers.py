@@ -149,14 +149,17 @@ async def test_the_files_of_the_page_for_celery_users_make_a_project_that_works(
         if block.text.startswith("# shop/"):
             with Path(block.text.split()[1]).open("a") as file:
                 file.write(block.text)
-    assert "Ran 1 test" in await project.run("test", "shop.tests")
+    assert "Ran 3 tests" in await project.run("test", "shop.tests")
     assert not Path("jobs.db").exists()
     await project.run("migrate", "--run-syncdb")
-    enqueue = "orders.place_order(); orders.get_node().jobs.enqueue(tasks.consume, [1, 2])"
-    await project.run("shell", "-c", f"from shop import orders, tasks; {enqueue}")
+    imports = "from shop import orders, tasks; from clusterkit.contrib.django import get_node"
+    enqueue = "orders.place_order(); tasks.export.delay(7); get_node().jobs.enqueue(tasks.consume, [1, 2])"
+    await project.run("shell", "-c", f"{imports}; {enqueue}")
     output = await project.run("clusterkit_worker", "--burst", "--concurrency", "4")
     assert re.search("done +index.* done +consume", output, re.DOTALL)
-    assert re.search("schedule count_orders.*starting send_receipt.* done +send_receipt", output, re.DOTALL)
+    assert re.search("schedule shop.tasks.count_orders.*starting shop.tasks.send_receipt", output, re.DOTALL)
+    assert re.search("done +shop.tasks.send_receipt", output)
+    assert re.search(r"before_start.*\(7,\).*on_success order-7.csv", output, re.DOTALL)
 
 
 async def test_the_chat_example_sends_a_reminder(project, database, monkeypatch):

@@ -33,6 +33,7 @@ ELSEWHERE = {
     "from tasks import build_report": "integration/docs/test_hosting.py",
     'os.environ["DATABASE_URL"]': "integration/docs/test_hosting.py",
     "# shop/": "integration/contrib/test_django_workers.py",
+    "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }
 # The same for commands.
 COMMANDS = {
@@ -88,7 +89,7 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
 GUIDES = [
     *("local-store", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
-    *("configuration", "backup", "sync", "topics", "store", "jobs", "recipes"),
+    *("configuration", "backup", "sync", "topics", "store", "jobs", "recipes", "celery"),
 ]
 
 

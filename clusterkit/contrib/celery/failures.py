@@ -1,0 +1,50 @@
+"""Carries the exception of a task to `AsyncResult.get`.
+
+A job stores only the text and the traceback of its exception. So the task adds a note with the module, the class and the
+arguments, which becomes the last line of that traceback. Reading it imports nothing, and builds only exceptions.
+"""
+
+import json
+import sys
+from contextlib import suppress
+from functools import reduce
+
+from clusterkit import JobFailed
+from clusterkit.contrib.celery.values import tag, untag
+
+_PREFIX = "For AsyncResult.get: "
+_MAX_ARGUMENTS = 3_000  # characters; a job keeps the last 4,000 of a long traceback
+
+
+def add_note(error: Exception) -> None:
+    """Describe an exception in a note. Arguments that cannot be stored are replaced by their text."""
+    with suppress(Exception):  # the class may have no text
+        arguments = json.dumps([_tag_or_text(argument) for argument in error.args])
+        if len(arguments) > _MAX_ARGUMENTS:
+            arguments = json.dumps([str(error)[: _MAX_ARGUMENTS // 12]])  # JSON may need twelve characters for one
+        others = [note for note in getattr(error, "__notes__", ()) if not note.startswith(_PREFIX)]
+        vars(error)["__notes__"] = [
+            *others,
+            f"{_PREFIX}{type(error).__module__} {type(error).__qualname__} {arguments}",
+        ]
+
+
+def _tag_or_text(argument: object) -> object:
+    try:
+        return tag(argument, "")
+    except TypeError:
+        return repr(argument)
+
+
+def original_of(failure: JobFailed) -> Exception:
+    """Return the exception that a task has raised, or ``failure`` itself if that cannot be built here."""
+    note = failure.traceback.rstrip("\n").rpartition("\n")[2]
+    if note.startswith(_PREFIX):
+        with suppress(Exception):  # its module is not imported, or its class takes other arguments
+            module, name, arguments = note.removeprefix(_PREFIX).split(" ", 2)
+            kind = reduce(getattr, name.split("."), sys.modules[module])
+            if isinstance(kind, type) and issubclass(kind, Exception) and failure.error.partition(":")[0] == name:
+                error: Exception = kind(*map(untag, json.loads(arguments)))
+                error.__cause__ = failure
+                return error
+    return failure

@@ -1,0 +1,84 @@
+"""Which node a task uses, and how its blocking calls reach that node from async code.
+
+``delay`` is a plain method, also where an event loop runs. As with Celery, that loop then waits for it. The node's own loop
+cannot wait, since it has to store the task. An ``async`` job runs there, so its attempt stores the task in the background, and
+does not end before that.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from importlib import import_module
+from typing import Protocol, TypeVar
+
+from clusterkit import ConfigError, UsageError, sync
+from clusterkit.jobs import current_job
+
+T = TypeVar("T")
+
+
+class Cluster(Protocol):
+    """What the adapter needs of a `clusterkit.sync.Node`, or of ``current_job().sync``."""
+
+    @property
+    def jobs(self) -> sync.JobQueue:
+        """The queue."""
+
+    @property
+    def runs_on_this_loop(self) -> bool:
+        """Whether the caller is on the event loop of the node."""
+
+
+def has_django() -> bool:
+    """Return whether the program has loaded the settings of a Django project. This does not import Django."""
+    return "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured
+
+
+def find_cluster() -> Cluster:
+    """Return the Django project's node, the running job's, or the only one of the process. Raises `ConfigError`."""
+    problem_of_django = None
+    if has_django():
+        try:
+            node: sync.Node = import_module("clusterkit.contrib.django").get_node()
+            return node
+        except ConfigError as error:
+            if hasattr(sys.modules["django.conf"].settings, "CLUSTERKIT"):  # otherwise the project has no node
+                raise
+            problem_of_django = error
+    if (run := current_job(warn=False)).id:
+        worker: Cluster = run.sync
+        return worker
+    try:
+        return sync.only_node()
+    except ConfigError as error:
+        raise ConfigError(f"a task needs a node, but {problem_of_django or error}") from None
+
+
+def _has_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
+    """Call a function that uses the blocking methods of a node. ``method`` names the caller in an error."""
+    if not _has_loop():
+        return work()
+    if cluster.runs_on_this_loop:
+        raise UsageError(
+            f"{method} would block the event loop that runs the node: use `await asyncio.to_thread({method}, ...)`"
+        )
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(copy_context().run, work).result()
+
+
+def send(cluster: Cluster, submit: Callable[[], None]) -> None:
+    """Store a task, or leave that to the ``async`` job in which the caller runs."""
+    if cluster.runs_on_this_loop and (run := current_job(warn=False)).id:
+        run.in_background(submit)
+    else:
+        blocking(cluster, "task.delay", submit)

@@ -1,0 +1,114 @@
+"""`AsyncResult`: the state and the result of a task, in Celery's terms."""
+
+import threading
+from collections.abc import Callable
+from datetime import timedelta
+from math import inf
+from time import monotonic  # noqa: TID251 - the adapter uses nothing private
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from uuid import UUID  # noqa: TID251 - only the class
+from weakref import WeakValueDictionary
+
+from clusterkit import JobCancelled, JobFailed, JobInfo, UnknownJob
+from clusterkit.contrib.celery import unsupported
+from clusterkit.contrib.celery.failures import original_of
+from clusterkit.contrib.celery.nodes import Cluster, blocking, find_cluster
+from clusterkit.contrib.celery.retrying import seconds_until
+
+R_co = TypeVar("R_co", covariant=True)
+State = Literal["PENDING", "RETRY", "SUCCESS", "FAILURE", "REVOKED"]
+
+TASKS: WeakValueDictionary[str, Callable[..., Any]] = WeakValueDictionary()
+"""The tasks of this process by name. A result that is not plain can be read only with its task."""
+
+_ENDED: dict[str, State] = {"done": "SUCCESS", "failed": "FAILURE", "cancelled": "REVOKED", "expired": "REVOKED"}
+_POLL = 0.1  # seconds between two looks for a task that is not stored yet
+_SHORTEST = 5.0  # seconds for reading a result that is known to be there
+
+
+class AsyncResult(Generic[R_co]):
+    """The result of a task, as ``delay`` returns it. ``AsyncResult(id)`` finds it again in any process."""
+
+    _is_ignored = False
+
+    def __init__(self, id: str | UUID, **options: Any) -> None:  # noqa: A002 - Celery's name
+        unsupported.refuse_options("AsyncResult", options, {}, "remove it: the id is enough")
+        if not isinstance(id, str | UUID):
+            raise TypeError(f"the id of a task is {id!r:.80}: it must be a string")
+        self.id = str(id)
+
+    def __repr__(self) -> str:
+        return f"<AsyncResult: {self.id}>"
+
+    def __str__(self) -> str:
+        return self.id
+
+    def __eq__(self, other: object) -> bool:
+        return self.id == (other.id if isinstance(other, AsyncResult) else other)
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return AsyncResult, (self.id,)
+
+    @property
+    def state(self) -> State:
+        """The state. A task is "PENDING" until its first attempt has ended, and so is an unknown id."""
+        cluster = find_cluster()
+        info = blocking(cluster, "result.ready", lambda: self._info(cluster))
+        if info is None:
+            return "PENDING"
+        has_retried = info.attempts > (1 if info.state == "running" else 0)
+        return _ENDED.get(info.state, "RETRY" if has_retried else "PENDING")
+
+    def ready(self) -> bool:
+        """Return whether the task has ended."""
+        return self.state in _ENDED.values()
+
+    @overload
+    def get(self, timeout: float | timedelta | None = None, propagate: Literal[True] = True) -> R_co: ...
+    @overload
+    def get(self, timeout: float | timedelta | None = None, propagate: bool = ...) -> R_co | Exception: ...
+    def get(self, timeout: float | timedelta | None = None, propagate: bool = True, **options: Any) -> Any:
+        """Wait for the task, and return its result. With ``ignore_result`` it returns None at once.
+
+        It raises the task's exception, or `JobFailed` if that cannot be built in this process, and `JobCancelled` if the
+        task has expired or was cancelled. Without ``propagate`` it returns those. Raises `TimeoutError` after ``timeout``.
+        """
+        unsupported.refuse_options("get", options, unsupported.GET, "get takes timeout= and propagate=")
+        deadline = inf if timeout is None else monotonic() + seconds_until(timeout, "timeout")
+        if self._is_ignored:
+            return None
+        cluster = find_cluster()
+        try:
+            return blocking(cluster, "result.get", lambda: self._wait(cluster, deadline))
+        except JobFailed as failure:
+            error = original_of(failure)
+        except JobCancelled as cancellation:
+            error = cancellation
+        if propagate:
+            raise error
+        return error
+
+    def _info(self, cluster: Cluster) -> JobInfo | None:
+        try:
+            return cluster.jobs.handle(self.id).info()
+        except UnknownJob:
+            return None
+
+    def _wait(self, cluster: Cluster, deadline: float) -> Any:
+        while (info := self._info(cluster)) is None and monotonic() < deadline:
+            threading.Event().wait(_POLL)
+        if info is None:
+            raise TimeoutError(f"there is no task {self.id!r}: it was not enqueued, or its result is no longer kept")
+        task = TASKS.get(info.name)
+        handle = cluster.jobs.handle(self.id) if task is None else cluster.jobs.handle(self.id, task)
+        left = max(deadline - monotonic(), _SHORTEST if info.is_finished else 0.001)
+        return handle.result(None if left == inf else round(left, 3))
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            advice = "a result has id, get, ready and state; node.jobs.handle(id) has more"
+            raise unsupported.no_attribute("AsyncResult", name, unsupported.RESULT, advice)

@@ -1,0 +1,117 @@
+"""The parts of Celery that the adapter does not have, and what to use in their place."""
+
+from collections.abc import Mapping
+from typing import Any
+
+_PAGE = "docs/start/celery.md"
+_CANVAS = "write a parent job that uses current_job().call and current_job().map"
+_HOOKS = "use hooks.around, or put an ordinary decorator below @shared_task"
+_JSON = "arguments and results always follow the rules of Celery's JSON; for other types, use @job with annotations"
+_QUEUES = "use queue=, and --queue for the worker"
+_HEADERS = "pass an argument, or fill work.headers in hooks.on_send and read it in hooks.around"
+_ALWAYS_LATE = "remove it: a task always runs again if its worker dies"
+_COUNTDOWN = "compute the delay yourself, and call self.retry(countdown=...)"
+_RUNNING = "node.jobs.handle(id).info().state says whether a task is running"
+_TESTS = "call the task directly, or call delay inside clusterkit.testing.IsolatedJobs(eager=True)"
+_ON_DECORATOR = "give it to @shared_task"
+_NEW_TASK = "a retry keeps the arguments and the queue, so enqueue a new task with apply_async"
+_CANCEL = "use node.jobs.handle(id).cancel()"
+_LOGGER = "use logging.getLogger"
+_CRON = 'put @cron("0 3 * * *") or @cron(every=90) above @shared_task'
+
+
+def _all(names: str, advice: str) -> dict[str, str]:
+    return dict.fromkeys(names.split(), advice)
+
+
+NAMES = {
+    **_all("Celery current_app", "decorate tasks with @shared_task, and give the settings to a node"),
+    **_all("chain chord chunks group signature subtask xmap xstarmap canvas", _CANVAS),
+    **_all("signals", "use hooks.around and hooks.on_send"),
+    **_all("crontab schedules", _CRON),
+    **_all("current_task", "use bind=True, or current_job()"),
+    **_all("get_task_logger", _LOGGER),
+    **_all("states", 'compare with the strings "PENDING", "RETRY", "SUCCESS", "FAILURE" and "REVOKED"'),
+    **_all("exceptions", "import the exceptions from clusterkit.contrib.celery itself"),
+    **_all("Ignore Reject", "return from the task, or raise FailJob"),
+    **_all("TimeLimitExceeded WorkerLostError", "get() raises JobFailed"),
+}
+"""For ``from clusterkit.contrib.celery import ...``."""
+
+DECORATOR = {
+    **_all("base on_failure on_success on_retry after_return before_start throws", _HOOKS),
+    **_all("acks_late acks_on_failure_or_timeout reject_on_worker_lost", _ALWAYS_LATE),
+    **_all("retry_backoff_max retry_jitter", f"use @job(backoff=, max_backoff=), or {_COUNTDOWN}"),
+    **_all("serializer compression pydantic typing", _JSON),
+    **_all("exchange routing_key", _QUEUES),
+    "retry_kwargs": "use max_retries= and default_retry_delay=",
+    "dont_autoretry_for": "narrow autoretry_for=, or catch the exception and raise FailJob",
+    "rate_limit": "use @job(rate_limit=(10, 60)), which counts for the whole cluster",
+    "priority": "use @job(priority=), where the highest number starts first",
+    "expires": "give expires= to apply_async or to @cron, or use @job(expires=)",
+    "track_started": _RUNNING,
+    "store_errors_even_if_ignored": "remove it: errors are always stored",
+}
+
+APPLY_ASYNC = {
+    **_all("link link_error chain chord", _CANVAS),
+    **_all("exchange routing_key", _QUEUES),
+    **_all("serializer compression", _JSON),
+    **_all("time_limit soft_time_limit ignore_result max_retries", _ON_DECORATOR),
+    **_all("retry retry_policy", "catch NoQuorum, and repeat node.jobs.submit(task, args, id=...) with the same id"),
+    "priority": "use node.jobs.submit(task, args, priority=), where the highest number starts first",
+    "headers": _HEADERS,
+}
+
+RETRY = _all("args kwargs queue", _NEW_TASK)
+
+GET = {"disable_sync_subtasks": "remove it: a task may wait for another one, if a worker has a free slot for that"}
+
+TASK = {
+    **_all("s si signature subtask map starmap chunks replace add_to_chord", _CANVAS),
+    **_all("on_failure on_success on_retry after_return before_start", _HOOKS),
+    **_all("app backend", "use the node: node.jobs has the queue and the results"),
+    "apply": _TESTS,
+    "run": "call the task directly",
+    "apply_async_on_commit": "use transaction.on_commit(lambda: task.apply_async(...))",
+    "update_state": "use current_job().progress(done, total), and read node.jobs.handle(id).info().progress",
+    "AsyncResult": "import AsyncResult from clusterkit.contrib.celery",
+    "get_logger": _LOGGER,
+}
+
+REQUEST = {
+    "called_directly": "self.request.id is None in a direct call",
+    "headers": _HEADERS,
+    **_all("args kwargs", "use the parameters of the task"),
+}
+
+RESULT = {
+    **_all("result info", "use get(propagate=False) once ready() is true"),
+    **_all("status successful failed", 'use state, which is "SUCCESS" or "FAILURE" at the end'),
+    **_all("parent children collect then", _CANVAS),
+    "task_id": "use id",
+    "wait": "use get()",
+    "revoke": _CANCEL,
+    "forget": "use node.jobs.handle(id).purge()",
+    "traceback": "use node.jobs.handle(id).info().traceback",
+}
+
+
+def describe(what: str, advice: str) -> str:
+    """Return the message for something that the adapter does not have."""
+    return f"clusterkit.contrib.celery does not have {what}: {advice}. See {_PAGE}"
+
+
+def refuse_options(call: str, options: Mapping[str, Any], known: Mapping[str, str], otherwise: str) -> None:
+    """Raise `TypeError` if there are any options. It names all of them, so that one edit is enough."""
+    if options:
+        advice = "; ".join(
+            f"for {name}, {known.get(name, otherwise)}" if len(options) > 1 else known.get(name, otherwise)
+            for name in options
+        )
+        raise TypeError(describe(f"{call}({', '.join(f'{name}=' for name in options)})", advice))
+
+
+def no_attribute(owner: str, name: str, known: Mapping[str, str], otherwise: str) -> AttributeError:
+    """Return the error for a missing attribute."""
+    return AttributeError(describe(f"{owner}.{name}", known.get(name, otherwise)))

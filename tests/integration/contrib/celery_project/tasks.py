@@ -1,0 +1,167 @@
+"""Tasks as a project has written them for Celery."""
+
+import asyncio
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import wraps
+from pathlib import Path
+
+from api import MaxRetriesExceededError, SoftTimeLimitExceeded, shared_task
+
+
+class Declined(Exception):
+    pass
+
+
+def note(key, line):
+    with Path(f"{key}.runs").open("a") as file:
+        file.write(f"{line}\n")
+
+
+def runs(key):
+    return path.read_text().splitlines() if (path := Path(f"{key}.runs")).exists() else []
+
+
+@shared_task
+def add(x: int, y: int = 1) -> int:
+    """Add two numbers."""
+    return x + y
+
+
+@shared_task(name="renamed")
+def echo(value):
+    return [repr(value), value]
+
+
+@shared_task()
+def keywords(id, delay, **others):  # noqa: A002
+    return [id, delay, others]
+
+
+@shared_task
+def clock():
+    return time.time()
+
+
+@shared_task(queue="unattended")
+def unattended():
+    return "ran"
+
+
+@shared_task
+def fail(key, kind):
+    note(key, "ran")
+    raise {"own": Declined("card", 7), "key": KeyError("sku"), "os": OSError(2, "gone"), "long": ValueError("x\ny")}[
+        kind
+    ]
+
+
+@shared_task
+def record(key):
+    note(key, "ran")
+
+
+@shared_task(ignore_result=True)
+def ignored(key):
+    note(key, "ran")
+    return object()
+
+
+@shared_task
+def unstorable():
+    return {1, 2}
+
+
+@shared_task(bind=True)
+def identify(self):
+    return [self.name, self.request.id, self.request.retries]
+
+
+@shared_task
+def spawn(x):
+    async def from_a_loop():
+        return add.delay(x, 2).id
+
+    return [identify(), add.delay(x).id, asyncio.run(from_a_loop())]
+
+
+@shared_task(bind=True, default_retry_delay=0)
+def insist(self, key, until=99, reason=None, **options):
+    note(key, f"{self.request.id} {self.request.retries}")
+    if self.request.retries < until:
+        raise self.retry(exc=reason and Declined(reason), **options)
+    return self.request.retries
+
+
+@shared_task(bind=True, max_retries=None)
+def tireless(self):
+    return self.request.retries if self.request.retries == 6 else self.retry(countdown=0)
+
+
+@shared_task(bind=True, max_retries=1)
+def resign(self):
+    try:
+        self.retry(eta=datetime.now(UTC) - timedelta(hours=1))
+    except MaxRetriesExceededError:
+        return ["resigned", self.request.retries, self.max_retries]
+
+
+@shared_task(bind=True)
+def swallow(self, key):
+    note(key, self.request.retries)
+    if not self.request.retries:
+        with suppress(Exception):
+            self.retry(countdown=0)
+
+
+@shared_task(bind=True)
+def patient(self):
+    raise self.retry()
+
+
+@shared_task(autoretry_for=(LookupError,), max_retries=2, default_retry_delay=0)
+def flaky(key, failures, is_listed=True):
+    note(key, "ran")
+    if len(runs(key)) <= failures:
+        raise KeyError(len(runs(key))) if is_listed else Declined()
+    return "done"
+
+
+@shared_task(autoretry_for=[Exception], retry_backoff=True, max_retries=1)
+def backing_off(key):
+    note(key, "ran")
+    raise Declined(len(runs(key)))
+
+
+@shared_task(soft_time_limit=0.5, time_limit=120)
+def tidy():
+    try:
+        time.sleep(100)
+    except SoftTimeLimitExceeded:
+        return "cleaned up"
+
+
+@shared_task(soft_time_limit=0.5)
+def untidy():
+    time.sleep(100)
+
+
+@shared_task(bind=True, time_limit=1, autoretry_for=(Exception,), default_retry_delay=0)
+def stuck(self, key):
+    note(key, "ran")
+    time.sleep(100)
+
+
+def with_connection(function):
+    @wraps(function)
+    def call(*args, **kwargs):
+        return function("connection", *args, **kwargs)
+
+    return call
+
+
+@shared_task
+@with_connection
+def decorated(connection, number):
+    return [connection, number]
