@@ -6,11 +6,12 @@ It does not import Celery, and uses only the public interface of clusterkit. Rea
 import builtins
 from typing import TYPE_CHECKING
 
-from clusterkit import JobCancelled, SoftTimeout, UnsupportedPayload
 from clusterkit.contrib.celery import unsupported
 from clusterkit.contrib.celery.result import AsyncResult
 from clusterkit.contrib.celery.retrying import MaxRetriesExceededError, Retry
 from clusterkit.contrib.celery.task import Task, shared_task
+from clusterkit.errors import JobCancelled, UnsupportedPayload
+from clusterkit.jobs import SoftTimeout
 
 # The names in `celery.exceptions` of errors that clusterkit or Python has already
 EncodeError = UnsupportedPayload

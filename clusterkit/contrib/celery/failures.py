@@ -9,8 +9,8 @@ import sys
 from contextlib import suppress
 from functools import reduce
 
-from clusterkit import JobFailed
 from clusterkit.contrib.celery.values import tag, untag
+from clusterkit.errors import JobFailed
 
 _PREFIX = "For AsyncResult.get: "
 _MAX_ARGUMENTS = 3_000  # characters; a job keeps the last 4,000 of a long traceback

@@ -13,8 +13,9 @@ from contextvars import copy_context
 from importlib import import_module
 from typing import Protocol, TypeVar
 
-from clusterkit import ConfigError, UsageError, sync
+from clusterkit.errors import ConfigError, UsageError
 from clusterkit.jobs import current_job
+from clusterkit.sync import JobQueue, Node, only_node
 
 T = TypeVar("T")
 
@@ -23,7 +24,7 @@ class Cluster(Protocol):
     """What the adapter needs of a `clusterkit.sync.Node`, or of ``current_job().sync``."""
 
     @property
-    def jobs(self) -> sync.JobQueue:
+    def jobs(self) -> JobQueue:
         """The queue."""
 
     @property
@@ -41,7 +42,7 @@ def find_cluster() -> Cluster:
     problem_of_django = None
     if has_django():
         try:
-            node: sync.Node = import_module("clusterkit.contrib.django").get_node()
+            node: Node = import_module("clusterkit.contrib.django").get_node()
             return node
         except ConfigError as error:
             if hasattr(sys.modules["django.conf"].settings, "CLUSTERKIT"):  # otherwise the project has no node
@@ -51,7 +52,7 @@ def find_cluster() -> Cluster:
         worker: Cluster = run.sync
         return worker
     try:
-        return sync.only_node()
+        return only_node()
     except ConfigError as error:
         raise ConfigError(f"a task needs a node, but {problem_of_django or error}") from None
 

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 from uuid import UUID  # noqa: TID251 - only the class
 from weakref import WeakValueDictionary
 
-from clusterkit import JobCancelled, JobFailed, JobInfo, UnknownJob
 from clusterkit.contrib.celery import unsupported
 from clusterkit.contrib.celery.failures import original_of
 from clusterkit.contrib.celery.nodes import Cluster, blocking, find_cluster
 from clusterkit.contrib.celery.retrying import seconds_until
+from clusterkit.errors import JobCancelled, JobFailed, UnknownJob
+from clusterkit.jobs import JobInfo
 
 R_co = TypeVar("R_co", covariant=True)
 State = Literal["PENDING", "RETRY", "SUCCESS", "FAILURE", "REVOKED"]

@@ -8,7 +8,7 @@ import random  # noqa: TID251 - the adapter uses nothing private
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from clusterkit import RetryJob
+from clusterkit.jobs import RetryJob
 
 _MAX_BACKOFF = 600  # seconds
 

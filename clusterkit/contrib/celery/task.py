@@ -29,13 +29,13 @@ from typing import (
 )
 from uuid import UUID, uuid4  # noqa: TID251 - the adapter uses nothing private
 
-from clusterkit import ConfigError, FailJob, RetryJob, UsageError, job
 from clusterkit.contrib.celery import failures, unsupported
 from clusterkit.contrib.celery.nodes import find_cluster, has_django, send
 from clusterkit.contrib.celery.result import TASKS, AsyncResult
 from clusterkit.contrib.celery.retrying import MaxRetriesExceededError, Retry, backoff, moment, seconds_until
 from clusterkit.contrib.celery.values import Value, storable
-from clusterkit.jobs import current_job
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.jobs import FailJob, RetryJob, current_job, job
 
 P = ParamSpec("P")
 R = TypeVar("R")
