@@ -21,7 +21,6 @@ from clusterkit.core.foreign_errors import (
     is_own_name,
     module_of,
     name_of,
-    notes_of,
     set_cause,
     state_of,
     text_of,
@@ -30,8 +29,9 @@ from clusterkit.core.foreign_errors import (
 from clusterkit.core.module_names import shared_name
 from clusterkit.errors import CallError, RemoteError
 from clusterkit.importing.moved import FORMER_ERRORS
-from clusterkit.values.exceptions.classes import builtin_base, constructor_args, find_class, make
+from clusterkit.values.exceptions.classes import Description, builtin_base, describe, make, stand_in
 from clusterkit.values.exceptions.tags import Placeholder, add_tags, is_exact, is_payload, remove_tags
+from clusterkit.values.loaded_classes import exception_at
 from clusterkit.values.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10
@@ -39,7 +39,6 @@ _MAX_GROUPED, _MAX_DEPTH = 64, 4  # how many errors of a group are sent, and how
 _MAX_NOTES = 64
 _SMALL = 1_024  # bytes; values up to this size are still sent when the whole exception is too large
 _ORIGINAL_TEXT = "__clusterkit_text__"
-_GROUP = vars(BaseExceptionGroup)
 
 
 class ControlFlow(Exception):
@@ -69,9 +68,10 @@ def pack_exception(error: BaseException, limit: int = 1 << 20, *, trace: bool = 
 
     Values that are too large or cannot be sent are omitted, and so is the traceback unless ``trace`` is set.
     """
-    texts = _texts(error, trace=trace)
+    described = describe(error)
+    texts = _texts(described, trace=trace)
     with suppress(BaseException):  # attributes may raise anything
-        fields = texts | _fields(error, [_MAX_GROUPED], _MAX_DEPTH)
+        fields = texts | _fields(described, [_MAX_GROUPED], _MAX_DEPTH)
         packed = encode(fields)
         if len(packed) > limit:
             packed = encode(_without_large_values(fields))
@@ -80,29 +80,29 @@ def pack_exception(error: BaseException, limit: int = 1 << 20, *, trace: bool = 
     return encode(texts)
 
 
-def _texts(error: BaseException, *, trace: bool) -> dict[str, Any]:
-    name = f"{module_of(error)}:{name_of(error)}"
+def _texts(described: Description, *, trace: bool) -> dict[str, Any]:
+    name = f"{module_of(described.error)}:{name_of(described.error)}"
     return {
         "type": _short(FORMER_ERRORS.get(name, name)),
-        "text": _short(text_of(error)),
-        "traceback": _short(trace_of(error)) if trace else "",
+        "text": _short(described.text),
+        "traceback": _short(trace_of(described.error)) if trace else "",
     }
 
 
-def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any]:
+def _fields(described: Description, left: list[int], deeper: int) -> dict[str, Any]:
     """Return all fields except the strings. ``exact`` holds the values that earlier releases would change or omit."""
     fields: dict[str, Any] = {}
-    home = f"{shared_name(module_of(error))}:{name_of(error)}"
-    if home != f"{module_of(error)}:{name_of(error)}" or home in FORMER_ERRORS:
+    module = module_of(described.error)
+    home = f"{shared_name(module)}:{name_of(described.error)}"
+    if shared_name(module) != module or home in FORMER_ERRORS:
         fields["home"] = _short(home)
-    if notes := notes_of(error):
-        fields["notes"] = [_short(note) for note in notes[-_MAX_NOTES:]]
-    attributes, exact = _attributes(error)
+    if described.notes:
+        fields["notes"] = [_short(note) for note in described.notes[-_MAX_NOTES:]]
+    attributes, exact = _attributes(described)
     fields |= {"attrs": attributes, "exact": exact}
-    if issubclass(type(error), BaseExceptionGroup):
-        message = _short(_GROUP["message"].__get__(error))
-        return fields | {"message": message, "exceptions": _group_members(error, left, deeper)}
-    args = list(constructor_args(error))
+    args = list(described.arguments())
+    if described.group:
+        return fields | {"message": _short(args[0]), "exceptions": _group_members(described, left, deeper)}
     if _is_plain(args):
         fields["args"] = args
     if "args" not in fields or not is_exact(args):
@@ -110,9 +110,9 @@ def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any
     return fields
 
 
-def _attributes(error: BaseException) -> tuple[dict[str, Any], dict[str, Any]]:
+def _attributes(described: Description) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the attributes that the constructor does not set: the plain ones, and the ``exact`` field."""
-    given, state = _given_by_arguments(error), state_of(error)
+    given, state = described.group or _given_by_arguments(described.error), described.attributes
     attributes: dict[str, Any] = {}
     exact: dict[str, Any] = {}
     for name, value in state.items():
@@ -126,21 +126,20 @@ def _attributes(error: BaseException) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _given_by_arguments(error: BaseException) -> dict[str, Any]:
-    if issubclass(type(error), BaseExceptionGroup):
-        return {name: _GROUP[name].__get__(error) for name in ("message", "exceptions")}
     with suppress(Exception):  # the arguments were changed
         return state_of(builtin_base(type(error))(*args_of(error)))
     return {}
 
 
-def _group_members(group: BaseException, left: list[int], deeper: int) -> list[dict[str, Any]]:
+def _group_members(group: Description, left: list[int], deeper: int) -> list[dict[str, Any]]:
     """Return the fields of the exceptions in a group. The group's traceback includes theirs."""
     members: list[dict[str, Any]] = []
-    for error in _GROUP["exceptions"].__get__(group) if deeper >= 0 else ():
+    for error in group.members if deeper >= 0 else ():
         if left[0] <= 0:
             break
         left[0] -= 1
-        members.append(_texts(error, trace=False) | _fields(error, left, deeper - 1))
+        described = describe(error)
+        members.append(_texts(described, trace=False) | _fields(described, left, deeper - 1))
     return members
 
 
@@ -247,7 +246,7 @@ def _unpack(fields: dict[str, Any], deeper: int = _MAX_DEPTH + 1) -> Exception:
 
 def _rebuild(fields: dict[str, Any], type_name: str, text: str, trace: str, deeper: int) -> Exception | None:
     """Rebuild an exception as an instance of its own class, or return None if the class is not loaded."""
-    kind = find_class(str(fields.get("home", ""))) or find_class(type_name)
+    kind = exception_at(str(fields.get("home", ""))) or exception_at(type_name)
     if kind is None or issubclass(kind, ALWAYS_REMOTE):
         return None
     exact = fields.get("exact", {})
@@ -287,9 +286,6 @@ def _has_text(error: Exception, text: str) -> bool:
 def _also_remote(kind: Any) -> Any:
     """Create a subclass of both an exception class and `RemoteError` whose ``str`` is the original message."""
     bases = (kind,) if issubclass(kind, RemoteError) else (kind, RemoteError)
-    own = {
-        "__module__": kind.__module__,
-        "__qualname__": kind.__qualname__,
-        "__str__": lambda self: dict_of(self)[_ORIGINAL_TEXT],
-    }
-    return type(kind.__name__, bases, own)
+    remote = stand_in(kind.__module__, kind.__qualname__, bases, lambda error: dict_of(error)[_ORIGINAL_TEXT])
+    remote.__name__ = kind.__name__
+    return remote

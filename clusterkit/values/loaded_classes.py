@@ -1,20 +1,20 @@
-"""Finds the class that stored data names, where no annotation says which class it is.
+"""Names classes, and finds the class that a message or stored data names, where no annotation says which it is.
 
-Only classes that the program has already loaded are found. A stored name never causes an import.
+Only classes that the program has already loaded are found. A name never causes an import.
 """
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, TypeGuard
 
 from clusterkit.core.module_names import find_module, shared_name
 
 
-def home_of(kind: type) -> str:
-    """Return the name by which a class is sent."""
-    return f"{shared_name(kind.__module__)}.{kind.__qualname__}"
+def home_of(kind: type, separator: str = ".") -> str:
+    """Return the name by which a class is sent. That of an exception has a colon after its module."""
+    return f"{shared_name(kind.__module__)}{separator}{kind.__qualname__}"
 
 
 def class_at(home: str) -> type | None:
@@ -38,6 +38,26 @@ def defined_as(module: str, name: str) -> Any:
     return found
 
 
+def exception_at(name: str) -> type[Exception] | None:
+    """Return the exception class that a loaded module has under a name such as ``shop.errors:Declined``.
+
+    The module may also keep it under another name (`signal.ItimerError`), or in a tuple (`dbm.error`).
+    """
+    module, _, path = name.partition(":")
+    found = defined_as(module, path)
+    if _is_exception(found):
+        return found
+    for value in list(getattr(find_module(module), "__dict__", {}).values()):
+        for candidate in value if type(value) is tuple else (value,):
+            if _is_exception(candidate) and candidate.__qualname__ == path:
+                return candidate
+    return None
+
+
+def _is_exception(found: Any) -> TypeGuard[type[Exception]]:
+    return isinstance(found, type) and issubclass(found, Exception)
+
+
 def former_module(home: str, kind: type) -> str:
     """Return the module in which a class was if ``home`` was its name, or "" if the class has another name."""
     module = home.removesuffix(f".{kind.__qualname__}")
@@ -51,7 +71,7 @@ def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type 
     """
     if (found := class_at(home)) is not None:
         return found
-    named = {home_of(kind): kind for kind in _all_classes() if former_module(home, kind) and fits(kind)}
+    named = {home_of(kind): kind for kind in all_classes() if former_module(home, kind) and fits(kind)}
     if home in named and find_module(former_module(home, named[home])):  # it is defined in a function, for example
         return named[home]
     moved = [
@@ -63,17 +83,16 @@ def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type 
     return moved[0] if len(moved) == 1 and not is_unimported(former_module(home, moved[0])) else None
 
 
-def _all_classes() -> Iterator[type]:
-    """Yield every class. Of two definitions with the same bases, the later one comes later."""
-    classes: list[type] = [object]
-    seen = set()
+def all_classes(root: type = object) -> list[type]:
+    """Return a class and all its subclasses. Of two definitions with the same bases, the later one comes later."""
+    classes, seen = [root], set()
     for kind in classes:
         subclasses: list[type] = type.__subclasses__(kind)
         for subclass in subclasses:
             if id(subclass) not in seen and type(getattr(subclass, "__module__", None)) is str:
                 seen.add(id(subclass))
                 classes.append(subclass)
-                yield subclass
+    return classes
 
 
 def is_unimported(module: str) -> bool:

@@ -84,7 +84,7 @@ def test_a_moved_exception_travels_under_the_name_that_earlier_releases_know() -
     assert decode(pack_exception(FailJob("declined"), 1000))["home"] == "clusterkit.jobs.control:FailJob"
     program = """
 from clusterkit import FailJob
-from clusterkit.values.exceptions.classes import find_class
-assert find_class("clusterkit.jobs.control:FailJob") is FailJob
+from clusterkit.values.loaded_classes import exception_at
+assert exception_at("clusterkit.jobs.control:FailJob") is FailJob
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -12,22 +12,20 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from clusterkit.core.foreign_errors import add_note, args_of, name_of, notes_of, set_cause, state_of, text_of
-from clusterkit.core.module_names import shared_name
+from clusterkit.core.foreign_errors import add_note, args_of, cause_of, name_of, set_cause, state_of, text_of
 from clusterkit.jobs.running.step_remains import Remains, pack_remains, unpack_remains
 from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
-from clusterkit.values import loaded_classes
-from clusterkit.values.exceptions.classes import builtin_base, constructor_args, find_class, make
+from clusterkit.values.exceptions.classes import builtin_base, describe, group_fields, make, stand_in
 from clusterkit.values.exceptions.tags import add_tags, remove_tags
+from clusterkit.values.loaded_classes import all_classes, exception_at, find_class, home_of
 from clusterkit.values.payload import decode, encode
 
 _MAX_SIZE = 256 << 10  # bytes of values
 _MAX_TEXT = 4_000  # characters
 _MAX_PARTS, _MAX_DEPTH = 200, 5  # exceptions in groups and causes
 _MAX_NAMESAKES = 200  # classes
-_CAUSE = vars(BaseException)["__cause__"]
+_OF_GROUPS = frozenset(vars(BaseExceptionGroup))  # names of attributes
 _CONTEXT = vars(BaseException)["__context__"]
-_GROUP = vars(BaseExceptionGroup)
 
 
 def chain_of(error: BaseException) -> Iterator[BaseException]:
@@ -37,7 +35,7 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
         if id(error := pending.pop()) not in seen:
             seen.add(id(error))
             yield error
-            pending += (other for other in (_CAUSE.__get__(error), _CONTEXT.__get__(error)) if other is not None)
+            pending += (other for other in (cause_of(error), _CONTEXT.__get__(error)) if other is not None)
             pending += _parts_of(error)
 
 
@@ -61,7 +59,7 @@ def was_lost_from(rebuilt: BaseException, missing: AttributeError) -> bool:
 
 
 def _parts_of(error: BaseException) -> tuple[BaseException, ...]:
-    return _GROUP["exceptions"].__get__(error) if issubclass(type(error), BaseExceptionGroup) else ()
+    return tuple(group_fields(error).get("exceptions", ()))
 
 
 def summary_of(error: BaseException) -> str:
@@ -71,10 +69,6 @@ def summary_of(error: BaseException) -> str:
 
 def _storable(text: str) -> str:
     return text[:_MAX_TEXT].encode(errors="replace").decode()
-
-
-def _name_of_class(kind: type) -> str:
-    return f"{shared_name(kind.__module__)}:{kind.__qualname__}"
 
 
 # -- storing
@@ -94,22 +88,22 @@ class Packer:
         return encode(self._fields(error, 0, self.lost))
 
     def _fields(self, error: BaseException, depth: int, lost: list[str]) -> dict[str, Any]:
-        classes = [_name_of_class(kind) for kind in type(error).__mro__ if issubclass(kind, Exception)]
-        fields: dict[str, Any] = {"classes": classes, "text": _storable(text_of(error)), "args": [], "attributes": {}}
+        described = describe(error)
+        fields: dict[str, Any] = {"classes": described.lineage(), "text": _storable(described.text)}
+        fields |= {"args": [], "attributes": {}}
         self._parts -= 1
         self._room -= len(encode(fields))
         with suppress(Exception):
-            fields["notes"] = [*map(_storable, notes_of(error)[:4])]
-            parts = _parts_of(error)
-            args = (_GROUP["message"].__get__(error),) if parts else constructor_args(error)
-            state = {name: value for name, value in state_of(error).items() if not (parts and name in _GROUP)}
+            fields["notes"] = [*map(_storable, described.notes[:4])]
+            parts, args = described.members, described.arguments()
+            state = {name: value for name, value in described.attributes.items() if not (parts and name in _OF_GROUPS)}
             fields["attributes"] = {name: self._value(error, value, name, lost) for name, value in state.items()}
             fields["args"] = [self._value(error, value, f"args[{at}]", lost) for at, value in enumerate(args)]
             if depth < _MAX_DEPTH:
                 first = {type(part): part for part in reversed(parts)}  # each class counts for `except*`
                 kept = (p for p in parts if first[type(p)] is p or (self._parts > 0 and self._room > 0))
                 fields["parts"] = [self._fields(part, depth + 1, lost) for part in kept]
-                if isinstance(cause := _CAUSE.__get__(error), Exception) and self._room > 0:
+                if isinstance(cause := cause_of(error), Exception) and self._room > 0:
                     fields["cause"] = self._fields(cause, depth + 1, [])
         return fields
 
@@ -159,7 +153,8 @@ def _rebuild(fields: dict[str, Any]) -> Exception:
             error = make(kind, args, state, bare=builtin_base(kind) is not OSError and not parts)
             if _storable(text_of(error)) != text:
                 with suppress(Exception):
-                    error = make(_subclass(kind.__module__, kind.__qualname__, [kind], text), args, state, bare=True)
+                    kind = stand_in(kind.__module__, kind.__qualname__, [kind], lambda _: text)
+                    error = make(kind, args, state, bare=True)
             break
     for note in fields.get("notes", ()):
         add_note(error, note)
@@ -178,44 +173,25 @@ def _unpack_value(packed: list[Any]) -> Any:
     return Remains(packed[-1] if packed[0] == "typed" else "stored", {})
 
 
-def _class_for(names: list[str]) -> type[Exception]:
+def _class_for(names: list[str]) -> Any:
     """Return the first of these classes, or one that is a subclass of all those that are loaded."""
-    if (kind := find_class(names[0])) is not None:
+    if (kind := exception_at(names[0])) is not None:
         return kind
     lineage = [name.partition(":")[2] for name in names]
     home = names[0].replace(":", ".")
-    if "<locals>" not in home and (
-        moved := loaded_classes.find_class(home, lambda other: _lineage_of(other) == lineage)
-    ):
+    if "<locals>" not in home and (moved := find_class(home, lambda other: _lineage_of(other) == lineage)):
         return moved
-    loaded = _loaded_classes(set(names))
-    if len(namesakes := loaded.get(names[0], [])) == 1:
-        return namesakes[0]
-    found = [kind for name in names for kind in loaded.get(name, [])[-_MAX_NAMESAKES:]]
-    inherited = {base for kind in found for base in kind.__mro__[1:]}
+    loaded = [other for other in all_classes(Exception) if other.__qualname__ in lineage]
+    namesakes = [  # several have one name if the function that defines them has run more than once
+        [other for other in loaded if home_of(other, ":") == name][-_MAX_NAMESAKES:] for name in names
+    ]
+    if len(namesakes[0]) == 1:
+        return namesakes[0][0]
+    found = [other for classes in namesakes for other in classes]
+    inherited = {base for other in found for base in other.__mro__[1:]}
     module, _, name = names[0].partition(":")
-    return _subclass(module, name, [kind for kind in found if kind not in inherited], None)
+    return stand_in(module, name, [other for other in found if other not in inherited])
 
 
 def _lineage_of(kind: type) -> list[str]:
     return [base.__qualname__ for base in kind.__mro__ if issubclass(base, Exception)]
-
-
-def _loaded_classes(names: set[str]) -> dict[str, list[type[Exception]]]:
-    """Find classes by name. Several have the same one if the function that defines them has run more than once."""
-    found: dict[str, list[type[Exception]]] = {}
-    qualified, classes, seen = {name.partition(":")[2] for name in names}, [Exception], set[int]()
-    for kind in classes:
-        if id(kind) not in seen:
-            seen.add(id(kind))
-            classes += type.__subclasses__(kind)
-            if kind.__qualname__ in qualified and (name := _name_of_class(kind)) in names:
-                found.setdefault(name, []).append(kind)
-    return found
-
-
-def _subclass(module: str, name: str, bases: list[type[Exception]], text: str | None) -> type[Exception]:
-    own: dict[str, Any] = {"__module__": module, "__qualname__": name}
-    if text is not None:
-        own["__str__"] = lambda _: text
-    return type(name.rpartition(".")[2], tuple(bases), own)

@@ -1,41 +1,59 @@
-"""Finds an exception class by name among the loaded modules, and instantiates it without running its ``__init__``.
+"""Reads an exception into a `Description`, and makes one again without running its ``__init__``.
 
-A name received from the wire never causes an import, and can only create an exception.
+Two formats are written from a description, and both must stay as they are: one for other nodes and processes
+(`clusterkit.kernel.exceptions`), and one for the history of a job (`clusterkit.jobs.running.step_failures`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
-from clusterkit.core.foreign_errors import args_of, set_args, set_state
-from clusterkit.core.module_names import find_module
+from clusterkit.core.foreign_errors import args_of, notes_of, set_args, set_state, state_of, text_of
+from clusterkit.values.loaded_classes import home_of
 
 _HEAP_TYPE = 1 << 9  # the type flag of classes created at run time
 
 
-def find_class(name: str) -> type[Exception] | None:
-    """Find an exception class by ``module:qualified.name`` in a module that is already loaded."""
-    module_name, _, path = name.partition(":")
-    if (module := find_module(module_name)) is None:
-        return None
-    found: Any = module
-    for part in path.split("."):
-        found = vars(found).get(part) if hasattr(found, "__dict__") else None
-    return found if _is_exception(found) else _renamed(vars(module), path)
+class Description(NamedTuple):
+    """What may be sent or stored of one exception. Its methods run code of the exception's class, which may raise."""
+
+    error: BaseException
+    text: str
+    notes: list[str]
+    attributes: dict[str, Any]
+    group: dict[str, Any]
+    """The ``message`` and the ``exceptions`` of a group; empty for any other exception."""
+
+    @property
+    def members(self) -> tuple[BaseException, ...]:
+        """The exceptions in a group."""
+        return tuple(self.group.get("exceptions", ()))
+
+    def arguments(self) -> tuple[Any, ...]:
+        """Return the arguments for `make`, without the members of a group."""
+        if self.group:
+            return (self.group["message"],)
+        maker = getattr(type(self.error).__new__, "__self__", None)
+        if isinstance(maker, type) and maker.__flags__ & _HEAP_TYPE:  # compiled, with its own constructor (pydantic)
+            return tuple(self.error.__reduce__()[1])
+        return args_of(self.error)
+
+    def lineage(self) -> list[str]:
+        """Return the names of its class and of the base classes."""
+        return [home_of(kind, ":") for kind in type(self.error).__mro__ if issubclass(kind, Exception)]
 
 
-def _is_exception(found: Any) -> bool:
-    return isinstance(found, type) and issubclass(found, Exception)
+def describe(error: BaseException) -> Description:
+    """Describe an exception. Never raises, whatever its class does (`clusterkit.core.foreign_errors`)."""
+    return Description(error, text_of(error), notes_of(error), state_of(error), group_fields(error))
 
 
-def _renamed(names: dict[str, Any], own_name: str) -> type[Exception] | None:
-    """Find a class that its module stores under another name (`signal.ItimerError`) or in a tuple (`dbm.error`)."""
-    for value in list(names.values()):
-        for candidate in value if type(value) is tuple else (value,):
-            if _is_exception(candidate) and candidate.__qualname__ == own_name:
-                return candidate  # type: ignore[no-any-return]
-    return None
+def group_fields(error: BaseException) -> dict[str, Any]:
+    """Return the ``message`` and the ``exceptions`` of a group, and nothing for any other exception."""
+    if not issubclass(type(error), BaseExceptionGroup):
+        return {}
+    return {name: vars(BaseExceptionGroup)[name].__get__(error) for name in ("message", "exceptions")}
 
 
 def make(kind: type[Exception], args: Sequence[Any], state: dict[str, Any], *, bare: bool = False) -> Exception:
@@ -65,9 +83,9 @@ def builtin_base(kind: type[BaseException]) -> type[BaseException]:
     return kind
 
 
-def constructor_args(error: BaseException) -> tuple[Any, ...]:
-    """Return the arguments for `make`. A compiled class with its own constructor (pydantic) uses pickle's arguments."""
-    maker = getattr(type(error).__new__, "__self__", None)
-    if isinstance(maker, type) and maker.__flags__ & _HEAP_TYPE:
-        return tuple(error.__reduce__()[1])
-    return args_of(error)
+def stand_in(module: str, name: str, bases: Sequence[type], text: Callable[[Any], str] | None = None) -> Any:
+    """Create an exception class that has the qualified name of another. ``text`` becomes its ``__str__``."""
+    own: dict[str, Any] = {"__module__": module, "__qualname__": name}
+    if text is not None:
+        own["__str__"] = text
+    return type(name.rpartition(".")[2], tuple(bases), own)

@@ -13,9 +13,9 @@ from typing import Any, Self
 from uuid import UUID  # noqa: TID251 - only the type; no random UUIDs are made
 
 from clusterkit.core.foreign_errors import args_of, state_of, text_of
-from clusterkit.core.module_names import shared_name
 from clusterkit.errors import RemoteError
-from clusterkit.values.exceptions.classes import find_class, make
+from clusterkit.values.exceptions.classes import make
+from clusterkit.values.loaded_classes import exception_at, home_of
 from clusterkit.values.message_types import type_of
 from clusterkit.values.references import Reference
 
@@ -125,10 +125,10 @@ def _tag_parts(value: Any, deeper: int, *, whole: bool) -> Any:
         tag = next(tag for base, tag in _SEQUENCES.items() if isinstance(value, base))
         return [tag, [add_tags(item, deeper - 1, whole=whole) for item in value]]
     if isinstance(value, type) and issubclass(value, Exception):
-        return ["class", _name_of(value)]
+        return ["class", home_of(value, ":")]
     if deeper and isinstance(value, Exception):
         parts = list(args_of(value)), state_of(value)
-        return ["raised", [_name_of(type(value)), text_of(value), *(add_tags(part, deeper - 1) for part in parts)]]
+        return ["raised", [home_of(type(value), ":"), text_of(value), *(add_tags(part, deeper - 1) for part in parts)]]
     if whole:
         raise TypeError(f"a {type(value).__qualname__} cannot be sent")
     return ["absent", [str(value)[:_LONGEST], repr(value)[:_LONGEST]]]
@@ -154,18 +154,14 @@ def remove_tags(tagged: Any) -> Any:
     return _READERS[tag](given)
 
 
-def _name_of(kind: type) -> str:
-    return f"{shared_name(kind.__module__)}:{kind.__qualname__}"
-
-
 def _class_of(name: str) -> type[Exception]:
-    if (found := find_class(name)) is None:
+    if (found := exception_at(name)) is None:
         raise LookupError(name)
     return found
 
 
 def _raised(name: str, text: str, args: Any, state: Any) -> Exception:
-    kind = find_class(name)
+    kind = exception_at(name)
     return (
         make(kind, remove_tags(args), remove_tags(state))
         if kind is not None
