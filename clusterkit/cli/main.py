@@ -16,12 +16,17 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.options import PortOption, apply_output_options
 from clusterkit.cli.table import LazyGroup, load
 
-__all__ = ["Settings", "cli", "run", "run_line"]
+__all__ = ["Settings", "cli", "run", "run_line", "run_with"]
 
 
 def run(arguments: Sequence[str]) -> tuple[int, bool]:
     """Run one command. Return its exit code, and whether the process must exit without waiting for its threads."""
     return _run(arguments, Settings())
+
+
+def run_with(arguments: Sequence[str], settings: Settings) -> int:
+    """Run one command with settings that a program has prepared, and return the exit code."""
+    return _run(arguments, settings)[0]
 
 
 def run_line(argv: Sequence[str], settings: Settings) -> int:
@@ -34,7 +39,7 @@ def run_line(argv: Sequence[str], settings: Settings) -> int:
 
 
 def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
-    name = "" if settings.in_session else "clusterkit"
+    name = "" if settings.in_session else "clusterkit" if settings.project is None else "manage.py clusterkit"
     try:
         outcome = cli.main(list(arguments), prog_name=name, standalone_mode=False, obj=settings)
     except Failure as failure:

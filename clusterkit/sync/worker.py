@@ -6,12 +6,11 @@ The worker is the process's shared node, so a `clusterkit.sync.Node` or a back e
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
 from inspect import getattr_static, unwrap
 from types import ModuleType
 from typing import Any
 
-from clusterkit.core.text import counted, one_line
+from clusterkit.core.text import counted
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order
 from clusterkit.jobs.declaring.definition import job_type
@@ -21,6 +20,7 @@ from clusterkit.node import Node
 from clusterkit.sync import cluster
 from clusterkit.sync.reloading import Reloader
 from clusterkit.sync.shared import SharedNode
+from clusterkit.sync.worker_output import WorkerOutput
 
 _POLL = 0.3  # seconds between two looks at the queue, or for a request of the reloader
 
@@ -41,6 +41,7 @@ def run_worker(  # noqa: PLR0913 - keyword options
     queue: Sequence[str] = (),
     default_queue: str = DEFAULT,
     burst: bool = False,
+    log_level: str | None = None,
     reloader: Reloader | None = None,
     say: Callable[[str], object],
     prepare: Callable[[Node], Awaitable[object]] | None = None,
@@ -50,7 +51,9 @@ def run_worker(  # noqa: PLR0913 - keyword options
     Earlier calls of ``work`` and ``cron`` on the node apply too, and the other ``jobs`` share ``concurrency`` and ``order``.
     ``only`` selects jobs by name, and ``queue`` further ones by their queue. Those that name none are in ``default_queue``.
     With ``burst`` it also ends when the queue is empty, and with a ``reloader`` when that asks for it. ``prepare`` is
-    awaited once the node is open. Raises `ConfigError`, and what `Node.open` raises.
+    awaited once the node is open. ``say`` and ``log_level`` are for `WorkerOutput`.
+
+    Raises `ConfigError`, and what `Node.open` raises.
     """
     declared = _select(shared.declared, jobs, concurrency, order, only)
     if only or queue:
@@ -58,14 +61,12 @@ def run_worker(  # noqa: PLR0913 - keyword options
     if not declared.slots:
         raise ConfigError(f"the program's calls of work(queues=) leave no job for the queue {queue[0]!r}")
     retried: set[str] = set()
+    output = WorkerOutput(say, log_level)
     shared.forget("jobs")  # they start below, when all is prepared
 
     def report(_: str, measured: Mapping[str, float], job: Mapping[str, Any]) -> None:
         (retried.add if burst and job["outcome"] == "retried" else retried.discard)(job["id"])
-        line = f"{datetime.now().astimezone():%H:%M:%S} {job['outcome']} {job['job']} {job['id']}"
-        line += f" {job['task']}" if "task" in job else ""
-        error = f": {job['reason']}" if job["reason"] else ""
-        say(one_line(f"{line} ({measured['seconds']:.2f} s, attempt {measured['attempt']:g}){error}"))
+        output.attempt_ended(measured, job)
 
     async def work(node: Node) -> str:
         if prepare is not None:
@@ -74,7 +75,7 @@ def run_worker(  # noqa: PLR0913 - keyword options
         if reloader is not None:
             reloader.running(node.kernel.config.job_drain_limit + node.kernel.config.drain_timeout)
         for line in _describe(node, declared):
-            say(one_line(line))
+            output.say(line)
         await node.jobs.declare(declared)
         empty_looks = 0
         while empty_looks < 3:  # the counts may be a moment behind, and a parent wakes a moment after its children
@@ -85,14 +86,15 @@ def run_worker(  # noqa: PLR0913 - keyword options
         return "the queue is empty"
 
     blocking = cluster.Node(shared.group)  # so that `only_node` finds the worker from any thread
-    try:
-        say(one_line(f"{shared.wait_for_signal(work)}: stopping when the running jobs have finished"))
-    finally:
-        if shared.is_open:
-            shared.run(Node.aclose)  # although the modules may still refer to it
-        blocking.close()
-        shared.close()
-    say("stopped")
+    with output:
+        try:
+            output.say(f"{shared.wait_for_signal(work)}: stopping when the running jobs have finished")
+        finally:
+            if shared.is_open:
+                shared.run(Node.aclose)  # although the modules may still refer to it
+            blocking.close()
+            shared.close()
+    output.say("stopped")
 
 
 def _select(

@@ -40,4 +40,9 @@ WORKER_OPTIONS = (
     Option(("--queue",), "Run only this queue, and the jobs of --only; repeatable.", "NAME", repeats=True),
     Option(("--burst",), "Exit when the queue is empty."),
     Option(("--reload",), "Restart when a source file changes, for development."),
+    Option(
+        ("--log-level",),
+        "Print the log and the attempts from this level on.  [default: every attempt, and the log from warning on]",
+        choices=("debug", "info", "warning", "error", "critical"),
+    ),
 )

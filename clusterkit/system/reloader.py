@@ -23,7 +23,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic, sleep  # noqa: TID251 - a program of its own, without clusterkit.runtime
+from time import monotonic, sleep, strftime  # noqa: TID251 - a program of its own, without clusterkit.runtime
 
 VARIABLE = "_CLUSTERKIT_RELOADER"  # the descriptor of the worker's socket
 POLL = 0.3  # seconds between two looks at the source files
@@ -58,7 +58,7 @@ def _nearby_modules(files: Iterable[str]) -> Iterator[str]:
 
 def _say(text: str) -> None:
     with suppress(OSError, ValueError):
-        sys.stderr.write(f"{text}\n")
+        sys.stderr.write(f"{strftime('%H:%M:%S')} {text}\n")
         sys.stderr.flush()
 
 

@@ -4,7 +4,7 @@
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -55,6 +55,8 @@ def client_of(settings: Settings) -> dict[str, Any]:
     from clusterkit.cli.ask.context import find
     from clusterkit.cli.ask.cookie import find_cookie
 
+    if settings.project is not None and not settings.selects_node:
+        return _found_by(partial(settings.project.find, settings.timeout))
     found = find(settings, os.environ)
     with as_usage():
         for what, name in (("instance", found.instance), ("--node", settings.node)):
@@ -69,11 +71,8 @@ def client_of(settings: Settings) -> dict[str, Any]:
 
 def _client_of_group(settings: Settings, found: "Context") -> dict[str, Any]:
     """Find a node of a group. Use ``--cookie-file`` if given, otherwise the group's or the environment's cookie."""
-    import asyncio
-
     from clusterkit.cli.ask.cookie import find_cookie
     from clusterkit.cli.ask.group import find_node
-    from clusterkit.cli.ask.interrupts import run_work
     from clusterkit.transport.secret_files import has_cookies
 
     assert found.group is not None
@@ -81,7 +80,14 @@ def _client_of_group(settings: Settings, found: "Context") -> dict[str, Any]:
     other = find_cookie(found.cookie_files, os.environ) if found.cookie_files or has_cookies(os.environ) else None
     if settings.cookie_file:
         given["cookie"] = other
-    find = partial(find_node, found.group, given, other, settings.timeout)
+    return _found_by(partial(find_node, found.group, given, other, settings.timeout))
+
+
+def _found_by(find: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
+    import asyncio
+
+    from clusterkit.cli.ask.interrupts import run_work
+
     with asyncio.Runner() as runner:
         return run_work(runner, find()) | {"find": find}
 

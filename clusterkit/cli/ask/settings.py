@@ -1,7 +1,8 @@
 """The values of the global options, which every command gets."""
 
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 Format = Literal["auto", "table", "json"]
 
@@ -16,6 +17,14 @@ _TARGET_OPTIONS = {
     "tls_key": "--tls-key",
     "tls_ca": "--tls-ca",
 }
+
+
+class Project(NamedTuple):
+    """The group of a program, such as a Django project."""
+
+    group: str
+    find: Callable[[float], Coroutine[Any, Any, dict[str, Any]]]
+    """Returns the `Client` arguments of a member, within a timeout."""
 
 
 @dataclass(slots=True)
@@ -33,6 +42,12 @@ class Settings:
     context: str | None = None
     node: str | None = None
     """The member that the addressed node forwards the command to."""
+
+    database: str | None = field(default=None, repr=False)
+    """The URL of the database that the job commands use in place of a member."""
+
+    project: Project | None = None
+    """The program whose cluster the command is about, unless an option selects a node."""
 
     node_alias: str | None = None
     """The name of the node that the prompt runs."""
@@ -66,13 +81,19 @@ class Settings:
 
     def target_options(self) -> list[str]:
         """Return the options that selected the cluster, for a command that is to be run in the same shell."""
-        words = []
+        words = ["--group", self.project.group] if self.project is not None and not self.selects_node else []
         for name, option in _TARGET_OPTIONS.items():
             if self.origins.get(name, "").startswith("-"):
                 value = getattr(self, name)
                 for item in value if isinstance(value, tuple) else [value]:
                     words += [option, str(item)]
         return words
+
+    @property
+    def selects_node(self) -> bool:
+        """Whether the command line says where the node is, or what it is called."""
+        names = ("context", "group", "host", "port", "instance")
+        return any(self.origins.get(name, "").startswith("-") for name in names)
 
     @property
     def color(self) -> bool | None:

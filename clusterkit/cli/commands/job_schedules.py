@@ -10,7 +10,7 @@ import click
 from clusterkit.cli.ask.duration import Duration, seconds_option
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import short_json
-from clusterkit.cli.ask.session import answer
+from clusterkit.cli.ask.queue import answer_about_jobs, database_option
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import format_time, table
 from clusterkit.cli.commands.actors import read_json
@@ -18,7 +18,7 @@ from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, RemoteError
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.request import NodeSession
+    from clusterkit.cli.ask.queue import QueueSession
 
 Fields = Mapping[str, Any]
 _CHANGING = "`clusterkit jobs schedule --help` lists what can be set"
@@ -32,7 +32,7 @@ _REFUSALS = {
 }
 
 
-async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
+async def _ask(session: "QueueSession", command: str, **options: Any) -> dict[str, Any]:
     try:
         return dict(await session.call_newer("job_waits", command, options))
     except ClusterError as error:  # a forwarded error may arrive as a RemoteError
@@ -54,11 +54,12 @@ async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str
     "--limit", type=click.IntRange(1, 1_000), default=1_000, show_default=True, help="The number of schedules."
 )
 @click.option("--after", default="", metavar="NAME", help="Continue after this schedule.")
+@database_option
 @click.pass_obj
 def schedules(settings: Settings, job: str | None, prefix: str, limit: int, after: str) -> None:
     """List the schedules and their next runs."""
 
-    async def request(session: "NodeSession") -> dict[str, Any]:
+    async def request(session: "QueueSession") -> dict[str, Any]:
         with suppress(Failure):
             options = {"name": job, "prefix": prefix, "limit": limit, "after": after}
             return dict(await session.call_newer("job_waits", "schedules", options))
@@ -67,7 +68,7 @@ def schedules(settings: Settings, job: str | None, prefix: str, limit: int, afte
         rows = [row for row in rows if row["name"].startswith(prefix)]
         return found | {"schedules": rows[:limit], "more": len(rows) > limit}
 
-    answer(settings, request, show_schedules)
+    answer_about_jobs(settings, request, show_schedules)
 
 
 @click.command()
@@ -86,6 +87,7 @@ def schedules(settings: Settings, job: str | None, prefix: str, limit: int, afte
 @seconds_option("--expires", type=Duration(0), help="Drop a run that has not started after this long; 0 removes that.")
 @click.option("--queue", metavar="QUEUE", help="The queue of its jobs; '' for the one that the job's code names.")
 @click.option("--pause/--resume", "paused", default=None, help="Enqueue nothing, or begin again from now on.")
+@database_option
 @click.pass_obj
 def schedule(settings: Settings, /, name: str, **options: Any) -> None:
     """Show a schedule. With options, save it in the store, or change those parts of a saved one.
@@ -97,22 +99,23 @@ def schedule(settings: Settings, /, name: str, **options: Any) -> None:
         changes[option] = read_json(changes[option])
     for option in changes.keys() & {"expires", "queue"}:
         changes[option] = changes[option] or None
-    answer(settings, lambda session: _ask(session, "schedule", name=name, changes=changes), show_schedule)
+    answer_about_jobs(settings, lambda session: _ask(session, "schedule", name=name, changes=changes), show_schedule)
 
 
 @click.command()
 @click.argument("name")
+@database_option
 @click.pass_obj
 def unschedule(settings: Settings, name: str) -> None:
     """Remove a saved schedule, or one that no member declares any more. The jobs that it has enqueued stay."""
 
-    async def request(session: "NodeSession") -> dict[str, Any]:
+    async def request(session: "QueueSession") -> dict[str, Any]:
         if not (found := await _ask(session, "unschedule", name=name))["changed"]:
             text = f"a running member declares the schedule {name!r}"
             raise Failure(ExitCode.REFUSED, "conflict", text, "remove it from that member's code")
         return found
 
-    answer(settings, request, lambda _: one_line(f"removed the schedule {name}"))
+    answer_about_jobs(settings, request, lambda _: one_line(f"removed the schedule {name}"))
 
 
 def _source(row: Fields) -> str:

@@ -12,7 +12,7 @@ import click
 from clusterkit.cli.ask.duration import Duration, seconds_option
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import print_answer, progress_bar, short_json, wants_json
-from clusterkit.cli.ask.session import answer, target_of
+from clusterkit.cli.ask.queue import answer_about_jobs, ask_about_jobs, database_option
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, format_time, span, table
 from clusterkit.cli.commands.actors import read_json
@@ -25,7 +25,7 @@ from clusterkit.errors import ConfigError, JobEnded, RemoteError, UnknownJob
 from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.request import NodeSession
+    from clusterkit.cli.ask.queue import QueueSession
 
 Fields = Mapping[str, Any]
 _STATES = ("scheduled", "waiting", "running", "done", "failed", "cancelled", "expired")
@@ -34,6 +34,7 @@ _REQUESTS = {  # that may serve a command, the most recent one first
     **dict.fromkeys(("list", "show", "retry"), ("job_waits", "job_queue", "jobs")),
     **dict.fromkeys(("pause", "resume"), ("job_queue",)),
     "send": ("job_waits",),
+    "newest": ("job_times",),
 }
 _REFUSALS = {
     "UnknownJob": ("not-found", "`clusterkit jobs list` lists the jobs"),
@@ -50,7 +51,7 @@ _state = click.option("--state", type=click.Choice(_STATES, case_sensitive=False
 _all = click.option("--all", "everything", is_flag=True, help="All jobs to which the command applies.")
 
 
-async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
+async def _ask(session: "QueueSession", command: str, **options: Any) -> dict[str, Any]:
     """Ask a member of this release. If there is none, ask an earlier one, which changes all jobs in one request."""
     given = {option: value for option, value in options.items() if value is not None}
     *preferred, last = _REQUESTS.get(command, ("job_queue", "jobs"))
@@ -78,6 +79,7 @@ async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str
 
 @click.group(cls=SuggestingGroup, invoke_without_command=True)
 @click.option("--follow", is_flag=True, help="Draw progress bars until no job is waiting or running.")
+@database_option
 @click.pass_context
 def jobs(context: click.Context, follow: bool) -> None:
     """Count the background jobs of each name by state. The subcommands run, list, show and change jobs."""
@@ -87,21 +89,20 @@ def jobs(context: click.Context, follow: bool) -> None:
     elif follow:
         _follow(context.obj)
     else:
-        answer(context.obj, lambda session: _ask(session, "counts"), show_counts)
+        answer_about_jobs(context.obj, lambda session: _ask(session, "counts"), show_counts)
 
 
 def _follow(settings: Settings) -> None:
     """Draw frames until nothing is waiting or running. Each frame finds a node again, so members may come and go."""
-    from clusterkit.cli.ask.request import ask
 
-    async def request(session: "NodeSession") -> dict[str, Any]:
+    async def request(session: "QueueSession") -> dict[str, Any]:
         running = await _ask(session, "list", state="running", limit=_MAX_BARS)
         return {**await _ask(session, "counts"), "running": running["jobs"]}
 
     settings.speaks_json = wants_json(settings.output)
     former = ""
     while True:
-        data = ask(target_of(settings), request)
+        data = ask_about_jobs(settings, request)
         if (frame := show_bars(data)) != former:
             if former and sys.stdout.isatty() and not settings.speaks_json:
                 click.echo(f"\x1b[{len(former.splitlines())}F\x1b[J", nl=False)  # erase the former frame
@@ -142,7 +143,14 @@ def work(settings: Settings, /, modules: tuple[str, ...], **options: Any) -> Non
 
     if settings.in_session:
         raise usage("a worker cannot run inside the prompt", "run `clusterkit jobs work` in a terminal of its own")
+    if settings.database is not None:
+        raise usage("--database is before `work`", "write `clusterkit jobs work --database URL`")
     own = {option.name: options.pop(option.name) for option in WORKER_OPTIONS}
+    if settings.debug:  # the worker's handler replaces that of --debug, and adds the time
+        import logging
+
+        logging.root.handlers.clear()
+        own["log_level"] = own["log_level"] or "debug"
     run_jobs(plan_of(settings, options), modules, **own)
 
 
@@ -150,19 +158,39 @@ def work(settings: Settings, /, modules: tuple[str, ...], **options: Any) -> Non
 @_name
 @_state
 @click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="The number of jobs.")
-@click.option("--after", metavar="ID", help="Continue after this job.")
+@click.option(
+    "--after", metavar="ID", help="Continue after this job, or from the cursor that --newest-first has printed."
+)
+@click.option("--newest-first", is_flag=True, help="Begin with the job that was enqueued last.")
+@database_option
 @click.pass_obj
-def list_(settings: Settings, name: str | None, state: str | None, limit: int, after: str | None) -> None:
-    """List jobs in the order of their ids."""
-    answer(settings, lambda session: _ask(session, "list", name=name, state=state, limit=limit, after=after), show_list)
+def list_(settings: Settings, /, newest_first: bool, **options: Any) -> None:
+    """List jobs in the order of their ids, or the newest first."""
+
+    def read_page() -> Any:
+        command = "newest" if newest_first else "list"
+        try:
+            return ask_about_jobs(settings, lambda session: _ask(session, command, **options))
+        except Failure as failure:
+            if newest_first and failure.code == "wrong-protocol":
+                failure.hint += "; --newest-first needs a member of 0.5.0 or later, or --database URL"
+            raise
+
+    settings.speaks_json = wants_json(settings.output)
+    if (page := read_page()).get("is_sorting"):
+        click.echo("note: the jobs are being sorted by time; later listings will not wait for that", err=True)
+    while page.get("is_sorting"):
+        page = read_page()
+    print_answer(page, show_list, settings.output)
 
 
 @jobs.command()
 @click.argument("job_id", metavar="ID")
+@database_option
 @click.pass_obj
 def show(settings: Settings, job_id: str) -> None:
     """Show a job with its arguments, its steps, what it waits for, and its result or traceback."""
-    answer(settings, lambda session: _ask(session, "show", id=job_id), show_job)
+    answer_about_jobs(settings, lambda session: _ask(session, "show", id=job_id), show_job)
 
 
 @jobs.command(context_settings={"ignore_unknown_options": True})  # -5 is a value
@@ -172,6 +200,7 @@ def show(settings: Settings, job_id: str) -> None:
 @click.option(
     "--id", "value_id", metavar="TEXT", help="Identifies the value, so that repeating the command sends it once."
 )
+@database_option
 @click.pass_obj
 def send(settings: Settings, job_id: str, name: str, value: str | None, value_id: str | None) -> None:
     """Send a JSON value to a job's run.wait(NAME). Use - to read it from stdin; without one it is null.
@@ -190,7 +219,7 @@ def send(settings: Settings, job_id: str, name: str, value: str | None, value_id
         return one_line(f"sent {name!r} to job {job_id}" + (f", but so far it waits for {others}" if others else ""))
 
     try:
-        answer(
+        answer_about_jobs(
             settings, lambda session: _ask(session, "send", id=job_id, name=name, value=sent, value_id=value_id), shown
         )
     except Failure as failure:
@@ -208,6 +237,7 @@ def _changing(command: str, done: str, needs: str, text: str, *more_options: Any
     @_state
     @_all
     @with_options(*more_options)
+    @database_option
     @click.pass_obj
     def change(
         settings: Settings, /, job_id: str | None, name: str | None, state: str | None, everything: bool, **more: Any
@@ -218,7 +248,7 @@ def _changing(command: str, done: str, needs: str, text: str, *more_options: Any
             raise click.UsageError("--forget needs the ID of one job, and cannot be combined with --forget-failures")
         forgotten = [*more.get("forget", ())] or more.get("forget_failures") or None
 
-        async def request(session: "NodeSession") -> dict[str, Any]:
+        async def request(session: "QueueSession") -> dict[str, Any]:
             found = await _ask(session, command, id=job_id, forget_failures=forgotten)
             if not found["changed"]:
                 now = (await _ask(session, "show", id=job_id))["job"]["state"]
@@ -234,7 +264,7 @@ def _changing(command: str, done: str, needs: str, text: str, *more_options: Any
             return text
 
         if job_id is not None:
-            answer(settings, request, shown)
+            answer_about_jobs(settings, request, shown)
         else:
             settings.speaks_json = wants_json(settings.output)
             found = _change_all(settings, command, done, name, state, forget_failures=forgotten)
@@ -245,10 +275,9 @@ def _change_all(
     settings: Settings, command: str, done: str, name: str | None, state: str | None, **more: Any
 ) -> dict[str, Any]:
     """Change jobs in batches. ``--timeout`` applies to each request, and each one finds a node again."""
-    from clusterkit.cli.ask.request import ask
 
     def request(command: str, **options: Any) -> Any:
-        return ask(target_of(settings), lambda session: _ask(session, command, **options))
+        return ask_about_jobs(settings, lambda session: _ask(session, command, **options))
 
     found, changed, skipped, failures = {"next": ""}, 0, 0, 0
     with progress_bar(command, "jobs") as progress:
@@ -291,9 +320,10 @@ def _switching(command: str, done: str, text: str) -> None:
 
     @jobs.command(command, help=text)
     @click.argument("name", metavar="JOB")
+    @database_option
     @click.pass_obj
     def switch(settings: Settings, name: str) -> None:
-        async def request(session: "NodeSession") -> dict[str, Any]:
+        async def request(session: "QueueSession") -> dict[str, Any]:
             is_known = any(row["name"] == name for row in (await _ask(session, "counts"))["jobs"])
             return await _ask(session, command, name=name) | {"known": is_known}
 
@@ -302,7 +332,7 @@ def _switching(command: str, done: str, text: str) -> None:
             return one_line(text if data["known"] else f"{text}, but no job or worker has this name so far")
 
         state = "paused already" if command == "pause" else "not paused"
-        answer(settings, request, shown)
+        answer_about_jobs(settings, request, shown)
 
 
 _switching("pause", "paused", "Start no more jobs with this name. Running ones finish, and new ones wait.")
@@ -399,7 +429,8 @@ def show_list(data: Fields) -> str:
     ]
     if not rows:
         return "there are no such jobs"
-    more = f"\nand more: continue with --after {shlex.quote(without_controls(rows[-1][0]))}" if data["more"] else ""
+    after = shlex.quote(without_controls(data.get("next") or rows[-1][0]))
+    more = f"\nand more: continue with --after {after}" if data["more"] else ""
     head = "ID", "JOB", *["QUEUE"] * has_queues, "STATE", "ATTEMPTS", "AGE", "WORKER", *["TASK"] * has_tasks, "NOTE"
     return table(head, rows) + more
 

@@ -1,6 +1,5 @@
 """``clusterkit jobs work``: import the modules, and run their jobs on a node with the settings of ``clusterkit start``."""
 
-import logging
 import signal
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -14,15 +13,17 @@ from clusterkit.node import Node
 from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.worker import jobs_in, run_worker
+from clusterkit.sync.worker_output import log_to_console
+from clusterkit.system.logs import with_time
 
 
 def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options: Any) -> None:
     """Run a worker until it stops. ``options`` are those of `run_worker`. Raises `Failure`."""
 
     async def prepare(node: Node) -> None:
-        serve_metrics(node, plan)
+        serve_metrics(node, plan, _say_with_time)
         if not plan.is_group:
-            await join(node, plan)
+            await join(node, plan, _say_with_time)
 
     if not plan.is_group:
         check_dialable(plan.address)
@@ -34,12 +35,16 @@ def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options
             cookies = plan.cookies.read() if plan.cookies else []
             shared = SharedNode(plan.address, make=partial(make_node, plan, cookies))
             jobs = [job for module in modules for job in _jobs_of(module, reloader)]
-            logging.basicConfig(format="%(levelname)s %(name)s: %(message)s")  # unless a module has set up logging
+            log_to_console(options["log_level"])  # after the imports, which may set up logging
             run_worker(shared, jobs, say=say, prepare=prepare, reloader=reloader, **options)
     except ConfigError as error:
         raise usage(str(error), "`clusterkit jobs work --help` shows the usage") from error
     except ClusterError as error:
         raise of_start(error) from error
+
+
+def _say_with_time(text: str) -> None:
+    say(with_time(text))
 
 
 def _jobs_of(name: str, reloader: Reloader | None) -> list[Any]:

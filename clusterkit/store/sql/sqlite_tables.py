@@ -6,11 +6,11 @@ from pathlib import Path
 from clusterkit.disk.sqlite import sync_directory, transaction
 from clusterkit.errors import StoreError
 from clusterkit.store.sql.dialect import SCHEMA_VERSION
-from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES
 
 _APPLICATION = 0x636B6462  # "ckdb"
 _TABLES = {"clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request"}
-_JOB_TABLES = set(JOB_TABLE_NAMES)  # the indexes of jobs, which are added on first use
+# The indexes of jobs, which are added on first use:
+_JOB_TABLES = {"clusterkit_job", "clusterkit_job_summary", "clusterkit_job_time", "clusterkit_job_time_summary"}
 _SCHEMA = (
     "CREATE TABLE clusterkit_meta (schema_version INTEGER NOT NULL, id TEXT NOT NULL)",
     """CREATE TABLE clusterkit_entry (

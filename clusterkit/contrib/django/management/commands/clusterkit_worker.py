@@ -26,6 +26,8 @@ from clusterkit.sync.django_settings import project_settings
 from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.worker import path_of, run_worker
 from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
+from clusterkit.sync.worker_output import log_to_console
+from clusterkit.system.logs import with_time
 
 _ALL_JOBS = Option(("--all-jobs",), "Also run the jobs of tasks packages, and of every module that is imported.")
 _MODULES = Option(("modules",), "More modules whose jobs are to run.", "MODULE", repeats=True)
@@ -88,7 +90,8 @@ class Command(BaseCommand):
             chosen = {option.name: options[option.name] for option in WORKER_OPTIONS if option.name in options}
             chosen |= {"queue": [*filter(is_queue_name, queue)], "default_queue": default}
             del chosen["reload"]
-            prepare = partial(self._node.prepare, self._say)
+            log_to_console(options["log_level"], is_last_resort=True)
+            prepare = partial(self._node.prepare, lambda line: self._say(with_time(line)))
             run_worker(shared, jobs, only=only, say=self._say, prepare=prepare, reloader=self._reloader, **chosen)
 
     def _check_queues(
@@ -111,7 +114,7 @@ class Command(BaseCommand):
             text = (
                 f"note: --queue default leaves out the jobs {', '.join(left_out)}: add them with @job(queue='default')"
             )
-            self._say(one_line(text))
+            self._say(with_time(one_line(text)))
         return "" if DEFAULT in of_tasks else DEFAULT
 
     def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
@@ -160,6 +163,8 @@ def _defaults(options: dict[str, Any]) -> dict[str, Any]:
 def _checked(option: Option, value: Any, origin: str) -> Any:
     if option.repeats:
         fits, kind = isinstance(value, list) and all(isinstance(item, str) for item in value), "a list of strings"
+    elif option.name == "log_level":
+        fits, kind = str(value).lower() in option.choices, f"one of {', '.join(option.choices)}"
     elif option.is_flag:
         fits, kind = isinstance(value, bool), "true or false"
     else:
