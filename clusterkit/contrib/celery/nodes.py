@@ -1,13 +1,13 @@
 """Which node a task uses, and how its blocking calls reach that node from async code.
 
-``delay`` is a plain method, also where an event loop runs. As with Celery, that loop then waits for it. The node's own loop
-cannot wait, since it has to store the task. An ``async`` job runs there, so its attempt stores the task in the background, and
-does not end before that.
+``delay`` is a plain method, also where an event loop runs. As with Celery, that loop then waits for it. The node's own
+loop cannot wait, since it has to store the task. An ``async`` job runs there, so its attempt stores the task in the
+background, and does not end before that.
 """
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from importlib import import_module
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Cluster(Protocol):
-    """What the adapter needs of a `clusterkit.sync.Node`, or of ``current_job().sync``."""
+    """The part that the adapter needs of a `clusterkit.sync.Node`, or of ``current_job().sync``."""
 
     @property
     def jobs(self) -> JobQueue:
@@ -45,7 +45,8 @@ def find_cluster() -> Cluster:
             node: Node = import_module("clusterkit.contrib.django").get_node()
             return node
         except ConfigError as error:
-            if hasattr(sys.modules["django.conf"].settings, "CLUSTERKIT"):  # otherwise the project has no node
+            setting = getattr(sys.modules["django.conf"].settings, "CLUSTERKIT", None)
+            if isinstance(setting, Mapping) and "group" in setting:  # otherwise the project has no node
                 raise
             problem_of_django = error
     if (run := current_job(warn=False)).id:

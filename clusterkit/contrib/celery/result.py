@@ -72,10 +72,11 @@ class AsyncResult(Generic[R_co]):
     @overload
     def get(self, timeout: float | timedelta | None = None, propagate: bool = ...) -> R_co | Exception: ...
     def get(self, timeout: float | timedelta | None = None, propagate: bool = True, **options: Any) -> Any:
-        """Wait for the task, and return its result. With ``ignore_result`` it returns None at once.
+        """Wait for the task, and return its result. With ``ignore_result`` it returns None immediately.
 
-        It raises the task's exception, or `JobFailed` if that cannot be built in this process, and `JobCancelled` if the
-        task has expired or was cancelled. Without ``propagate`` it returns those. Raises `TimeoutError` after ``timeout``.
+        It raises the task's exception, or `JobFailed` if that cannot be built in this process, and `JobCancelled` if
+        the task has expired or was cancelled. Without ``propagate`` it returns those. Raises `TimeoutError` after
+        ``timeout``.
         """
         unsupported.refuse_options("get", options, unsupported.GET, "get takes timeout= and propagate=")
         deadline = inf if timeout is None else monotonic() + seconds_until(timeout, "timeout")

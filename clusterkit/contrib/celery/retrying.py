@@ -1,7 +1,7 @@
 """When a task runs again.
 
-Its job has no retries of its own, so an exception, a time limit or a crash fails it. A `Retry` brings its own limit, and
-counts as an attempt, so the number of earlier attempts is ``request.retries``.
+Its job has no retries of its own, so an exception, a time limit or a crash fails it. A `Retry` brings its own limit,
+and counts as an attempt, so the number of earlier attempts is ``request.retries``.
 """
 
 import random  # noqa: TID251 - the adapter uses nothing private
@@ -37,7 +37,8 @@ class MaxRetriesExceededError(Exception):
 
 def backoff(factor: float, retries: int) -> int:
     """Return whole seconds from 0 to a limit that doubles with each retry."""
-    return random.randint(0, min(_MAX_BACKOFF, int(max(1, factor)) << min(retries, _MAX_BACKOFF.bit_length())))  # noqa: S311
+    doublings = min(retries, _MAX_BACKOFF.bit_length())
+    return random.randint(0, min(_MAX_BACKOFF, int(max(1, factor)) << doublings))  # noqa: S311
 
 
 def moment(value: Any, option: str) -> datetime:

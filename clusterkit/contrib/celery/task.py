@@ -1,7 +1,7 @@
 """`shared_task` and `Task`.
 
-A task is itself the function of its job, so that workers, ``@cron`` and tests take it like any other. When a worker calls it,
-it applies Celery's rules for retries and results. Any other call is a direct one, also inside a job.
+A task is itself the function of its job, so that workers, ``@cron`` and tests take it like any other. When a worker
+calls it, it applies Celery's rules for retries and results. Any other call is a direct one, also inside a job.
 """
 
 # ruff: noqa: SLF001 - programs see requests and results, so what only this module needs of them is private
@@ -174,10 +174,11 @@ class Task(Generic[P, R]):
         queue: str | None = None,
         **options: Any,
     ) -> AsyncResult[R]:
-        """Enqueue the task. It starts after ``countdown`` seconds or at ``eta``, and is dropped unless it starts before ``expires``.
+        """Enqueue the task, to start after ``countdown`` seconds or at ``eta``.
 
-        Seconds count from now, and a datetime without a zone is in UTC. If ``task_id`` belongs to a task that has not ended,
-        nothing is enqueued. Raises `TypeError` for arguments that do not fit or cannot be stored, and what ``submit`` raises.
+        It is dropped unless it starts before ``expires``. Seconds count from now, and a datetime without a zone is in
+        UTC. If ``task_id`` belongs to a task that has not ended, nothing is enqueued. Raises `TypeError` for arguments
+        that do not fit or cannot be stored, and what ``submit`` raises.
         """
         advice = "use the options of node.jobs.submit(task, args, kwargs)"
         unsupported.refuse_options("apply_async", options, unsupported.APPLY_ASYNC, advice)
@@ -226,8 +227,8 @@ class Task(Generic[P, R]):
     ) -> Retry:
         """Have the task run again, by default after ``default_retry_delay``, and raise `Retry` to end this run.
 
-        Without retries left it raises ``exc``, or else `MaxRetriesExceededError`. In a direct call it raises ``exc``, or else
-        `Retry`, and nothing runs again.
+        Without retries left it raises ``exc``, or else `MaxRetriesExceededError`. In a direct call it raises ``exc``,
+        or else `Retry`, and nothing runs again.
         """
         advice = "retry takes exc=, countdown=, eta=, max_retries= and throw="
         unsupported.refuse_options("retry", options, unsupported.RETRY, advice)
@@ -371,8 +372,8 @@ def shared_task(function: Any = None, /, *, bind: bool = False, **options: Any) 
     - ``max_retries``, ``default_retry_delay``: by default 3, and 180 seconds. None allows any number.
     - ``retry_backoff``: an automatic retry waits a random time of up to so many seconds, doubled each time up to 600.
     - ``ignore_result``: the result is not stored, and ``get`` does not wait.
-    - ``soft_time_limit``, ``time_limit``: the seconds after which the task gets `SoftTimeLimitExceeded`, and after which it
-      is killed. With either, it runs in a child process of the worker.
+    - ``soft_time_limit``, ``time_limit``: the seconds after which the task gets `SoftTimeLimitExceeded`, and after
+      which it is killed. With either, it runs in a child process of the worker.
 
     Raises `TypeError` for Celery's other options, with what to use instead, and `ConfigError` for invalid values.
     """
@@ -383,7 +384,7 @@ def shared_task(function: Any = None, /, *, bind: bool = False, **options: Any) 
     def decorate(function: Any) -> Task[Any, Any]:
         if isinstance(function, Task) or not inspect.isfunction(inspect.unwrap(function)):
             raise ConfigError(
-                f"@shared_task is for a function, not for {function!r:.80}; options are keywords: @shared_task(name=...)"
+                f"@shared_task is for a function, not for {function!r:.80}; options are keywords, as in name="
             )
         return Task(function, bind=bind, options=cast("TaskOptions", options))
 

@@ -1,6 +1,6 @@
 """The parts of Celery that the adapter does not have, and what to use in their place."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 _PAGE = "docs/start/celery.md"
@@ -32,11 +32,24 @@ NAMES = {
     **_all("current_task", "use bind=True, or current_job()"),
     **_all("get_task_logger", _LOGGER),
     **_all("states", 'compare with the strings "PENDING", "RETRY", "SUCCESS", "FAILURE" and "REVOKED"'),
-    **_all("exceptions", "import the exceptions from clusterkit.contrib.celery itself"),
     **_all("Ignore Reject", "return from the task, or raise FailJob"),
     **_all("TimeLimitExceeded WorkerLostError", "get() raises JobFailed"),
 }
 """For ``from clusterkit.contrib.celery import ...``."""
+
+SCHEDULES = _all("crontab schedule solar", _CRON)
+
+SIGNALS = {
+    **_all("task_prerun task_postrun task_success task_failure task_retry", "use hooks.around"),
+    **_all("before_task_publish after_task_publish task_sent", "use hooks.on_send"),
+    **_all("task_received task_revoked task_rejected task_unknown", "use node.telemetry.attach"),
+    **_all(
+        "celeryd_init celeryd_after_setup worker_init worker_ready worker_process_init beat_init",
+        "run the code when the module is imported, or once for each process in hooks.around",
+    ),
+    **_all("worker_shutting_down worker_shutdown worker_process_shutdown", "use atexit, or clean up in hooks.around"),
+    **_all("setup_logging after_setup_logger after_setup_task_logger", "configure logging as in any program"),
+}
 
 DECORATOR = {
     **_all("base on_failure on_success on_retry after_return before_start throws", _HOOKS),
@@ -115,3 +128,14 @@ def refuse_options(call: str, options: Mapping[str, Any], known: Mapping[str, st
 def no_attribute(owner: str, name: str, known: Mapping[str, str], otherwise: str) -> AttributeError:
     """Return the error for a missing attribute."""
     return AttributeError(describe(f"{owner}.{name}", known.get(name, otherwise)))
+
+
+def refusing(module: str, known: Mapping[str, str]) -> Callable[[str], Any]:
+    """Return the ``__getattr__`` of a module. It raises `ImportError`, since an import hides other messages."""
+
+    def refuse(name: str) -> Any:
+        if name in known:
+            raise ImportError(describe(name, known[name]))
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    return refuse

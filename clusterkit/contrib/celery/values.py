@@ -1,10 +1,11 @@
 """Arguments and results that arrive as they do through Celery's JSON, whatever the task's annotations say.
 
-A tuple becomes a list, and the keys of a dict become strings. A UUID, a `Decimal`, a date, a time and bytes keep their types,
-and a `datetime` keeps its offset.
+A tuple becomes a list, and the keys of a dict become strings. A UUID, a `Decimal`, a date, a time and bytes keep their
+types, and a `datetime` keeps its offset.
 
-To its job, every parameter and the result of a task have the annotation `Value`. So a plain value or a UUID is stored as for
-any job, and is also accepted from ``@cron``, ``submit`` and the command line. Only the rest is wrapped in a `Tagged`.
+To its job, every parameter and the result of a task have the annotation `Value`. So a plain value or a UUID is stored
+as for any job, and is also accepted from ``@cron``, ``submit`` and the command line. Only the rest is wrapped in a
+`Tagged`.
 """
 
 import json

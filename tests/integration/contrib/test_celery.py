@@ -311,7 +311,9 @@ def test_what_the_first_release_of_the_adapter_has_stored_is_read():
     [
         ("from clusterkit.contrib.celery import Celery", ImportError, "@shared_task"),
         ("from clusterkit.contrib.celery import chord", ImportError, "parent job"),
-        ("from clusterkit.contrib.celery import signals", ImportError, "hooks.around"),
+        ("from clusterkit.contrib.celery.signals import task_prerun", ImportError, "hooks.around"),
+        ("from clusterkit.contrib.celery.schedules import crontab", ImportError, "@cron"),
+        ("from clusterkit.contrib.celery.exceptions import Ignore", ImportError, "FailJob"),
         ("shared_task(rate_limit='1/s')", TypeError, r"@job\(rate_limit"),
         ("shared_task(base=object, acks_late=True)", TypeError, "for base, .*decorator.*for acks_late, .*runs again"),
         ("shared_task(max_retry=1)", TypeError, "max_retry=.*max_retries"),

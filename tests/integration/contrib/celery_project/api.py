@@ -1,4 +1,4 @@
-"""The names that `tasks` and `programs` use: Celery's own, or the adapter's. Nothing else differs between the two runs."""
+"""The names that `tasks` and `programs` use: Celery's own, or the adapter's. Nothing else differs."""
 
 # ruff: noqa: F401
 

@@ -1,4 +1,4 @@
-"""Programs that hold for Celery and for the adapter. As a script, it runs all of them and writes their failures to a file."""
+"""Programs that hold for Celery and for the adapter. As a script, it runs them and writes their failures to a file."""
 
 # ruff: noqa: DTZ001
 
