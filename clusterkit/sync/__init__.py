@@ -1,7 +1,8 @@
 """clusterkit for synchronous code (docs/guides/sync.md): `Node` is a member, and `connect` returns a client.
 
 Each process has one background thread with an event loop. The classes here only hand calls over to the async classes of
-the same names on that loop. Read `clusterkit.sync.loop`, `clusterkit.sync.source` and `clusterkit.sync.cluster` first.
+the same names, through a `Source`: the one object that knows their node or client, and its event loop. Read
+`clusterkit.sync.loop`, `clusterkit.sync.source` and `clusterkit.sync.cluster` first.
 
 The back ends in `clusterkit.contrib` use this internal interface::
 
@@ -11,7 +12,7 @@ The back ends in `clusterkit.contrib` use this internal interface::
     loop.run(coroutine)           # from any thread: block until the coroutine has run on the background loop
     await loop.arun(coroutine)    # the same from any event loop, also a short-lived one
 
-    shared = SharedNode("shop", database="sqlite:///shop.db")    # opens nothing, so it is safe before a fork
+    shared = SharedNode("shop", database="sqlite:///shop.db")    # the `Source` of a group; it opens nothing yet
     shared.run(lambda node: node.store("carts").get("ada"))
     await shared.arun(lambda node: node.topic("news").publish("hello"))
 
@@ -24,8 +25,8 @@ All `SharedNode` objects of one group in a process use the same `Node`. It opens
 exits. A forked child opens its own, so keep whatever belongs to a node (subscriptions, tasks, stores) together with that
 node, for example in a `weakref.WeakKeyDictionary`, and touch it on the background loop only.
 
-While `clusterkit.web.lifespan` has a node in the group, that one is the member, and ``run`` and ``arun`` go to its loop. Read
-`clusterkit.sync.lifespans` and `clusterkit.sync.hosted` for that.
+While `clusterkit.web.lifespan` has a node in the group, that one is the member. Then ``run`` and ``arun`` go to its
+loop, and ``node`` returns a client of it. Read `clusterkit.sync.lifespans` and `clusterkit.sync.hosted` for that.
 
 ``run`` raises `UsageError` in a thread whose event loop is running. A back end whose library makes blocking calls from
 coroutines passes ``may_block_loop=True``.

@@ -26,7 +26,7 @@ class Proxy(Wrapper[Any]):
 
     _clusterkit_unsendable = "send ref.unwrap(), or the key of an actor by key"
 
-    def __init__(self, source: Source, make: Callable[[Cluster], Any], cls: type[GenServer]) -> None:
+    def __init__(self, source: Source[Any], make: Callable[[Cluster], Any], cls: type[GenServer]) -> None:
         super().__init__(source, make)
         self._cls = cls
 
@@ -73,7 +73,7 @@ class ReplyStream(Block[stream_reader.ReplyStream[R]]):
         if self._pid != os.getpid():
             raise UsageError(f"{self!r} belongs to the process that forked this one: open a new one here")
         if not self._items:
-            self._wait(self._fetch(stream))
+            self._source.wait(self._fetch(stream))
         if not self._items:
             raise StopIteration
         return self._items.popleft()
@@ -94,7 +94,7 @@ class Ref(Wrapper[ref.Ref[A]]):
 
     _clusterkit_unsendable = "send ref.unwrap()"
 
-    def __init__(self, source: Source, make: Callable[[Cluster], ref.Ref[A]], cls: type[A]) -> None:
+    def __init__(self, source: Source[Any], make: Callable[[Cluster], ref.Ref[A]], cls: type[A]) -> None:
         super().__init__(source, make)
         self._cls = cls
 
@@ -148,7 +148,7 @@ class Actors(Wrapper[actors.Actors[A]]):
 
     __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
 
-    def __init__(self, source: Source, make: Callable[[Cluster], actors.Actors[A]], cls: type[A]) -> None:
+    def __init__(self, source: Source[Any], make: Callable[[Cluster], actors.Actors[A]], cls: type[A]) -> None:
         super().__init__(source, make)
         self._cls = cls
 

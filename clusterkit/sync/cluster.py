@@ -14,8 +14,8 @@ from clusterkit.client.target import Cookie
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
-from clusterkit.core.redaction import Hidden, hides_variables
-from clusterkit.errors import ClusterError, ConfigError, UsageError
+from clusterkit.core.redaction import hides_variables
+from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.importing.moved import former_arguments
 from clusterkit.introspection.loops import running_loop
@@ -29,8 +29,8 @@ from clusterkit.sync import loop
 from clusterkit.sync.actors import Actors, Ref, check_class
 from clusterkit.sync.jobs import JobQueue, Jobs
 from clusterkit.sync.locks import Job, Lock, Locks
-from clusterkit.sync.shared import Lazy, Settings, SharedNode
-from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
+from clusterkit.sync.shared import Settings, SharedNode
+from clusterkit.sync.source import OwnClient, Source, Wrapper, blocking
 from clusterkit.sync.stores import Store
 from clusterkit.sync.topics import Topic
 from clusterkit.transport.tls import TLS
@@ -72,7 +72,7 @@ class Stores(Wrapper[StoreFactory]):
 class _Features(Wrapper[C]):
     """The methods that a node and a client share. None of them opens anything, except `open`, `run` and `once`."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source[Any]) -> None:
         super().__init__(source, lambda cluster: cast("C", cluster))
 
     def open(self) -> Self:
@@ -92,8 +92,7 @@ class _Features(Wrapper[C]):
         """Whether the caller is on the event loop that serves this object, where nothing may wait for it, even through a thread."""
         if (running := running_loop()) is None:
             return False
-        home = self._source if isinstance(self._source, Pinned) else self._owner and self._owner.hosted
-        return loop.is_current() or (home is not None and home.home is running)
+        return loop.is_current() or self._source.home is running
 
     @property
     def store(self) -> Stores:
@@ -163,7 +162,7 @@ class Node(_Features[node.Node]):
         if group is None:
             group = resolve_settings(None, **settings).address
         self._shared = SharedNode(group, **settings)
-        super().__init__(self._shared.node)
+        super().__init__(self._shared)
         _nodes[id(self)] = self
 
     def __repr__(self) -> str:
@@ -272,21 +271,6 @@ def only_node() -> Node:
     )
 
 
-class _ClientOfProcess:
-    """The connection of a `Client` in each process. It is closed when no wrapper uses it any more."""
-
-    def __init__(self, make: Callable[[], client.ClusterClient]) -> None:
-        hidden = Hidden(make)  # its arguments may be secrets
-        self.lazy = Lazy(lambda: hidden.value().open())
-        self.is_closed = False
-        weakref.finalize(self, self.lazy.close_soon).atexit = False
-
-    async def get(self) -> client.ClusterClient:
-        if self.is_closed:
-            raise UsageError("the client was closed: call connect() again")
-        return await self.lazy.get()
-
-
 class Client(_Features[client.ClusterClient]):
     """A client of a cluster for synchronous code, as `connect` returns it.
 
@@ -295,15 +279,14 @@ class Client(_Features[client.ClusterClient]):
     """
 
     def __init__(self, make: Callable[[], client.ClusterClient]) -> None:
-        self._client = _ClientOfProcess(make)
-        super().__init__(self._client.get)
+        self._client = OwnClient(make)
+        weakref.finalize(self._client, self._client.lazy.close_soon).atexit = False  # when no wrapper uses it any more
+        super().__init__(self._client)
 
     def close(self) -> None:
         """Send what is queued, release the locks and disconnect. Without it, this happens when the process exits."""
         loop.check_may_block()
-        self._client.is_closed = True
-        if self._client.lazy.is_used:
-            loop.run(self._client.lazy.aclose())
+        self._client.close()
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -311,7 +294,7 @@ class Client(_Features[client.ClusterClient]):
     @property
     def member(self) -> NodeId:
         """The member that this client is connected to, or was connected to last."""
-        return loop.run(self._client.get()).member
+        return self._get(lambda connected: connected.member)
 
     def members(self) -> list[NodeId]:
         """Return the members that are alive, as the connected member sees them."""

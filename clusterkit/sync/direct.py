@@ -5,7 +5,6 @@ event loop. The same coroutine serves every other storage on the background loop
 """
 
 from collections.abc import Coroutine, Sequence
-from functools import partial
 from typing import Any, TypeVar, cast
 
 from clusterkit.client.client import ClusterClient
@@ -68,9 +67,7 @@ class DirectStore(Store):
         self._store, self._sql, self._mode = store, backend, mode
 
     def _on_loop(self, work: Coroutine[Any, Any, T]) -> T:
-        home = self._sql._kernel.loop
-        run = loop.run if loop.is_background(home) else partial(loop.run_on, home)
-        return run(work, may_block_loop=True)
+        return loop.run_on(self._sql._kernel.loop, work, may_block_loop=True)
 
     async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Read or write one key."""

@@ -30,6 +30,7 @@ from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import DatabaseBackend, SqlBackend
 from clusterkit.sync import loop
 from clusterkit.sync.lazy import Lazy
+from clusterkit.system.loops import run_on
 
 logger = logging.getLogger("clusterkit.sync")
 
@@ -136,7 +137,7 @@ class Hosted:
         """Block as `settle` waits, if this thread runs no event loop. Its next step may be to return to the application's."""
         if self._is_wanted and not self._is_prepared and running_loop() is None:
             with suppress(RuntimeError, TimeoutError, CancelledError):  # the loop is closed, or waits for this thread
-                asyncio.run_coroutine_threadsafe(self.settle(), self.home).result(_PREPARE_TIMEOUT)
+                run_on(self.home, self.settle(), _PREPARE_TIMEOUT)
 
     # -- on the application's loop
 

@@ -13,8 +13,7 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.node import Node
 from clusterkit.sync import loop
 from clusterkit.sync.cluster import _Features
-from clusterkit.sync.shared import Lazy
-from clusterkit.sync.source import Pinned
+from clusterkit.sync.source import OwnClient, Pinned
 from clusterkit.transport.base import Network
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
@@ -62,8 +61,8 @@ class WorkerClient(Target):
         self.key = b""
         self._worker, self._address, self._network = worker, address, network
         self._client: ClusterClient | None = None
-        self._lazy = Lazy(lambda: ClusterClient(self, network).open())
-        self.blocking = BlockingCluster(self._lazy.get)
+        self._source = OwnClient(lambda: ClusterClient(self, network))
+        self.blocking = BlockingCluster(self._source)
 
     @classmethod
     def of(cls, worker: Kernel) -> "WorkerClient":
@@ -88,7 +87,7 @@ class WorkerClient(Target):
 
     def get(self) -> ClusterClient:
         """Return the client, and block to connect it the first time."""
-        self._client = self._client or loop.run(self._lazy.get(), may_block_loop=True)
+        self._client = self._client or loop.run(self._source.get(), may_block_loop=True)
         return self._client
 
     def wait(self, work: Awaitable[T]) -> T:

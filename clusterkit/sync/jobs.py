@@ -40,7 +40,7 @@ _DURABLE = Mode()
 class JobHandle(Wrapper[handle.JobHandle[R]]):
     """A `clusterkit.jobs.JobHandle` with blocking methods."""
 
-    def __init__(self, source: Source, job_id: str, job: Any, is_duplicate: bool = False) -> None:
+    def __init__(self, source: Source[Any], job_id: str, job: Any, is_duplicate: bool = False) -> None:
         super().__init__(source, lambda cluster: cluster.jobs.handle(job_id, job))
         self.id = job_id
         self.is_duplicate = is_duplicate
@@ -67,10 +67,10 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
     @contextmanager
     def _until_replaced(self) -> Iterator[Wrapper[handle.JobHandle[R]]]:
         """Use the present member. The block ends without an error if a lifespan's start or end closes that member."""
-        if self._owner is None or IS_CHILD.is_set():
+        if not isinstance(self._source, SharedNode) or IS_CHILD.is_set():
             yield self
             return
-        member = self._owner.member()
+        member = self._source.member()
         try:
             yield Wrapper(Pinned(member, member.kernel.loop), self._make)
         except (UsageError, RuntimeError):  # the member or its event loop is closed
@@ -90,7 +90,7 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
 class _PendingHandle(JobHandle[R]):
     """The handle of a job that depends on a transaction."""
 
-    def __init__(self, source: Source, added: Added, kind: JobType) -> None:
+    def __init__(self, source: Source[Any], added: Added, kind: JobType) -> None:
         super().__init__(source, added.id, None)
         self._make = lambda cluster: cluster.jobs.producer.handle(added, kind)
 
@@ -98,7 +98,7 @@ class _PendingHandle(JobHandle[R]):
 class JobQueue(Wrapper[queue.JobQueue]):
     """A `clusterkit.jobs.JobQueue` with blocking methods."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source[Any]) -> None:
         super().__init__(source, lambda cluster: cluster.jobs)
 
     @overload
@@ -121,7 +121,7 @@ class JobQueue(Wrapper[queue.JobQueue]):
         ]
 
     def _reach(self) -> Reach:
-        return Reach(self._with_producer)
+        return Reach(self._with_producer, open_producer(self._source.opened))
 
     def _with_producer(self, work: Callable[[Producer], Awaitable[R]]) -> R:
         return self._run(lambda target: target.producer.arun(work))  # the queue of a test may be on another loop
@@ -188,13 +188,13 @@ class Jobs(JobQueue):
     """The jobs of a `clusterkit.sync.Node`. `work` and `cron` take effect in each process when its node is open."""
 
     def __init__(self, shared: SharedNode) -> None:
-        super().__init__(shared.node)
+        super().__init__(shared)
         self._shared = shared
 
     def _reach(self) -> Reach:
         node = self._shared.opened
         producer = open_producer(node)
-        return Reach(self._with_producer, producer, producer and direct_store(node, STORE, _DURABLE))
+        return Reach(self._with_producer, producer, None if producer is None else direct_store(node, STORE, _DURABLE))
 
     def work(
         self,

@@ -17,7 +17,7 @@ from clusterkit.sync.source import Block, Cluster, Source, Wrapper, blocking
 Job: TypeAlias = Callable[[], object] | Callable[["Lock"], object]
 """A plain function without arguments, or one that takes the lock."""
 
-_places: set[tuple[int, int, Source, str]] = set()  # process, thread, cluster and name of each lock that is in use
+_places: set[tuple[int, int, Source[Any], str]] = set()  # process, thread, cluster and name of each lock that is in use
 
 
 class Locks(Wrapper[LockFactory]):
@@ -36,7 +36,7 @@ class Lock(Block[lock.Lock]):
     ``fence`` to the writes that must not come late.
     """
 
-    def __init__(self, source: Source, name: str, make: Callable[[Cluster], lock.Lock]) -> None:
+    def __init__(self, source: Source[Any], name: str, make: Callable[[Cluster], lock.Lock]) -> None:
         super().__init__(source, make)
         self.name = name
 
@@ -87,5 +87,5 @@ class Lock(Block[lock.Lock]):
                 raise UsageError(
                     f"calling the job {self.name!r} has not run it: give a function without async or yield"
                 )
-            self._wait(self._current.finish())
+            self._source.wait(self._current.finish())
         return True

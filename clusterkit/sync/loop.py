@@ -228,17 +228,24 @@ def check_may_block(*, may_block_loop: bool = False) -> None:
         )
 
 
-@isolation.may_write_jobs
 def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
     """Run a coroutine on the background loop, in a copy of the caller's context, and block until it has ended.
 
     Ctrl-C, or any other exception from a signal handler, cancels it. Raises `UsageError` as `check_may_block` does.
     """
+    return run_on(None, work, may_block_loop=may_block_loop)
+
+
+@isolation.may_write_jobs
+def run_on(home: asyncio.AbstractEventLoop | None, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
+    """Do what `run` does on any event loop of another thread. None stands for the background loop."""
     try:
-        check_may_block(may_block_loop=may_block_loop)
+        check_may_block(may_block_loop=may_block_loop and (home is None or home is not _get_running_loop()))
     except UsageError:
         work.close()
         raise
+    if home is not None and not is_background(home):
+        return loops.run_on(home, work)
     done = threading.Lock()
     done.acquire()
     call = _Call(work, done.release)
@@ -249,17 +256,6 @@ def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
         call.cancel()
         raise
     return call.result()
-
-
-@isolation.may_write_jobs
-def run_on(home: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
-    """Do what `run` does on the event loop of another thread."""
-    try:
-        check_may_block(may_block_loop=may_block_loop and home is not _get_running_loop())
-    except UsageError:
-        work.close()
-        raise
-    return loops.run_on(home, work)
 
 
 def start(work: Coroutine[Any, Any, object]) -> None:
@@ -283,6 +279,11 @@ async def arun(work: Coroutine[Any, Any, T]) -> T:
         call.cancel()
         raise
     return call.result()
+
+
+async def arun_on(home: asyncio.AbstractEventLoop | None, work: Coroutine[Any, Any, T]) -> T:
+    """Do what `arun` does on any event loop. None stands for the background loop."""
+    return await (arun(work) if home is None else loops.arun_on(home, work))
 
 
 def wake(loop: asyncio.AbstractEventLoop, arrivals: list[Arrival]) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, Unpack, cast
-from weakref import WeakSet
 
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.client.client import ClusterClient
@@ -24,15 +23,12 @@ from clusterkit.sync.groups import Claim, SharedGroup, groups, normalized
 from clusterkit.sync.groups import Settings as Settings  # noqa: PLC0414
 from clusterkit.sync.hosted import Hosted
 from clusterkit.sync.lazy import Lazy as Lazy  # noqa: PLC0414
+from clusterkit.sync.source import Cluster, Moved, Source
 
 T = TypeVar("T")
 
 
-class Moved(UsageError):
-    """The member has moved to another event loop since the caller chose one. Nothing was done, so it chooses again."""
-
-
-class SharedNode:
+class SharedNode(Source[Node]):
     """One user's access to the node that this process has in a group. It may be used from any thread.
 
     The node has the settings of all its users together. Raises `ConfigError` for an invalid setting, for one that another
@@ -90,11 +86,19 @@ class SharedNode:
         return groups.host(self.group)
 
     @property
-    def blocks(self) -> WeakSet[object]:
-        """The ``with`` blocks that are using the node, and so keep it on its loop."""
-        return self._group.blocks
+    def home(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop of the web application whose node is the member; None for the background loop."""
+        return None if (hosted := self.hosted) is None else hosted.home
 
-    async def node(self) -> Node:
+    def hold(self, block: object) -> None:
+        """Keep the node on its loop while a ``with`` block uses it."""
+        self._group.blocks.add(block)
+
+    def release(self, block: object) -> None:
+        """Undo `hold`."""
+        self._group.blocks.discard(block)
+
+    async def get(self) -> Node:
         """Return the open node, on its own loop. Raises `Moved` on another loop, and what `Node.open` raises.
 
         The process of a job gets the client instead. As a member it would run the program's ``work`` calls itself.
@@ -106,6 +110,15 @@ class SharedNode:
             return hosted.node
         if hosted is not None or not loop.is_current():
             raise Moved(f"the node of {self.group!r} runs on another event loop")
+        return await self._group.member()
+
+    async def node(self) -> Cluster:
+        """Do what `get` does for code that stays on the background loop, as a client of an application's member."""
+        self._check_open()
+        if IS_CHILD.is_set():
+            return await self.client()
+        if (hosted := self.hosted) is not None:
+            return await hosted.client.get()
         return await self._group.member()
 
     async def client(self) -> ClusterClient:
@@ -218,29 +231,10 @@ class SharedNode:
         if self.claim is Claim.NONE and isolation.current is None and not self._is_closed:
             self._join()
 
-    async def _apply(self, work: Callable[[Node], Awaitable[T]]) -> T:
-        return await work(await self.node())
-
-    def run(self, work: Callable[[Node], Awaitable[T]], *, may_block_loop: bool = False) -> T:
-        """Await ``work(node)`` on the node's loop, and block as `loop.run` does."""
-        while True:
-            with suppress(Moved):
-                return self.wait(self._apply(work), may_block_loop=may_block_loop)
-
     def wait(self, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
-        """Run a coroutine on the node's loop, and block as `loop.run` does."""
+        """Run a coroutine on the node's loop, and note that the program has used the node."""
         self.has_opened = True
-        if (hosted := self.hosted) is not None:
-            return loop.run_on(hosted.home, work, may_block_loop=may_block_loop)
-        return loop.run(work, may_block_loop=may_block_loop)
-
-    async def arun(self, work: Callable[[Node], Awaitable[T]]) -> T:
-        """Await ``work(node)`` on the node's loop, from any event loop."""
-        while True:
-            with suppress(Moved):
-                if (hosted := self.hosted) is None:
-                    return await loop.arun(self._apply(work))
-                return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._apply(work), hosted.home))
+        return super().wait(work, may_block_loop=may_block_loop)
 
     async def aclose(self) -> None:
         """Stop using the node, from any event loop. The last user closes it, and its settings are forgotten."""

@@ -1,41 +1,134 @@
-"""The base of all blocking wrappers: a way to the node or client of this process, and blocking ``with`` blocks."""
+"""`Source`, the one way to a node or client and its event loop, and the bases of the blocking wrappers that use it."""
 
 import asyncio
 import os
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeAlias, TypeVar
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.core.checks import Duration, check_seconds
+from clusterkit.core.redaction import Hidden
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 from clusterkit.sync import loop
-from clusterkit.sync.shared import Moved, SharedNode
+from clusterkit.sync.lazy import Lazy
+from clusterkit.system.loops import finish
 
 T = TypeVar("T")
 R = TypeVar("R")
 P = ParamSpec("P")
 Cluster: TypeAlias = Node | ClusterClient
-Source: TypeAlias = Callable[[], Awaitable[Cluster]]
-"""Returns the node or client of this process on its event loop, and opens it if necessary."""
+C_co = TypeVar("C_co", bound=Cluster, covariant=True)
 
 _BATCH = 100  # items of a listing that cross between the threads together
 _END: Any = object()
 
 
-class Pinned:
-    """The `Source` of one particular node, which runs on the event loop ``home``."""
+class Moved(UsageError):
+    """The member has moved to another event loop since the caller chose one. Nothing was done, so it chooses again."""
+
+
+class Source(ABC, Generic[C_co]):
+    """Owns the way to a node or client of this process. Any thread and any event loop may `run` work with it."""
+
+    @property
+    def home(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop on which the node or client runs now; None for the background loop."""
+        return None
+
+    @property
+    @abstractmethod
+    def opened(self) -> C_co | None:
+        """The node or client, if it is open in this process."""
+
+    @abstractmethod
+    async def get(self) -> C_co:
+        """Return the node or client on `home`, and open it if necessary. Raises `Moved` if `home` has changed."""
+
+    def hold(self, block: object) -> None:
+        """Keep the node on its loop while a ``with`` block uses it. Only the member of a group could move."""
+
+    def release(self, block: object) -> None:
+        """Undo `hold`."""
+
+    def run(self, work: Callable[[C_co], Awaitable[T]], *, may_block_loop: bool = False) -> T:
+        """Await ``work`` with the node or client on its loop, and block as `loop.run` does."""
+
+        async def block(coroutine: Coroutine[Any, Any, T]) -> T:
+            return self.wait(coroutine, may_block_loop=may_block_loop)
+
+        return finish(self._follow(block, work))
+
+    async def arun(self, work: Callable[[C_co], Awaitable[T]]) -> T:
+        """Await ``work`` with the node or client on its loop, from any event loop."""
+        return await self._follow(lambda coroutine: loop.arun_on(self.home, coroutine), work)
+
+    def wait(self, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
+        """Do what `run` does, for a coroutine that has its node or client already."""
+        return loop.run_on(self.home, work, may_block_loop=may_block_loop)
+
+    async def _follow(
+        self, send: Callable[[Coroutine[Any, Any, T]], Awaitable[T]], work: Callable[[C_co], Awaitable[T]]
+    ) -> T:
+        """Send work to `home`, and again if the member has left that loop when the work arrives."""
+        while True:
+            with suppress(Moved):
+                return await send(self._apply(work))
+
+    async def _apply(self, work: Callable[[C_co], Awaitable[T]]) -> T:
+        return await work(await self.get())
+
+
+class Pinned(Source[Node]):
+    """One particular node, which runs on the event loop ``home``."""
 
     def __init__(self, node: Node, home: asyncio.AbstractEventLoop) -> None:
-        self.node = node
-        self.home = home
+        self._node = node
+        self._home = home
 
-    async def __call__(self) -> Node:
+    @property
+    def home(self) -> asyncio.AbstractEventLoop:
+        """The node's event loop."""
+        return self._home
+
+    @property
+    def opened(self) -> Node:
+        """The node."""
+        return self._node
+
+    async def get(self) -> Node:
         """Return the node."""
-        return self.node
+        return self._node
+
+
+class OwnClient(Source[ClusterClient]):
+    """A client that belongs to no group. ``make`` creates it for its first use in each process."""
+
+    def __init__(self, make: Callable[[], ClusterClient]) -> None:
+        hidden = Hidden(make)  # its arguments may be secrets
+        self.lazy = Lazy(lambda: hidden.value().open())
+        self._is_closed = False
+
+    @property
+    def opened(self) -> ClusterClient | None:
+        """The client, if it is connected in this process."""
+        return None if self._is_closed else self.lazy.opened
+
+    async def get(self) -> ClusterClient:
+        """Return the connected client. Raises what `ClusterClient.open` raises."""
+        if self._is_closed:
+            raise UsageError("the client was closed: call connect() again")
+        return await self.lazy.get()
+
+    def close(self) -> None:
+        """Disconnect, and refuse later calls."""
+        self._is_closed = True
+        if self.lazy.is_used:
+            loop.run(self.lazy.aclose())
 
 
 class Wrapper(Generic[T]):
@@ -44,47 +137,24 @@ class Wrapper(Generic[T]):
     So a wrapper opens nothing when it is created, and works in every thread and every forked process.
     """
 
-    def __init__(self, source: Source, make: Callable[[Cluster], T]) -> None:
+    def __init__(self, source: Source[Cluster], make: Callable[[Cluster], T]) -> None:
         self._source = source
         self._make = make
-        owner = getattr(source, "__self__", None)
-        self._owner = owner if isinstance(owner, SharedNode) else None
-
-    async def _target(self) -> T:
-        return self._make(await self._source())
-
-    def _wait(self, work: Coroutine[Any, Any, R], *, may_block_loop: bool = False) -> R:
-        if self._owner is not None:
-            return self._owner.wait(work, may_block_loop=may_block_loop)
-        if isinstance(self._source, Pinned) and not loop.is_background(self._source.home):
-            return loop.run_on(self._source.home, work, may_block_loop=may_block_loop)
-        return loop.run(work, may_block_loop=may_block_loop)
 
     def _run(self, work: Callable[[T], Awaitable[R]]) -> R:
-        async def apply() -> R:
-            return await work(await self._target())
-
-        while True:
-            try:
-                return self._wait(apply())
-            except Moved:
-                continue
+        return self._source.run(lambda cluster: work(self._make(cluster)))
 
     def _get(self, read: Callable[[T], R]) -> R:
-        async def apply() -> R:
-            return read(await self._target())
+        async def apply(target: T) -> R:
+            return read(target)
 
-        while True:
-            try:
-                return self._wait(apply())
-            except Moved:
-                continue
+        return self._run(apply)
 
     def _iterate(self, listing: Callable[[T], AsyncIterator[R]], size: int = _BATCH) -> Iterator[R]:
         """Iterate over a listing, ``size`` items ahead. An error is raised after the items that came before it."""
         items = self._get(listing)
         while True:
-            batch, error = self._wait(_next_batch(items, size))
+            batch, error = self._source.wait(_next_batch(items, size))
             yield from batch
             if error is not None:
                 raise error
@@ -136,8 +206,7 @@ class Block(Wrapper[M]):
         async def begin(manager: M) -> None:
             if await enter(manager) is not False:
                 self._entered = manager
-                if self._owner is not None:
-                    self._owner.blocks.add(self)
+                self._source.hold(self)
 
         try:
             self._run(begin)
@@ -155,11 +224,10 @@ class Block(Wrapper[M]):
 
         if self._pid == os.getpid():
             try:
-                self._wait(leave(), may_block_loop=True)
+                self._source.wait(leave(), may_block_loop=True)
             finally:
                 self._pid, self._entered = 0, None
-                if self._owner is not None:
-                    self._owner.blocks.discard(self)
+                self._source.release(self)
 
     @property
     def _current(self) -> M:
@@ -196,4 +264,4 @@ class Stream(Block[M], Generic[M, R]):
                 item: R | None = await anext(items, None)
                 return item
 
-        return self._wait(read())
+        return self._source.wait(read())

@@ -19,6 +19,7 @@ from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
+from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.source import Source, Stream, Wrapper, blocking
 
 R = TypeVar("R")
@@ -51,13 +52,13 @@ class Store(Wrapper[store.Store]):
     The function that you give to `update` runs on the background loop: it must be quick, and must not use the cluster.
     """
 
-    def __init__(self, source: Source, name: str, copies: int, merge: Merge | None) -> None:
+    def __init__(self, source: Source[Any], name: str, copies: int, merge: Merge | None) -> None:
         check_store(name, copies)
         check_merge(merge)
         super().__init__(source, lambda cluster: cluster.store(name, copies=copies, merge=merge))
         self.name = name
         # With a rule for merging, the calls go through the node, which needs that rule for its exports.
-        self._shared = self._owner if merge is None else None
+        self._shared = source if merge is None and isinstance(source, SharedNode) else None
 
     def __repr__(self) -> str:
         return f"<sync.Store {self.name!r}>"

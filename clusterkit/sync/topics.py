@@ -53,7 +53,7 @@ def _unwrap(exclude: Subscription | None) -> subscription.Subscription | None:
 class Topic(Wrapper[topic.Topic]):
     """A `clusterkit.Topic` with blocking methods."""
 
-    def __init__(self, source: Source, name: str, history: int) -> None:
+    def __init__(self, source: Source[Any], name: str, history: int) -> None:
         self.name = check_topic(name)
         check_history(history)
         super().__init__(source, lambda cluster: cluster.topic(name, history=history))

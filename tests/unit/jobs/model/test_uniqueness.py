@@ -6,7 +6,7 @@ from clusterkit.errors import ValueUnreadable
 from clusterkit.jobs.model import transitions, uniqueness
 from clusterkit.jobs.model.backlog import Terms, comes_alone
 from clusterkit.jobs.model.records import UNIQUE, VALUES, JobRecord, dump, load
-from clusterkit.jobs.model.uniqueness import Holder, Pointer
+from clusterkit.jobs.model.uniqueness import Holder, Pointer, Step
 
 JOB = transitions.require(JobRecord("f", args=b"old", enqueued=1.0, unique="7"), UNIQUE)
 KEY, POINTER = "unique/f\t7", Pointer("id", "token")
@@ -95,3 +95,24 @@ def test_a_serial_worker_gets_a_unique_job_in_a_reply_of_its_own():
 @pytest.mark.parametrize(("own", "other", "kept"), [(0, 9, 0), (9, 0, 0), (9, 5, 9), (5, 9, 9)])
 def test_a_job_with_a_duplicate_gets_the_later_deadline_or_none(own, other, kept):
     assert uniqueness.outlasting(JOB._replace(expires=own), NEW._replace(expires=other)) == JOB._replace(expires=kept)
+
+
+@pytest.mark.parametrize(
+    ("new", "held", "direct", "late"),
+    [
+        (NEW, None, Step.TAKE_KEY, Step.TAKE_KEY),
+        (NEW, RUNNING, Step.TAKE_KEY, Step.TAKE_KEY),
+        (NEW, uniqueness.propose(JOB, "token"), Step.CONFIRM_HOLDER, Step.CONFIRM_HOLDER),
+        (NEW, transitions.expiring(JOB, 10.0), Step.DROP_HOLDER, Step.DROP_HOLDER),
+        (NEW, JOB, Step.REPLACE_HOLDER, Step.REPLACE_HOLDER),
+        (NEW, transitions.expiring(JOB._replace(enqueued=6.0), 20.0), Step.REPLACE_HOLDER, Step.JOIN_HOLDER),
+        (JOB, JOB, Step.JOIN_HOLDER, Step.JOIN_HOLDER),
+        (JOB, transitions.expiring(JOB, 20.0), Step.EXTEND_HOLDER, Step.EXTEND_HOLDER),
+        (transitions.expiring(JOB, 30.0), transitions.expiring(JOB, 20.0), Step.EXTEND_HOLDER, Step.EXTEND_HOLDER),
+        (transitions.expiring(JOB, 20.0), transitions.expiring(JOB, 30.0), Step.JOIN_HOLDER, Step.JOIN_HOLDER),
+    ],
+)
+def test_the_next_step_differs_for_a_late_job_only_if_the_holder_is_newer(new, held, direct, late):
+    steps = [uniqueness.next_step(new, POINTER, held, 10.0, is_late=is_late) for is_late in (False, True)]
+    assert steps == [direct, late]
+    assert direct.is_duplicate == (uniqueness.holder_of(KEY, POINTER, held, 10.0) is Holder.WAITING)

@@ -1,0 +1,60 @@
+"""Every blocking way to enqueue prepares a job once, in the caller's thread."""
+
+import threading
+from contextvars import ContextVar
+from uuid import uuid4
+
+import pytest
+
+from clusterkit import hooks, job, sync
+from tests.integration.support.web_servers import isolate_group
+
+tenant = ContextVar("tenant", default="nobody")
+
+
+@pytest.fixture(params=["memory", "sqlite", "client"])
+def jobs(request, tmp_path, monkeypatch):
+    isolate_group(tmp_path, monkeypatch)
+    group = f"g{uuid4().hex[:8]}"
+    with sync.Node(group, database=f"sqlite:///{tmp_path}/jobs.db" if request.param == "sqlite" else None) as node:
+        if request.param == "client":
+            with sync.connect(group) as client:
+                yield client.jobs
+        else:
+            yield node.jobs
+
+
+def test_hooks_and_key_functions_run_once_in_the_callers_thread(jobs):
+    calls = []
+
+    def send(work):
+        calls.append(("hook", threading.get_ident(), tenant.get()))
+        tenant.set("changed")
+
+    def key(number):
+        calls.append(("key", threading.get_ident(), number))
+        return number
+
+    @job(unique_key=key)
+    def bill(number: int) -> None:
+        pass
+
+    me = threading.get_ident()
+    hooks.on_send(send, kinds=["job"])
+    try:
+        handles = [jobs.enqueue(bill, 1), jobs.submit(bill, [1]), *jobs.enqueue_many(bill, [(2,), (1,)])]
+        jobs.enqueue("by name")
+    finally:
+        hooks.remove(send)
+    assert [handle.is_duplicate for handle in handles] == [False, True, False, True]
+    hook, keys = ("hook", me, "nobody"), [("key", me, number) for number in (1, 2)]
+    assert calls == [hook, keys[0], hook, keys[0], hook, keys[1], keys[0], hook]
+    assert tenant.get() == "nobody"
+    assert len(list(jobs.list())) == 3
+
+
+def test_an_error_in_a_later_batch_says_what_was_stored(jobs):
+    with pytest.raises(TypeError) as raised:
+        jobs.enqueue_many("count", [*((number,) for number in range(450)), "not a tuple"])
+    assert "first 400 jobs" in raised.value.__notes__[0]
+    assert sum(counts.waiting for counts in jobs.counts()) == 400
