@@ -1,7 +1,7 @@
 """What a large state costs an actor by key: ``python -m benchmarks.actor_state``.
 
 One node without a database runs an actor for each kind of state, and calls it. The state is a list of 1,000 chat
-messages of about 100 bytes. The figures are the processor time of the event loop's thread.
+messages of about 100 bytes, and a counter. The figures are the processor time of the event loop's thread.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from benchmarks.side_by_side import take_turns
 from clusterkit import GenServer, Node, call
 
 MESSAGES = 1_000
+HANDLERS = ("count", "view", "say")
 
 
 @dataclass
@@ -53,10 +54,15 @@ KINDS = {"dicts": dict, "dataclasses": Message, "dataclasses with slots": SlotMe
 def session_of(kind: Any) -> Any:
     class Session(GenServer):
         messages: list[kind]
+        views: int
 
         @call
         async def count(self) -> int:
             return len(self.messages)
+
+        @call
+        async def view(self) -> None:
+            self.views += 1
 
         @call
         async def say(self) -> None:
@@ -83,18 +89,22 @@ async def measure(rounds: int, seconds: float) -> str:
         }
         for actor in actors.values():
             await actor.say()
-        sends = {(handler, name): getattr(actors[name], handler) for handler in ("count", "say") for name in KINDS}
+        sends = {(handler, name): getattr(actors[name], handler) for handler in HANDLERS for name in KINDS}
         turns = await take_turns({key: partial(milliseconds, send, seconds) for key, send in sends.items()}, rounds)
     rows = [
         [
             name,
             report.figure(turns.median(("count", name)), "ms"),
             report.ratio(turns.ratio(("count", name), ("count", "dicts"))),
+            report.figure(turns.median(("view", name)), "ms"),
+            report.ratio(turns.ratio(("view", name), ("view", "dicts"))),
             report.figure(turns.median(("say", name)), "ms"),
         ]
         for name in KINDS
     ]
-    return report.markdown(["1,000 messages as", "reading one number", "compared with dicts", "a saved change"], rows)
+    compared = "compared with dicts"
+    head = ["1,000 messages as", "reading one number", compared, "changing one number", compared, "adding a message"]
+    return report.markdown(head, rows)
 
 
 def main() -> None:

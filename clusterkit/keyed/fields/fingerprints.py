@@ -26,13 +26,14 @@ from clusterkit.values.codecs.singles import value_codec
 from clusterkit.values.message_types import type_of_class
 from clusterkit.values.records import is_model, is_simple_model
 
-Fingerprint = tuple[bytes, tuple[Any, ...]]
-"""The bytes to compare, and the objects whose ids are in them."""
+Fingerprint = tuple[dict[str, bytes], tuple[Any, ...]]
+"""The bytes to compare for each field, and the objects whose ids are in them."""
 Reader = Callable[[Any], Any]
 _CONTAINERS = (Mapping, AbstractSet, list, tuple)
 _BULK = frozenset({list, dict})
 _MANY = 8
 _ATTRIBUTES, _SET_FIELDS = attrgetter("__dict__"), attrgetter("__pydantic_fields_set__")
+_EXTRAS = attrgetter("__pydantic_extra__")
 
 
 class Fingerprinter:
@@ -54,8 +55,9 @@ class Fingerprinter:
     def take(self, values: dict[str, Any]) -> Fingerprint | None:
         """Return the fingerprint of the fields, or None if they have none."""
         try:
-            parts = [_columns(value) if type(value) in _BULK else value for value in values.values()]
-            return self._pack(parts), tuple(self._kept)
+            pack = self._pack
+            parts = {name: pack(_columns(value) if type(value) in _BULK else value) for name, value in values.items()}
+            return parts, tuple(self._kept)
         except Exception:  # noqa: BLE001 - a user's code may run; if it matters, packing the values raises it again
             return None
         finally:
@@ -80,7 +82,11 @@ def _bulk_reader(kind: Any) -> Reader | None:
     if issubclass(kind, tuple):
         return lambda parts: [[*map(len, parts)], [*chain.from_iterable(parts)]]
     if is_simple_model(kind):
-        return lambda parts: [[*map(_ATTRIBUTES, parts)], [*map(" ".join, map(_SET_FIELDS, parts))]]
+        return lambda parts: [
+            [*map(_ATTRIBUTES, parts)],
+            [*map(_EXTRAS, parts)],
+            [*map(" ".join, map(_SET_FIELDS, parts))],
+        ]
     if issubclass(kind, _CONTAINERS) or not hasattr(kind, "__dataclass_fields__"):
         return None
     if _has_plain_attributes(kind):
@@ -130,7 +136,7 @@ def _contents_reader(kind: type, mark: int) -> Reader | None:  # noqa: PLR0911 -
     if issubclass(kind, bytearray):
         return lambda value: [mark, bytes(value)]
     if is_simple_model(kind):
-        return lambda value: [mark, value.__dict__, *value.__pydantic_fields_set__]
+        return lambda value: [mark, value.__dict__, value.__pydantic_extra__, *value.__pydantic_fields_set__]
     if is_model(kind):
         return lambda value: [mark, value.__dict__, value.__pydantic_extra__, _private(value), *_SET_FIELDS(value)]
     if is_dataclass(kind):

@@ -6,6 +6,9 @@ The work depends on what the message has done:
 2. Otherwise the fields are packed, and a survey finds those that may not be loaded as they are
    (`clusterkit.keyed.fields.survey`).
 3. These are loaded on trial. Their lost types are saved as forms, or else reported (`clusterkit.keyed.fields.forms`).
+
+Converting and loading are slow, so a large state that needs them is packed field by field. A field whose fingerprint is
+the same as before keeps its bytes and its form, and is neither packed nor loaded again.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -15,11 +18,20 @@ from typing import Any, NamedTuple
 import msgpack
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.fields.fingerprints import Fingerprinter
+from clusterkit.keyed.fields.fingerprints import Fingerprint, Fingerprinter
 from clusterkit.keyed.fields.forms import Comparison
 from clusterkit.keyed.fields.inferred import FieldClasses
 from clusterkit.keyed.fields.loading import FieldLoader
-from clusterkit.keyed.fields.saved_values import DetailedFields, FieldPacker, forms_of, is_same, parse, shapes_of
+from clusterkit.keyed.fields.saved_values import (
+    DetailedFields,
+    FieldPacker,
+    PackedField,
+    forms_of,
+    is_same,
+    join,
+    parse,
+    shapes_of,
+)
 from clusterkit.keyed.fields.survey import Rules, Survey, converts
 from clusterkit.keyed.fields.tuple_order import ORDER, names_of
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
@@ -34,6 +46,7 @@ from clusterkit.values.signatures import LazyCodec
 OWN = ""
 """The name of the actor's own class among the shapes."""
 _REFUSED = (TypeError, ValueError, OverflowError)  # by msgpack
+_SMALL = 1_024  # bytes of fingerprints, below which packing field by field costs more than it saves
 
 
 class StateField(NamedTuple):
@@ -91,12 +104,14 @@ class StatePacker:
                     return packed
         fingerprint = self._fingerprinter.take(values)
         is_unchanged = fingerprint is not None and known is not None and fingerprint[0] == known[0]
-        if is_unchanged and not getattr(unknown, "objects", 0):  # equal objects may have different unknown fields
+        has_unknown = getattr(unknown, "objects", 0)  # equal objects may have different unknown fields
+        if is_unchanged and not has_unknown:
             return last
         trusted = last if is_unchanged or is_loaded else None
-        detailed = self._pack_changed(values, unknown, survey, trusted)
+        unchanged = None if has_unknown else _unchanged_parts(last, fingerprint)
+        detailed = self._pack_changed(values, unknown, survey, trusted, unchanged)
         if isinstance(last, DetailedFields) and not is_loaded and is_same(detailed, last):
-            detailed = last
+            last.parts, detailed = detailed.parts, last
         detailed.fingerprint = fingerprint
         return detailed
 
@@ -114,29 +129,57 @@ class StatePacker:
         return survey
 
     def _pack_changed(
-        self, values: dict[str, Any], unknown: Mapping[str, Any], survey: Survey | None, trusted: bytes | None
+        self,
+        values: dict[str, Any],
+        unknown: Mapping[str, Any],
+        survey: Survey | None,
+        trusted: bytes | None,
+        unchanged: Mapping[str, PackedField] | None,
     ) -> DetailedFields:
         """Pack values with their forms. If the payload is that of ``trusted``, so are the forms."""
         for name, default in self._invalid_defaults.items():
             if is_same(self.pack_field(name, values[name]), default):
                 del values[name]
         survey = survey or self._survey(values)
-        packed = self._pack_values(values, unknown, is_ready=survey is None or survey.is_ready)
+        doubtful = self._doubtful(values, survey.irregular) if survey and survey.irregular else []
+        if survey and not survey.is_ready and unchanged is not None:
+            packed = self._pack_parts(values, unknown, _without(unchanged, survey.bytearrays))
+        else:
+            packed = self._pack_values(values, unknown, is_ready=survey is None or survey.is_ready)
         if packed == trusted:
             forms = forms_of(trusted)
         else:
-            names = (
-                [name for name in survey.irregular if (name, type(values[name])) not in self._proven] if survey else ()
-            )
-            forms = self._forms(values, packed, names) if names else {}
+            forms = self._forms(values, packed, doubtful) if doubtful else {}
             forms = {**forms, **unknown.forms} if isinstance(unknown, UnknownFields) else forms
+        if survey and survey.bytearrays:
+            packed.parts = _without(packed.parts, survey.bytearrays)
         if survey and survey.named_tuples:
             forms = {**forms, **{ORDER + name: names_of(kinds) for name, kinds in survey.named_tuples.items()}}
         if forms:
             packed.forms = forms
         return packed
 
-    def pack_field(self, name: str, value: Any) -> bytes:
+    def _doubtful(self, values: Mapping[str, Any], irregular: Collection[str]) -> list[str]:
+        """Return the fields that have to be loaded on trial."""
+        return [name for name in values if name in irregular and (name, type(values[name])) not in self._proven]
+
+    def _pack_parts(
+        self, values: Mapping[str, Any], unknown: Mapping[str, Any], unchanged: Mapping[str, PackedField]
+    ) -> DetailedFields:
+        """Like `_pack_values`, but field by field, and only those that have changed."""
+        parts = {}
+        for name, value in values.items():
+            codec, part = self._fields[name].codec, unchanged.get(name)
+            if part is None or part.codec is not codec:  # a loaded state may have been packed for another class
+                part = PackedField(codec, self.pack_field(name, value))
+            parts[name] = part
+        saved = unknown.shapes if isinstance(unknown, UnknownFields) else {}
+        others = [FieldPacker(None, saved).pack({name: tree}) for name, tree in unknown.items()]
+        packed = join([*(part.packed for part in parts.values()), *others])
+        packed.parts = parts
+        return packed
+
+    def pack_field(self, name: str, value: Any) -> DetailedFields:
         """Pack one field, without its form. Raises `UnsupportedPayload`."""
         return self._pack_values({name: value}, {}, is_ready=False)
 
@@ -153,14 +196,29 @@ class StatePacker:
             encode_stored(values, "state", self._codec)  # raises the error with its path
             raise  # pragma: no cover
 
-    def _forms(self, values: Mapping[str, Any], packed: bytes, names: Collection[str]) -> Mapping[str, Any]:
+    def _forms(self, values: Mapping[str, Any], packed: DetailedFields, names: list[str]) -> Mapping[str, Any]:
+        """Return the forms of some fields. The parts of ``packed`` keep them for the next change."""
+        if not packed.parts:
+            return self._find_forms(values, packed, names) or {}
+        parts = dict(packed.parts)
+        forms: dict[str, Any] = {}
+        for name in names:
+            if parts[name].forms is None:
+                alone = DetailedFields.of(parts[name].packed, parts[name].packed.zones, packed.shapes)
+                parts[name] = parts[name]._replace(forms=self._find_forms(values, alone, [name]))
+            forms |= parts[name].forms or {}
+        packed.parts = parts
+        return forms
+
+    def _find_forms(self, values: Mapping[str, Any], packed: bytes, names: list[str]) -> Mapping[str, Any] | None:
+        """Load some fields on trial, and return their forms, or None if they cannot be loaded."""
         try:
             loaded = self._read_back(packed, names)  # loading runs validators, which have not seen the assignments
         except UnsupportedPayload as error:
             if shapes_of(packed).keys() - {OWN}:
                 raise
             self._warn(error.path.partition("]")[0], f"{self._owner} will not be able to load what it saves: {error}")
-            return {}
+            return None
         forms = {}
         for name, value in loaded.items():
             comparison = Comparison(self._fields[name].classes, self._fields[name].initial)
@@ -185,3 +243,16 @@ class StatePacker:
         for tag, reason in loader.invalid_defaults.items():
             self._warn(tag, f"a default of {tag} is not valid: {reason}")
         return values
+
+
+def _unchanged_parts(last: bytes, fingerprint: Fingerprint | None) -> Mapping[str, PackedField] | None:
+    """Return the parts of the last state whose fields have the same fingerprint now, or None to pack all at once."""
+    if fingerprint is None or sum(map(len, fingerprint[0].values())) < _SMALL:
+        return None
+    if not isinstance(last, DetailedFields):
+        return {}
+    return {name: part for name, part in last.parts.items() if last.fingerprint[0][name] == fingerprint[0].get(name)}
+
+
+def _without(parts: Mapping[str, PackedField], names: Collection[str]) -> Mapping[str, PackedField]:
+    return {name: part for name, part in parts.items() if name not in names}

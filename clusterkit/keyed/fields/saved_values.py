@@ -8,7 +8,7 @@ Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagg
 be packed again unchanged, which preserves the fields that this version of the program does not know.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any, NamedTuple, Self
 from zoneinfo import ZoneInfo
@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo
 import msgpack
 
 from clusterkit.values.checksums import shape_of
-from clusterkit.values.codecs.base import SECRET, SavedMessage, Tagged
+from clusterkit.values.codecs.base import SECRET, Codec, SavedMessage, Tagged
 from clusterkit.values.message_types import type_of
 from clusterkit.values.payload import MESSAGE_EXT, TYPED_EXT
 from clusterkit.values.references import REF_NAME
@@ -46,6 +46,10 @@ class DetailedFields(bytes):
     """By field: the types that its annotation does not restore (`clusterkit.keyed.fields.forms`)."""
     fingerprint: Any = None
     """Recognizes the values that were packed (`clusterkit.keyed.fields.fingerprints`). It is not saved."""
+    parts: Mapping[str, "PackedField"] = {}
+    """The fields one by one, if they were packed that way, for the next change. They are not saved."""
+    datetimes = 0
+    """How many datetimes a `FieldPacker` has packed."""
 
     @classmethod
     def of(cls, packed: bytes, zones: Mapping[SavedZone, list[int]], shapes: Shapes) -> Self:
@@ -54,6 +58,31 @@ class DetailedFields(bytes):
         if zones or shapes:
             detailed.zones, detailed.shapes = zones, shapes
         return detailed
+
+
+class PackedField(NamedTuple):
+    """One field, packed as if the state had no other. ``forms`` is None unless it has been loaded on trial."""
+
+    codec: Codec
+    packed: DetailedFields
+    forms: Mapping[str, Any] | None = None
+
+
+def join(fields: Collection[DetailedFields]) -> DetailedFields:
+    """Put fields that were packed one by one together. The result is the same as if they had been packed at once."""
+    zones: dict[SavedZone, list[int]] = {}
+    shapes: dict[str, dict[str, int]] = {}
+    datetimes = 0
+    for field in fields:
+        for zone, positions in field.zones.items():
+            zones.setdefault(zone, []).extend(datetimes + position for position in positions)
+        datetimes += field.datetimes
+        for tag, shape in field.shapes.items():
+            known = shapes.setdefault(tag, {})
+            known.update((name, checksum) for name, checksum in shape.items() if name not in known)
+    head = msgpack.Packer(buf_size=8).pack_map_header(len(fields))
+    entries = [memoryview(field)[1:] for field in fields]  # without the head of a map with one entry
+    return DetailedFields.of(b"".join([head, *entries]), zones, shapes)
 
 
 def zones_of(packed: bytes) -> Mapping[SavedZone, list[int]]:
@@ -92,7 +121,10 @@ class FieldPacker:
 
     def pack(self, value: Any) -> DetailedFields:
         """Return the payload with its details."""
-        return DetailedFields.of(self._pack(value), self._zones, self.shapes)
+        packed = DetailedFields.of(self._pack(value), self._zones, self.shapes)
+        if self._datetimes:
+            packed.datetimes = self._datetimes
+        return packed
 
     def _pack(self, value: Any) -> bytes:
         packed: bytes = msgpack.Packer(default=self._extension, buf_size=256).pack(value)

@@ -58,7 +58,7 @@ Rules = dict[tuple[Codec, type], Rule]
 class Survey:
     """One look at the fields of one actor. ``rules`` is a cache that all surveys of a class share."""
 
-    __slots__ = ("_field", "_rules", "_seen", "irregular", "is_plain", "named_tuples", "shared")
+    __slots__ = ("_field", "_rules", "_seen", "bytearrays", "irregular", "is_plain", "named_tuples", "shared")
 
     def __init__(self, rules: Rules) -> None:
         self.irregular: set[str] = set()
@@ -68,6 +68,8 @@ class Survey:
         """The fields that hold a mutable object which is also elsewhere: in which field, and of which class."""
         self.named_tuples: dict[str, set[type]] = {}
         """The classes of the named tuples in each field."""
+        self.bytearrays: set[str] = set()
+        """The fields that hold a `bytearray`, which has the same fingerprint as `bytes`."""
         self._rules = rules
         self._field = ""
         self._seen: dict[int, str] = {}  # the field of each mutable object, by its id
@@ -113,6 +115,8 @@ class Survey:
                     same = self._unseen(same)
                 if is_named_tuple(kind):
                     self.named_tuples.setdefault(self._field, set()).add(kind)
+                elif kind is bytearray:
+                    self.bytearrays.add(self._field)
                 if depth > MAX_DEPTH:
                     self.is_plain = False  # packing them raises the error
                 elif look is not None and same:

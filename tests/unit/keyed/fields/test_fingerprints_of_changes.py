@@ -100,7 +100,7 @@ def test_the_keys_and_the_classes_in_a_long_dict_count() -> None:
     things["renamed"] = make_dataclass("Twin", [("size", int, 0)])()
     third = take({"things": things})
     things["renamed"].size = 1
-    assert len({first[0], second[0], third[0], take({"things": things})[0]}) == 4
+    assert len({taken[0]["things"] for taken in (first, second, third, take({"things": things}))}) == 4
 
 
 def test_the_values_of_a_long_dict_with_tuples_as_keys_count() -> None:
