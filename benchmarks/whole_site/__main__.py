@@ -1,8 +1,8 @@
 """A whole Django site on clusterkit, and on Redis with Celery or Dramatiq.
 
-    python -m benchmarks.whole_site                       # all rows
-    python -m benchmarks.whole_site --only usual eight    # some of them
-    python -m benchmarks.whole_site --against REVISION    # also with the clusterkit of a git revision
+    python -m benchmarks.whole_site                                        # all rows
+    python -m benchmarks.whole_site --only usual sets slow-disk distant    # the main ones
+    python -m benchmarks.whole_site --against REVISION                     # also with the clusterkit of a git revision
 
 `shop` is the site. Every response, job, message and hit is checked. The temporary folder must be on a real disk.
 """
@@ -13,6 +13,7 @@ import sqlite3
 import sys
 import tempfile
 import time
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from importlib import import_module
@@ -27,6 +28,7 @@ from benchmarks.whole_site.hindrances import distant, slow_sync
 IDLE = 15.0  # seconds
 OURS = "clusterkit"
 CELERY, DRAMATIQ, SYNCED = "Redis with Celery", "Redis with Dramatiq", "synced Redis with Celery"
+DISPOSABLE, UNSYNCED = {"disposable": True}, {"fsync": False}
 DETAILS = {
     "median": "median response time",
     "slow": "99th percentile of the response time",
@@ -43,21 +45,18 @@ class Setup(NamedTuple):
     mixes: dict[str, Mix]
     rivals: tuple[str, ...] = (CELERY,)
     web_workers: int = 2
-    syncs_all: bool = False
+    options: Mapping[str, bool] = DISPOSABLE
+    """Of the cache and the rate limits."""
     sync_delay: float = 0.0
     round_trip: float = 0.0
 
 
 SETUPS = {
     "usual": Setup({"the usual site": Mix()}, (CELERY, DRAMATIQ, SYNCED)),
-    "mixes": Setup(
-        {
-            "a `group_send` in each request": Mix(message_every=1),
-            "a job in each request": Mix(job_every=1),
-            "three `set` in each request, no jobs": Mix(set_every=1, sets=3, job_every=0),
-        }
-    ),
-    "synced": Setup({"cache and rate limits synced too": Mix()}, (CELERY, SYNCED), syncs_all=True),
+    "mixes": Setup({"a `group_send` in each request": Mix(message_every=1), "a job in each request": Mix(job_every=1)}),
+    "sets": Setup({"three `set` in each request, no jobs": Mix(set_every=1, sets=3, job_every=0)}),
+    "synced": Setup({"cache and rate limits synced too": Mix()}, (CELERY, SYNCED), options={}),
+    "unsynced": Setup({"`fsync=False` instead of `disposable`": Mix()}, options=UNSYNCED),
     "eight": Setup({"eight web workers": Mix()}, web_workers=8),
     "slow-disk": Setup({"a sync takes 5 ms": Mix()}, (CELERY, SYNCED), sync_delay=0.005),
     "distant": Setup({"PostgreSQL or Redis 1 ms away": Mix()}, round_trip=0.001),
@@ -81,7 +80,8 @@ async def deploy(stack: AsyncExitStack, name: str, tree: Path, setup: Setup, pos
         queue, url = OURS, postgres.new_database(await reach(postgres.port), "?sslmode=disable")
     else:
         queue, url = OURS, f"sqlite:///{folder}/shop.db"
-    await site.start((queue, url, setup.syncs_all), setup.web_workers, tree, environment)
+    is_too_old = setup.options == DISPOSABLE and not (tree / "clusterkit/store/disposable").is_dir()
+    await site.start((queue, url, UNSYNCED if is_too_old else setup.options), setup.web_workers, tree, environment)
     return site
 
 

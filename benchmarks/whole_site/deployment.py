@@ -56,7 +56,7 @@ class Deployment:
         (folder / "arrivals").touch()
         self._arrivals = stack.enter_context((folder / "arrivals").open())
 
-    async def start(self, shop: tuple[str, str, bool], web_workers: int, tree: Path, more: Mapping[str, str]) -> None:
+    async def start(self, shop: tuple[str, str, Any], web_workers: int, tree: Path, more: Mapping[str, str]) -> None:
         """Start the site with the clusterkit in ``tree``, and ``more`` environment variables."""
         folder = str(self._folder)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}

@@ -7,6 +7,7 @@ import time
 from functools import partial
 from importlib import import_module
 from typing import Any
+from urllib.parse import urlencode
 
 import limits
 from asgiref.sync import async_to_sync
@@ -15,7 +16,7 @@ from django.core.cache import caches
 from django.http import JsonResponse
 from django.urls import path
 
-QUEUE, URL, IS_SYNCED = json.loads(os.environ["SHOP"])
+QUEUE, URL, OPTIONS = json.loads(os.environ["SHOP"])
 PRODUCTS, VISITORS = 500, 50
 LIMIT = limits.parse("10000000/hour")
 
@@ -26,7 +27,7 @@ MIDDLEWARE = ["django.middleware.security.SecurityMiddleware", "django.middlewar
 if QUEUE == "clusterkit":
     INSTALLED_APPS = ["clusterkit.contrib.django"]
     backend = {"BACKEND": "clusterkit.contrib.django.Cache", "LOCATION": "shop"}
-    CACHES = {"default": backend | {"OPTIONS": {"database": URL, "fsync": IS_SYNCED}}}
+    CACHES = {"default": backend | {"OPTIONS": {"database": URL, **OPTIONS}}}
     layer = {"BACKEND": "clusterkit.contrib.channels.ChannelLayer", "CONFIG": {"group": "shop"}}
 else:
     CACHES = {"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}}
@@ -47,7 +48,7 @@ if QUEUE == "clusterkit":
 
     node = clusterkit.sync.Node("shop", database=URL)
     enqueue: Any = partial(node.jobs.enqueue, job := clusterkit.job(arrived))
-    counters = f"clusterkit://shop?fsync={IS_SYNCED}"
+    counters = f"clusterkit://shop?{urlencode(OPTIONS)}"
 elif QUEUE == "Celery":
     app = import_module("celery").Celery("shop", broker=URL)
     enqueue, counters = app.task(arrived).delay, URL

@@ -23,6 +23,7 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.stream_ends import close_end, open_end, seen_from
 from clusterkit.admin.backups import BackupCommands
 from clusterkit.admin.polling import Items
+from clusterkit.client import disposable
 from clusterkit.client.protocol import STATUS, Hello
 from clusterkit.client.streams import BudgetedQueue, Streams, messages_of, presence_of, updates_of
 from clusterkit.core.identity import NodeId
@@ -265,6 +266,11 @@ class Operations:
     @_operation("store.watch")
     async def _watch(self, stream: int, copies: int, prefix: str) -> None:
         await self.streams.open(stream, updates_of(self._backend, _scope(copies, prefix)))
+
+    @_operation(disposable.READ)
+    @_operation(disposable.WRITE)
+    async def _disposable(self, _timeout: float, name: str, size: int, request: list[Any]) -> Any:
+        return await disposable.perform(self._node.store._disposable(name, size), request)  # noqa: SLF001 - as below
 
     @_operation("jobs.ask")
     async def _ask_jobs(self, _timeout: float, request: str, arguments: list[Any]) -> Any:

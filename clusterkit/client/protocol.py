@@ -21,6 +21,7 @@ HARMLESS: Final = frozenset(
         "store.fences",
         "store.copies",
         "store.status",
+        "disposable.read",
         "jobs.ask",
         "locks.prepare",
         "locks.read",

@@ -8,6 +8,7 @@ from itertools import count
 from typing import Any
 
 from clusterkit.client.connector import Connector
+from clusterkit.client.disposable import RemoteTable
 from clusterkit.client.feed import StreamPoller
 from clusterkit.client.protocol import STATUS
 from clusterkit.core.contexts import contextmanager
@@ -52,6 +53,9 @@ class ClientStores(StoreFactory):
     def __init__(self, connector: Connector) -> None:
         super().__init__(connector.kernel, RemoteBackend(connector), {}, has_database=connector.hello.has_database)
         self._connector = connector
+
+    def _new_table(self, name: str, size: int) -> RemoteTable:
+        return RemoteTable(self._connector, name, size, self.max_value)
 
     async def _blocks(self) -> AsyncGenerator[Block]:
         export, kind = None, ""

@@ -4,6 +4,7 @@ Importing this module registers ``clusterkit://GROUP`` and ``async+clusterkit://
 is one atomic update of it, so all three strategies are exact across workers.
 """
 
+import re
 import time
 from collections.abc import Callable
 from functools import partial
@@ -14,8 +15,9 @@ from limits import storage
 from limits.aio import storage as async_storage
 from limits.errors import StorageError
 
-from clusterkit.contrib.access import Access, StoreAccess, Work
-from clusterkit.contrib.pieces import delete_all, delete_keys, store_key
+from clusterkit.contrib.access import Access, Work
+from clusterkit.contrib.disposable import CheckedAccess, open_store
+from clusterkit.contrib.pieces import delete_keys, store_key
 from clusterkit.contrib.windows import Exceeded, MovingWindow, SlidingWindow, acquire_moving, acquire_sliding
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError
@@ -24,7 +26,7 @@ from clusterkit.store.store import Store
 from clusterkit.sync.servers import runs_web_server
 
 
-def _store_of(uri: str, options: dict[str, Any], *, is_blocking: bool) -> StoreAccess:
+def _store_of(uri: str, options: dict[str, Any], *, is_blocking: bool) -> CheckedAccess:
     """Return the store that a URI names. Options come from its query and from keywords, which take precedence."""
     parts = urlsplit(uri)
     if not parts.netloc or parts.path.strip("/") or ":" in parts.netloc or "@" in parts.netloc:
@@ -32,11 +34,17 @@ def _store_of(uri: str, options: dict[str, Any], *, is_blocking: bool) -> StoreA
     query: dict[str, Any] = dict(parse_qsl(parts.query, keep_blank_values=True))
     if "seeds" in query:
         query["seeds"] = query["seeds"].split(",")
-    if "fsync" in query:
-        query["fsync"] = {"true": True, "false": False}.get(query["fsync"].lower(), query["fsync"])
+    for flag in query.keys() & {"fsync", "disposable"}:
+        query[flag] = {"true": True, "false": False}.get(query[flag].lower(), query[flag])
+    if re.fullmatch(r"[0-9]+(_[0-9]+)*", query.get("max_size", "")):
+        query["max_size"] = int(query["max_size"])
     options = query | options
     name, fsync, role = options.pop("store", "limits"), options.pop("fsync", True), options.pop("role", None)
-    return StoreAccess(Access(parts.netloc, role, runs_web_server, may_block_loop=is_blocking, **options), name, fsync)
+    disposable, max_size = options.pop("disposable", False), options.pop("max_size", None)
+    if max_size is not None and disposable is False:
+        raise ConfigError("max_size needs disposable=true: other rate limits are never evicted")
+    access = Access(parts.netloc, role, runs_web_server, may_block_loop=is_blocking, **options)
+    return open_store(access, name, fsync, disposable, max_size)
 
 
 class _StorageBase:
@@ -106,11 +114,14 @@ class _StorageBase:
 
     def reset(self) -> Any:
         """Reset all limits, and return how many there were."""
-        return self._run(delete_all)
+        return self._limits.aclear() if isinstance(self, AsyncStorage) else self._limits.clear()
 
 
 class Storage(_StorageBase, storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
-    """``clusterkit://shop``. The options are ``store`` ("limits"), ``fsync``, ``role``, and the settings of a `Node`."""
+    """``clusterkit://shop``. It takes the settings of a `Node`, and some of its own.
+
+    Those are ``store`` ("limits"), ``disposable``, ``max_size``, ``fsync`` and ``role``.
+    """
 
     STORAGE_SCHEME = ["clusterkit"]  # noqa: RUF012 - as the base class declares it
 

@@ -4,11 +4,11 @@ import logging
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from typing import cast
 
 from clusterkit.actors.host import Host
-from clusterkit.core.checks import Duration, check_type, to_seconds
+from clusterkit.core.checks import Duration, check_count, check_type, to_seconds
 from clusterkit.core.text import one_line
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks
@@ -20,12 +20,15 @@ from clusterkit.store.backup.transfer import BackupReport, Progress, export_arch
 from clusterkit.store.client.pages import ALL
 from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.copies_check import CopiesCheck
+from clusterkit.store.disposable.places import Places
+from clusterkit.store.disposable.store import DisposableStore
+from clusterkit.store.disposable.table import Table
 from clusterkit.store.names import check_store
 from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.protocol.placement import PARTITIONS, USUAL_COPIES
 from clusterkit.store.replication.recovery import RecoveryPlan
 from clusterkit.store.ring import RingBackend
-from clusterkit.store.sql.backend import SqlBackend
+from clusterkit.store.sql.backend import DatabaseBackend, SqlBackend
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.store import Store
 from clusterkit.store.updates import Updates
@@ -46,6 +49,8 @@ class StoreFactory(ABC):
         self._copies: dict[str, int] = {}  # for the stores that do not use the default number
         self._updates = Updates(kernel)
         self._checks: dict[tuple[str, int], CopiesCheck] = {}
+        self._places = Places(backend.database if isinstance(backend, DatabaseBackend) else None, self)
+        self._disposables: dict[tuple[str, int], DisposableStore] = {}  # by name and size
         self._tasks = Tasks(f"stores/{kernel.id.name}")
         self._is_closing = False
 
@@ -91,6 +96,17 @@ class StoreFactory(ABC):
                 check.stop()
         return check
 
+    def _disposable(self, name: str, size: int) -> DisposableStore:
+        """Return a store of at most ``size`` bytes whose data may be lost. Raises `ConfigError`."""
+        if (store := self._disposables.get((name, size))) is None:
+            check_store(name, 1)
+            table, timeout = self._new_table(name, check_count("max_size", size)), self._kernel.config.call_timeout
+            store = self._disposables[name, size] = DisposableStore(table, name, size, self.max_value, timeout)
+        return store
+
+    def _new_table(self, name: str, size: int) -> Table:
+        return self._places.open(name, size)
+
     @property
     def max_value(self) -> int:
         """The size limit of a packed value, in bytes."""
@@ -120,6 +136,13 @@ class StoreFactory(ABC):
 
     async def aclose(self) -> None:
         """Stop listings and watches. Single operations continue, because actors may save their state when they stop."""
+        async with AsyncExitStack() as steps:  # in the reverse order
+            steps.push_async_callback(self._close_stores)
+            steps.push_async_callback(self._places.aclose)
+            for store in self._disposables.values():
+                steps.push_async_callback(store.table.aclose)
+
+    async def _close_stores(self) -> None:
         self._is_closing = True
         for check in self._checks.values():
             check.stop()

@@ -1,4 +1,4 @@
-"""The system checks: sessions that would not survive a restart, relative paths, and the setting ``CLUSTERKIT``."""
+"""The system checks: sessions that may be lost, caches without a limit, relative paths, and ``CLUSTERKIT``."""
 
 import logging
 import os
@@ -22,11 +22,15 @@ _OWN_KEYS = ("group", "modules", "all_jobs", "queues")
 
 
 def check_sessions(**_: Any) -> list[Any]:
-    """Warn if the sessions are only in a clusterkit cache, and that is only in memory."""
+    """Warn if the sessions are only in a clusterkit cache, and that is disposable or only in memory."""
     cache = settings.CACHES.get(settings.SESSION_CACHE_ALIAS, {})
     is_ours = cache.get("BACKEND", "").startswith("clusterkit.")
     if not is_ours or settings.SESSION_ENGINE != "django.contrib.sessions.backends.cache":
         return []
+    if (cache.get("OPTIONS") or {}).get("disposable") is True:
+        problem = "Sessions are kept only in a disposable cache, so an eviction or a crash logs users out."
+        hint = "Let SESSION_CACHE_ALIAS name a cache without 'disposable', or use the session engine cached_db."
+        return [checks.Warning(problem, hint, id="clusterkit.W001")]
     stored = {name: os.environ.get(f"CLUSTERKIT_{name.upper()}", "").strip() for name in ("database", "state_dir")}
     for backend in configured_backends():
         if backend.group == cache.get("LOCATION"):
@@ -35,6 +39,22 @@ def check_sessions(**_: Any) -> list[Any]:
     example = 'f"sqlite:///{BASE_DIR}/cache.db"'
     hint = f"Add a 'database' to the OPTIONS of the cache {settings.SESSION_CACHE_ALIAS!r}, such as {example}."
     return [] if any(stored.values()) else [checks.Warning(problem, hint, id="clusterkit.W001")]
+
+
+def check_limits(**_: Any) -> list[Any]:
+    """Warn about caches whose only limit is Django's ``MAX_ENTRIES``."""
+    found = []
+    for alias, cache in settings.CACHES.items():
+        options = cache.get("OPTIONS") or {}
+        is_limited = options.get("max_size") is not None or options.get("disposable") is True
+        is_counted = "MAX_ENTRIES" in options or "max_entries" in cache
+        if cache.get("BACKEND", "").startswith("clusterkit.") and is_counted and not is_limited:
+            problem = (
+                f"MAX_ENTRIES has no effect on the cache {alias!r}, which can grow until the disk or memory is full."
+            )
+            hint = "Add 'max_size' in bytes, or 'disposable': True, to its OPTIONS. For sessions, remove MAX_ENTRIES."
+            found.append(checks.Warning(problem, hint, id="clusterkit.W004"))
+    return found
 
 
 def check_paths(**_: Any) -> list[Any]:
@@ -87,8 +107,9 @@ def check_setting(**_: Any) -> list[Any]:
 
 
 checks.register(check_sessions, checks.Tags.caches)
+checks.register(check_limits, checks.Tags.caches)
 if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one
-    for _warning in (*check_sessions(), *check_paths(), *check_setting()):
+    for _warning in (*check_sessions(), *check_limits(), *check_paths(), *check_setting()):
         if not _warning.is_silenced():
             logger.warning("%s", _warning)
 else:

@@ -21,6 +21,7 @@ from clusterkit.contrib import pieces
 from clusterkit.errors import Conflict, MessageTooLarge
 from clusterkit.runtime import entropy, in_batches
 from clusterkit.store import limits
+from clusterkit.store.disposable.store import DisposableStore
 from clusterkit.store.sql.dialect import PIECE_PREFIX
 from clusterkit.store.store import Store
 
@@ -155,6 +156,8 @@ async def incr(key: str, note: Note | None, delta: Any, store: Store) -> Packed:
             raise TypeError(f"the value of {key!r} is not a number")
         return pack(unpack(stored) + delta, note)
 
+    if isinstance(store, DisposableStore) and (total := await store.add_to_counter(key, delta)) is not None:
+        return total
     packed: Packed = await store.update(key, increase)
     return packed
 
@@ -188,6 +191,12 @@ async def delete_many(keys: list[str], store: Store) -> int:
                 await _discard(key, stored, store)
         count += len(found)
     return count
+
+
+async def delete_locks(keys: list[str], store: Store) -> int:
+    """Delete those of some keys that are locks, and return their number. Without any, nothing is written."""
+    locks = [key for key, stored in (await store.get_many(keys)).items() if isinstance(stored, str)]
+    return sum([await delete(key, store) for key in locks])
 
 
 # -- large values

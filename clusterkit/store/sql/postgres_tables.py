@@ -18,7 +18,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
-from clusterkit.store.disposable import postgres_table as disposable
+from clusterkit.store.sql import disposable_table as disposable
 from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
 from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER

@@ -1,0 +1,41 @@
+"""`Places`: chooses where a member keeps its disposable stores."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, cast
+
+from clusterkit.store.disposable.ring import RingTable, store_name
+from clusterkit.store.disposable.sqlite import FileTable
+from clusterkit.store.disposable.table import Table
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.url import SqliteUrl
+from clusterkit.store.store import Store
+
+if TYPE_CHECKING:
+    from clusterkit.store.disposable.postgres_server import Server
+    from clusterkit.store.sql.postgres import PostgresDialect
+
+
+class Places:
+    """Without a ``database``, ``stores`` returns a store of the ring by its name."""
+
+    def __init__(self, database: Database | None, stores: Callable[[str], Store]) -> None:
+        self._database, self._stores = database, stores
+        self._server: Server | None = None
+
+    def open(self, name: str, size: int) -> Table:
+        """Return a new table, which the caller has to close. It connects at its first use."""
+        if (database := self._database) is None:
+            return RingTable(self._stores(store_name(name)), name, size)
+        if isinstance(database.url, SqliteUrl):
+            return FileTable(database.url.path, database.identity, name, size)
+        from clusterkit.store.disposable import postgres, postgres_server  # noqa: PLC0415 - they need the driver
+
+        if self._server is None:
+            pool = cast("PostgresDialect", database._dialect).new_pool()  # noqa: SLF001 - the same package
+            self._server = postgres_server.Server(database.url, pool, database.timeout)
+        return postgres.PostgresTable(self._server, name, size)
+
+    async def aclose(self) -> None:
+        """Close the connections that the tables share."""
+        if self._server is not None:
+            await self._server.aclose()
