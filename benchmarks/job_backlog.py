@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, closing
 from importlib import import_module
 from itertools import islice, product
+from math import inf
 from typing import Any
 
 import psutil
@@ -34,7 +35,9 @@ from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.index_plan import row_of
 from clusterkit.jobs.model.info import STATES
 from clusterkit.jobs.model.records import JobRecord, changed, dump
+from clusterkit.jobs.model.times import time_rows
 from clusterkit.jobs.storage.index import PREFIX
+from clusterkit.jobs.storage.time_index import TimeIndex
 
 STORAGES = ("SQLite", "PostgreSQL", "ring")
 RUN = 2_000  # jobs
@@ -45,6 +48,7 @@ COLUMNS = {
     "ready": "index ready",
     "counts": "counts",
     "list": "slowest first page",
+    "newest": "the same, newest first",
     "memory": "extra memory",
 }
 started: list[float] = []
@@ -72,6 +76,10 @@ async def fill(url: str, jobs: int) -> None:
     """Let clusterkit create its tables, and insert the jobs with their index."""
     async with Node("backlog", database=url) as node:
         await node.jobs.counts()
+        assert node.database is not None
+        times = TimeIndex(node.database)
+        await times.is_usable(creates=True)
+        await times.complete(inf)
     if url.startswith("sqlite"):
         db = sqlite3.connect(url.removeprefix("sqlite:///"))
         db.executescript("PRAGMA synchronous = OFF; PRAGMA cache_size = -500000")
@@ -88,7 +96,12 @@ async def fill(url: str, jobs: int) -> None:
             entries.append((f"{PREFIX}{job_id}/".encode(), version, ttl and now + ttl, pack(dump(record))))
             rows.append(row_of(f"{job_id}/", version.hex(), record, now))
         counts.update(row.group for row in rows)
-        for table, values in (("clusterkit_entry", entries), ("clusterkit_job", rows)):
+        by_time, _ = time_rows({f"{job_id}/": ("", record) for _, (job_id, record) in batch})
+        for table, values in (
+            ("clusterkit_entry", entries),
+            ("clusterkit_job", rows),
+            ("clusterkit_job_time", by_time),
+        ):
             if isinstance(db, sqlite3.Connection):
                 db.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values[0]))})", values)
             else:
@@ -111,7 +124,7 @@ async def restart(url: str) -> None:
     began = time.monotonic()
     async with Node("backlog", database=url) as node:
         node.jobs.work(mail)
-        figures = {"list": 0.0}
+        figures = {"list": 0.0, "newest": 0.0}
         while len(started) < RUN or "ready" not in figures:
             await asyncio.sleep(0.01)
             if (mirror := node.jobs._dispatcher.mirror) is not None and mirror.is_synced:
@@ -123,10 +136,10 @@ async def restart(url: str) -> None:
         counts = await node.jobs.counts()
         figures["counts"] = time.monotonic() - began
         figures["jobs"] = sum(getattr(row, state) for row in counts for state in STATES)
-        for name, state in product((None, "mail", "rare"), (None, *STATES)):
+        for order, name, state in product(("list", "newest"), (None, "mail", "rare"), (None, *STATES)):
             began = time.monotonic()
-            await anext(node.jobs.list(name, state=state), None)
-            figures["list"] = max(figures["list"], time.monotonic() - began)
+            await anext(node.jobs.list(name, state=state, newest_first=order == "newest"), None)
+            figures[order] = max(figures[order], time.monotonic() - began)
         figures["memory"] = max(peak, process.memory_info().rss) - before
         print(json.dumps(figures), flush=True)
 

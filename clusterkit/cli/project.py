@@ -1,4 +1,4 @@
-"""Run a command with the settings of a program, as ``manage.py clusterkit`` does with those of a Django project."""
+"""Run a command with the settings of a program, as ``manage.py clusterkit`` does for a Django project."""
 
 import asyncio
 from collections.abc import Mapping, Sequence

@@ -157,9 +157,11 @@ class JobQueue(Wrapper[queue.JobQueue]):
         """Refer to a job by its id. With its function, the result has the annotated type instead of a plain one."""
         return JobHandle(self._source, job_id, job)
 
-    def list(self, job: queue.JobName | None = None, *, state: str | None = None, after: str = "") -> Iterator[JobInfo]:
-        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids."""
-        return self._iterate(lambda target: target.list(job, state=state, after=after))
+    def list(
+        self, job: queue.JobName | None = None, *, state: str | None = None, after: str = "", newest_first: bool = False
+    ) -> Iterator[JobInfo]:
+        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids or the newest first."""
+        return self._iterate(lambda target: target.list(job, state=state, after=after, newest_first=newest_first))
 
     counts = blocking(queue.JobQueue.counts)
     schedules = blocking(queue.JobQueue.schedules)

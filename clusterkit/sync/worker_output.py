@@ -1,4 +1,4 @@
-"""What a worker prints: its own lines, and the log unless the program has set one up. Each line has the time.
+"""The output of a worker: its own lines, and the log unless the program has set one up.
 
 A failed attempt is both a line and a record in the log, which error trackers and the program's handlers need. The
 terminal gets only one of them. If a handler of the program prints the record there, the line is left out. Otherwise the

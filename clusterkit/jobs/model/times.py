@@ -51,7 +51,7 @@ def time_place(job_id: str, record: JobRecord) -> TimePlace:
 
 
 def cursor_of(job_id: str, enqueued_at: datetime) -> str:
-    """Return the text that names a job's place.
+    """Return the string that names a job's place.
 
     >>> cursor_of("export-7", datetime(2026, 1, 1, tzinfo=UTC))
     '@1767225600000000/export-7'
@@ -60,7 +60,7 @@ def cursor_of(job_id: str, enqueued_at: datetime) -> str:
 
 
 def place_in(cursor: str) -> TimePlace | None:
-    """Return the place that a text names; None if it is no cursor."""
+    """Return the place that a string names; None if it is no cursor."""
     found = _CURSOR.fullmatch(cursor)
     return None if found is None else TimePlace(int(found[1]), f"{found[2]}/")
 

@@ -24,7 +24,7 @@ class JobLog:
         self._goal = 0  # the stamp up to which the current update reads the log
 
     def begin_update(self) -> None:
-        """Let `changes` go on until it has returned all changes that were made before this call."""
+        """Let `changes` continue until it has returned all changes that were made before this call."""
         self._goal = 0
 
     async def changes(self, summary: Summary) -> Changes:

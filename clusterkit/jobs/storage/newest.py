@@ -20,7 +20,7 @@ Page = dict[str, Stored]
 class NewestFirst:
     """One listing of the jobs of one name or all, in some states. It raises the errors of the store.
 
-    ``ask_index`` is that of the queue, and ``page_by_id`` returns the same jobs after an id, and where to continue.
+    ``ask_index`` is the queue's method, and ``page_by_id`` returns the same jobs after an id, and where to continue.
     """
 
     def __init__(
