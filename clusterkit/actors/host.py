@@ -17,6 +17,24 @@ from clusterkit.kernel.kernel import Kernel
 A = TypeVar("A", bound=GenServer)
 
 
+class JobProducer(Protocol):
+    """What ``enqueue_after_save`` needs of the job queue, which is in a higher layer."""
+
+    def pack(self, job: Callable[..., Any] | str, args: Any, kwargs: dict[str, Any]) -> tuple[str, bytes]:
+        """Check a job, and return its id and the bytes that an actor saves."""
+
+    async def store_packed(self, job_id: str, packed: bytes) -> None:
+        """Enqueue a result of `pack`. This may be repeated."""
+
+
+class HostJobs(Protocol):
+    """The job queue, as the layers below it know it."""
+
+    @property
+    def producer(self) -> JobProducer:
+        """The part that adds jobs."""
+
+
 class Host(Protocol):
     """An open node."""
 
@@ -33,7 +51,7 @@ class Host(Protocol):
         """The cluster's members and their metadata."""
 
     @property
-    def jobs(self) -> Any:
+    def jobs(self) -> HostJobs:
         """The job queue, which is in a higher layer."""
 
     def spawn(

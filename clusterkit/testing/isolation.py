@@ -140,9 +140,9 @@ class KeyLikeProcess(Process):
 
     def enqueue_after_save(self, job: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Enqueue a job in the background, since nothing is saved."""
-        job_id, packed = self.node.jobs._pack_job(job, args, kwargs)  # noqa: SLF001
-        self.side.spawn(self.node.jobs._enqueue_packed(job_id, packed), "enqueue_after_save")  # noqa: SLF001
-        return str(job_id)
+        job_id, packed = self.node.jobs.producer.pack(job, args, kwargs)
+        self.side.spawn(self.node.jobs.producer.store_packed(job_id, packed), "enqueue_after_save")
+        return job_id
 
     def delete_state(self) -> None:
         """Stop after the current handler."""

@@ -3,17 +3,20 @@
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
+from clusterkit import hooks
 from clusterkit.errors import UsageError
 from clusterkit.jobs import isolation
-from clusterkit.jobs.declaring.definition import JobType, check_name
-from clusterkit.jobs.model.records import JobRecord
+from clusterkit.jobs.declaring.definition import JobType, check_name, job_type
+from clusterkit.jobs.declaring.preparing import prepare, take_options
+from clusterkit.jobs.model.records import JobRecord, dump, load
 from clusterkit.jobs.producing.handle import JobHandle
 from clusterkit.jobs.producing.pending import PendingHandle
-from clusterkit.jobs.storage.adding import Added, Adder
+from clusterkit.jobs.storage.adding import Added, Adder, add_prepared
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.watches import JobIds, JobWatches
 from clusterkit.jobs.transactions.sending import Sender
 from clusterkit.runtime import wall_time
+from clusterkit.store.limits import pack, unpack
 from clusterkit.system.loops import arun_on, run_on
 
 T = TypeVar("T")
@@ -78,6 +81,20 @@ class Producer:
         kinds = {kind.name: kind} if kind.function else self.known
         make = PendingHandle if added.is_pending else JobHandle
         return make(added.id, kinds, self.table, self._watches, added.is_duplicate)
+
+    # -- for ``enqueue_after_save`` (`clusterkit.actors.host.JobProducer`)
+
+    def pack(self, job: Callable[..., Any] | str, args: Any, kwargs: dict[str, Any]) -> tuple[str, bytes]:
+        """Check a job as ``enqueue`` does, and return its id and the bytes that an actor saves."""
+        kind = self.use(job_type(job))
+        options = take_options(kind, args, kwargs)
+        job_id = self.new_id(options)
+        with hooks.sending(hooks.Work("job", kind.name, id=job_id)) as headers:
+            return job_id, pack(dump(prepare(kind, args, kwargs, headers, self.max_payload, options)))
+
+    async def store_packed(self, job_id: str, packed: bytes) -> None:
+        """Enqueue a result of `pack`. This may be repeated."""
+        await add_prepared(self.table, job_id, load(JobRecord, job_id, unpack(packed)))
 
     # -- from other threads and event loops
 

@@ -9,7 +9,6 @@ from functools import partial
 from itertools import compress, starmap
 from typing import Any, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, Unpack, overload
 
-from clusterkit import hooks
 from clusterkit.core.checks import check_type
 from clusterkit.errors import CallError, ClusterError, ConfigError, Conflict, StoreError, UsageError
 from clusterkit.jobs.declaring.definition import JobType, check_name, job_type
@@ -17,8 +16,6 @@ from clusterkit.jobs.declaring.preparing import (
     ManyOptions,
     Options,
     SubmitOptions,
-    prepare,
-    take_options,
 )
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.backlog import SCHEDULED, lane_of
@@ -43,14 +40,11 @@ from clusterkit.jobs.model.records import (
     WAITING,
     JobRecord,
     WorkerRecord,
-    dump,
-    load,
 )
 from clusterkit.jobs.producing.enqueueing import Request, enqueue
 from clusterkit.jobs.producing.handle import JobHandle
 from clusterkit.jobs.producing.producer import MAX_ID, Producer
 from clusterkit.jobs.producing.schedules import ScheduleMethods
-from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.newest import NewestFirst
@@ -60,7 +54,7 @@ from clusterkit.jobs.storage.watches import JobWatches
 from clusterkit.jobs.transactions.collecting import COLLECT, Collector
 from clusterkit.jobs.transactions.sending import Sender
 from clusterkit.runtime import Tasks, gather_all, wall_time
-from clusterkit.store.limits import MAX_VALUE, pack, unpack
+from clusterkit.store.limits import MAX_VALUE
 from clusterkit.store.store import Store
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -216,16 +210,6 @@ class JobQueue(ScheduleMethods):
     async def _prepare_index(self) -> None:
         with suppress(ClusterError):
             await self.ask_index("prepare")
-
-    def _pack_job(self, job: JobName, args: Any, kwargs: dict[str, Any]) -> tuple[str, bytes]:
-        """Check a job as `enqueue` does, and return its id and what an actor saves for ``enqueue_after_save``."""
-        kind = self._type_of(job)
-        job_id = self.producer.new_id(options := take_options(kind, args, kwargs))
-        with hooks.sending(hooks.Work("job", kind.name, id=job_id)) as headers:
-            return job_id, pack(dump(prepare(kind, args, kwargs, headers, self.producer.max_payload, options)))
-
-    async def _enqueue_packed(self, job_id: str, packed: bytes) -> None:
-        await add_prepared(self._table, job_id, load(JobRecord, job_id, unpack(packed)))
 
     def _type_of(self, job: JobName) -> JobType:
         return self.producer.use(job_type(job))

@@ -144,7 +144,7 @@ class AlarmRunner:
     async def _enqueue(self, tag: str, alarm: Alarm) -> None:
         job_id = tag.removeprefix(JOB_TAG)
         try:
-            await self._process.node.jobs._enqueue_packed(job_id, alarm.job)  # noqa: SLF001
+            await self._process.node.jobs.producer.store_packed(job_id, alarm.job)
         except Conflict as error:
             kernel = self._process.kernel
             kernel.dead(kernel.id, f"{self._state.shown}.enqueue_after_save", str(error), "no", "alarm_failed")

@@ -90,4 +90,4 @@ async def test_an_actor_is_told_that_a_unique_key_may_not_query_on_its_event_loo
     function = job(name="bill", unique_key=query)(lambda order: None)
     async with SimCluster(1) as sim:
         with pytest.raises(UsageError, match="unique_key function may not query"):
-            sim["a"].jobs._pack_job(function, [7], {})
+            sim["a"].jobs.producer.pack(function, [7], {})
