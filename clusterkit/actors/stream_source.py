@@ -140,7 +140,7 @@ class StreamSource:
                 value = await (take() if cancelled is None else items.athrow(cancelled))
             except StopAsyncIteration:
                 return
-            item = value if codec is None else encode(value, "item", codec)
+            item = value if codec is None else encode(value, "item", codec, maximum=self._kernel.max_message)
             size = len(item) if type(item) is bytes or type(item) is str else 0
             cancelled = None
             while (is_full := self._is_full(size)) and not self._is_over and (cancelled is None or self._spare):

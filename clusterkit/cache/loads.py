@@ -19,7 +19,7 @@ from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
 from clusterkit.core.checks import Duration, check_count, check_seconds
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.warning_limit import WarningLimit
-from clusterkit.errors import LoadFailed, NoSuchServer, UnknownKey, UnsupportedPayload
+from clusterkit.errors import LoadFailed, MessageTooLarge, NoSuchServer, UnknownKey, UnsupportedPayload
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.exceptions import pack_exception
 from clusterkit.runtime import Tasks, Threads, now
@@ -265,7 +265,10 @@ class Loads:
             raise
 
     def _checked(self, key: str, value: Any) -> CacheEntry:
-        entry = entry_of(value)
+        try:
+            entry = entry_of(value, self._max_value)
+        except MessageTooLarge as error:
+            raise UnsupportedPayload(str(error)) from None
         if len(entry.body) + len(key.encode()) > self._max_value:
             raise UnsupportedPayload(f"the value has {len(entry.body)} bytes; the maximum is {self._max_value}")
         return entry

@@ -26,7 +26,7 @@ from clusterkit.core.checks import (
     optional_seconds,
 )
 from clusterkit.errors import ConfigError
-from clusterkit.values.payload import decode, encode_stored
+from clusterkit.values.payload import UNLIMITED, decode, encode_stored
 
 MAX_KEY = 1_024
 """Maximum bytes of a key."""
@@ -119,13 +119,15 @@ class CacheEntry:
         return None if self.until == _FOREVER else max(0.0, self.until - now)
 
 
-def entry_of(value: Any) -> CacheEntry:
-    """Return the entry of a value; raises `UnsupportedPayload`.
+def entry_of(value: Any, maximum: int = UNLIMITED) -> CacheEntry:
+    """Return the entry of a value; raises `UnsupportedPayload`, and `MessageTooLarge` far above the ``maximum``.
 
     >>> entry_of(b"x").value, entry_of({"a": [1, "b"]}).value
     (b'x', {'a': [1, 'b']})
     """
-    return CacheEntry(_BYTES, value) if type(value) is bytes else CacheEntry(_PACKED, encode_stored(value, "value"))
+    if type(value) is bytes:
+        return CacheEntry(_BYTES, value)
+    return CacheEntry(_PACKED, encode_stored(value, "value", maximum=maximum))
 
 
 def missing(cause: bytes = b"") -> CacheEntry:

@@ -48,7 +48,8 @@ class RelayKernel(Kernel):
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
         """Send a value to ``handle_info``, and return when the member has taken it."""
-        await self.connector.request(*_route("info", address), encode(value, "info"), timeout=timeout)
+        packed = encode(value, "info", maximum=self.config.message_limit)
+        await self.connector.request(*_route("info", address), packed, timeout=timeout)
 
     async def borrow_end(self, timeout: float) -> tuple[str, Callable[[], object]]:
         """Let the member keep the reader's end of a stream. Return it, and the function that releases it.
@@ -84,7 +85,8 @@ class RelayKernel(Kernel):
         headers: Headers = None,
     ) -> Any:
         """Send a call or a cast. ``where`` and ``to`` are a node and a name, or a class and a key."""
-        packed = encode(args, "args", signature.arguments), encode(kwargs, "kwargs", signature.named)
+        pack = partial(encode, maximum=self.config.message_limit)
+        packed = pack(args, "args", signature.arguments), pack(kwargs, "kwargs", signature.named)
         if handler == PULL:
             reply = await self._pull(operation, (where, to, handler, *packed), timeout)
         else:

@@ -90,7 +90,8 @@ class ClientTopics:
         feed = self._feeds.get(exclude) if isinstance(exclude, Subscription) else None
         if exclude is not None and feed is None and not (isinstance(exclude, Subscription) and exclude.has_ended):
             raise ArgumentError(f"exclude is {exclude!r:.80}: give a subscription that was entered on this client")
-        packed, limit = encode(value, "value", UNTYPED.result), self._kernel.config.message_limit - HEAD
+        limit = self._kernel.config.message_limit - HEAD
+        packed = encode(value, "value", UNTYPED.result, maximum=limit)
         if len(packed) > limit:
             raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {limit:,}")
         return _Message(topic, self._kept.get(topic, 0), packed, None if feed is None else feed.number)

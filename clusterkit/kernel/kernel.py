@@ -343,8 +343,8 @@ class Kernel:
         if headers:
             call.preface, link.session.has_prefaces = pack_headers(headers), True
             limit -= len(call.preface)
-        packed = encode(args, "args", signature.arguments, limit)
-        named = encode(kwargs, "kwargs", signature.named, limit) if kwargs else None
+        packed = encode(args, "args", signature.arguments, limit, self.max_message)
+        named = encode(kwargs, "kwargs", signature.named, limit, self.max_message) if kwargs else None
         fields: tuple[Any, ...] = (CALL, number, address.to, handler, floor((deadline - now) * 1000), packed)
         if call.chain is not None:
             fields += (named, call.chain)
@@ -431,15 +431,14 @@ class Kernel:
         if headers:
             message.preface, link.session.has_prefaces = pack_headers(headers), True
             limit -= len(message.preface)
-        fields: tuple[Any, ...]
         if op == CAST:
-            packed = encode(args, "args", signature.arguments, limit)
-            fields = (CAST, to, handler, packed)
+            packed = encode(args, "args", signature.arguments, limit, self.max_message)
+            fields: tuple[Any, ...] = (CAST, to, handler, packed)
             if kwargs:
-                named = encode(kwargs, "kwargs", signature.named, limit)
+                named = encode(kwargs, "kwargs", signature.named, limit, self.max_message)
                 fields += (named,)
         else:
-            packed = encode(args, "info", None, limit)
+            packed = encode(args, "info", None, limit, self.max_message)
             fields = (INFO, to, packed)
         body = pack(fields)
         size = len(body)
@@ -476,7 +475,7 @@ class Kernel:
             request.expects_reply = False
             request.call.finish((request.packed, True, value))
             return
-        packed = encode(value, "reply", request.result, link.max_body)
+        packed = encode(value, "reply", request.result, link.max_body, self.max_message)
         body = pack((_REPLY, request.number, packed))
         if len(body) > link.max_body or not packed:
             self._large.reply(link, LargeMessage((_REPLY, request.number, packed)), request)

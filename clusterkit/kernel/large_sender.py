@@ -238,7 +238,7 @@ class _Transfer:
     # -- errors
 
     def __str__(self) -> str:
-        size = self.message.size
+        size = f"at least {self.message.unpacked}" if self.message.unpacked else self.message.size
         return f"a reply of {size} bytes" if self._address is None else f"a message of {size} bytes to {self._address}"
 
     def error(self, kind: type[CallError], text: str) -> CallError:

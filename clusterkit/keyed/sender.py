@@ -24,6 +24,7 @@ from clusterkit.errors import (
     CallError,
     CallTimeout,
     MailboxFull,
+    MessageTooLarge,
     NodeDown,
     NoSuchMethod,
     NoSuchServer,
@@ -305,7 +306,12 @@ class CastOutbox:
     ) -> None:
         """Queue a cast. Raises `MailboxFull` if there is no room for ``timeout`` seconds."""
         sender, target = self._sender, f"{shown_key(self._sender.name, key)}.{handler}"
-        args, kwargs = copied(args, kwargs, signature, self._kernel)
+        try:
+            args, kwargs = copied(args, kwargs, signature, self._kernel, self._kernel.max_message)
+        except MessageTooLarge:
+            is_large = True  # only a key on this node can take it, and the call decides that
+        else:
+            is_large = size_of(args, kwargs, signature) > self._kernel.config.message_limit // 2
         deadline = inherited(now() + timeout)[0]
         await sender.owner(key, deadline)
         while self._open[key] >= _MAX_PER_KEY or len(self._tasks) >= _MAX_CASTS:
@@ -313,7 +319,6 @@ class CastOutbox:
                 raise MailboxFull(
                     f"no room for a cast to {target}: earlier casts of this node are not handled yet", target=target
                 )
-        is_large = size_of(args, kwargs, signature) > self._kernel.config.message_limit // 2
         if is_large or sender.is_closing:  # the sender's next message would overtake the pieces of a large one
             await sender.call(key, handler, args, kwargs, timeout, signature, headers)
             return

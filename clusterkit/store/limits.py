@@ -81,7 +81,7 @@ def pack(value: Any, maximum: int = MAX_VALUE) -> bytes:
     >>> unpack(pack({"pears": 2}))
     {'pears': 2}
     """
-    packed = encode_stored(value, "value", UNTYPED.result)
+    packed = encode_stored(value, "value", UNTYPED.result, maximum)
     if len(packed) > maximum:
         raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {maximum:,}")
     return packed

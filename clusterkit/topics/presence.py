@@ -46,7 +46,7 @@ class Left:
 
 def pack_meta(meta: Any) -> bytes | None:
     """Pack the ``meta`` of a subscriber. Raises `UnsupportedPayload` and `MessageTooLarge`."""
-    return None if meta is None else check_meta(encode(meta, "meta", UNTYPED.result))
+    return None if meta is None else check_meta(encode(meta, "meta", UNTYPED.result, maximum=MAX_META))
 
 
 def check_meta(packed: bytes) -> bytes:

@@ -112,7 +112,7 @@ class MessagePublisher:
         self.check_open()
         if exclude is not None:
             self.subscriptions.check_own(exclude)
-        packed = encode(value, "value", UNTYPED.result)
+        packed = encode(value, "value", UNTYPED.result, maximum=self._max_value)
         if len(packed) > self._max_value:
             raise MessageTooLarge(
                 f"the value has {len(packed):,} bytes when packed; the maximum is {self._max_value:,}"

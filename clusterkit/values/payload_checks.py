@@ -3,6 +3,7 @@
 from collections.abc import Awaitable
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from operator import length_hint
 from typing import Any
 
 import msgpack
@@ -21,30 +22,71 @@ MAX_DEPTH = 64
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 STR_ONLY = frozenset({str})
 SEQUENCES = (list, tuple)
+_TEXTS = frozenset({str, bytes})
+_NUMBERS = SCALARS - _TEXTS  # and None
+_STRINGS = (str, bytes, bytearray)
 _LEAVES = (str, bytes, bytearray, memoryview, int, float)
 _ITEMS: ContextVar[list[int] | None] = ContextVar("items", default=None)
 """While a wide payload is checked: a list with the number of its elements so far."""
 
 
-def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
-    """Return whether a value is only valid lists, tuples and dicts of scalars. Like `_check_value`, but builds no paths.
+def is_plain(value: Any, limit: int) -> bool:
+    """Return whether a value has a `plain_size`."""
+    return plain_size(value, limit) >= 0
 
-    Also returns False if a narrow container holds `bytes` longer than ``limit``.
+
+def plain_size(value: Any, limit: int, depth: int = 1) -> int:
+    """Return the `text_size` of valid lists, tuples and dicts of scalars, and -1 for any other value.
+
+    This is like `_check_value`, but builds no paths. It is also -1 if a narrow container holds `bytes` longer than
+    ``limit``.
     """
     kind = type(value)
     if kind is dict and STR_ONLY.issuperset(map(type, value)):
         value = value.values()
     elif kind is not list and kind is not tuple:
-        return False
+        return -1
     if depth > MAX_DEPTH or len(value) > MAX_WIDTH:
-        return False
-    if len(value) > NARROW and SCALARS.issuperset(map(type, value)):
-        return True
+        return -1
+    if len(value) > NARROW and SCALARS.issuperset(kinds := set(map(type, value))):
+        return 0 if _TEXTS.isdisjoint(kinds) else sum(map(length_hint, value))
+    size = 0
     for item in value:
         kind = type(item)
-        if len(item) > limit if kind is bytes else kind not in SCALARS and not is_plain(item, limit, depth + 1):
-            return False
-    return True
+        if kind is str or (kind is bytes and len(item) <= limit):
+            size += len(item)
+        elif kind not in _NUMBERS:
+            inner = plain_size(item, limit, depth + 1)
+            if inner < 0:
+                return -1
+            size += inner
+    return size
+
+
+def text_size(value: Any) -> int:
+    """Return the length of all text and bytes in a checked value, without copying any. It has no fewer when packed.
+
+    >>> text_size([{"name": "abc"}, b"de", 7])
+    5
+    """
+    size, waiting = 0, [value]
+    for part in waiting:
+        kind = type(part)
+        if kind in _NUMBERS:
+            continue
+        if kind is Tagged:
+            waiting.append(part.value)
+        elif isinstance(part, _STRINGS):
+            size += len(part)
+        elif isinstance(part, dict):
+            waiting += part.values()
+        elif isinstance(part, SEQUENCES):
+            waiting += part
+        elif kind is memoryview:
+            size += part.nbytes
+        elif (marked := sent_type_of(part)) is not None:
+            waiting += marked.tagged(marked.read(part)).values()
+    return size
 
 
 class _NeedsTypeError(Exception):

@@ -56,12 +56,21 @@ class Detached(bytes):
     """The empty bin that stands for a payload too long for one message. The payload is its ``segments``, joined."""
 
     segments: Sequence[bytes]
+    unpacked = 0
+    """The least size of a payload that was not packed, because it is far too large to be sent."""
 
     @classmethod
     def of(cls, segments: Sequence[bytes]) -> Self:
         """Make the placeholder of a payload."""
         detached = cls()
         detached.segments = segments
+        return detached
+
+    @classmethod
+    def too_large(cls, size: int) -> Self:
+        """Make the placeholder of a payload that has at least this size, and that the sender is going to refuse."""
+        detached = cls.of([b""])
+        detached.unpacked = size
         return detached
 
 

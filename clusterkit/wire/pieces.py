@@ -38,6 +38,9 @@ class LargeMessage:
         """For each payload, the bytes of its segments."""
         self.size = len(pack(self.fields)) + sum(sum(lengths) + _longer_head(sum(lengths)) for lengths in sizes)
         """The bytes of the message if it were packed whole."""
+        self.unpacked = sum(payload.unpacked for payload in payloads if isinstance(payload, Detached))
+        """If a payload is far too large: its least size, which is a part of `size`."""
+        self.size += self.unpacked
         self.refusal = next((first.refusal for first, *_ in self._payloads if type(first) is Wide), None)
         """If a payload is wide: the error for a receiver that does not accept that."""
 

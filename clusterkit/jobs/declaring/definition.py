@@ -24,7 +24,7 @@ from clusterkit.values.codecs.base import Codec
 from clusterkit.values.field_checks import Check, Mismatch
 from clusterkit.values.hints import hints_of
 from clusterkit.values.loaded_classes import defined_as
-from clusterkit.values.payload import decode_plain, encode_stored
+from clusterkit.values.payload import UNLIMITED, decode_plain, encode_stored
 from clusterkit.values.signatures import UNTYPED, function_signature
 from clusterkit.values.stored import decode_stored
 
@@ -453,13 +453,13 @@ class JobType:
         """Return the unique key of some arguments that fit; empty if there is none."""
         return unique_key(by, Call(None if self.function is None else self._signature, args, kwargs, *packed))
 
-    def pack_arguments(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
-        """Check and pack arguments. Raises `TypeError`, of which `UnsupportedPayload` is a subclass."""
+    def pack_arguments(self, args: Any, kwargs: Mapping[str, Any], maximum: int = UNLIMITED) -> tuple[bytes, bytes]:
+        """Check and pack arguments. Raises `TypeError` or `UnsupportedPayload`, and as `encode` for the ``maximum``."""
         if type(args) is JsonList or type(kwargs) is JsonDict:
             return self._pack_json(args, kwargs)
         self.check(args, kwargs)
-        named = encode_stored(kwargs, "kwargs", self._codecs.named) if kwargs else b""
-        return encode_stored(args, "args", self._codecs.arguments), named
+        named = encode_stored(kwargs, "kwargs", self._codecs.named, maximum) if kwargs else b""
+        return encode_stored(args, "args", self._codecs.arguments, maximum), named
 
     def _pack_json(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
         """Pack arguments from the command line. Without the function, they are marked for the worker to convert."""
@@ -502,9 +502,9 @@ class JobType:
         self.check(positional, named)
         return positional, named
 
-    def pack_result(self, result: Any) -> bytes:
-        """Pack a result. Raises `UnsupportedPayload`."""
-        return encode_stored(result, "result", self._codecs.result)
+    def pack_result(self, result: Any, maximum: int = UNLIMITED) -> bytes:
+        """Pack a result. Raises `UnsupportedPayload`, and `MessageTooLarge` far above the ``maximum``."""
+        return encode_stored(result, "result", self._codecs.result, maximum)
 
     def unpack_result(self, packed: bytes) -> Any:
         """Unpack a result. Raises `PayloadError`."""

@@ -16,6 +16,7 @@ from clusterkit.jobs.model.records import NOT_UNIQUE, UNIQUE, WAITING, JobRecord
 from clusterkit.runtime import wall_time
 
 _LAST_YEAR = 9_000
+_TOO_LARGE_ADVICE = "store the data elsewhere, and pass its key or path"
 SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection")
 
 
@@ -157,11 +158,14 @@ def pack_arguments(kind: JobType, args: Any, kwargs: Mapping[str, Any], limit: i
     """Check and pack the arguments of ``owner``. Raises `TypeError` and `MessageTooLarge`."""
     if isolation.current is not None:
         isolation.current.learn([kind])
-    packed, named = kind.pack_arguments(args, kwargs)
+    try:
+        packed, named = kind.pack_arguments(args, kwargs, limit)
+    except MessageTooLarge as error:
+        raise MessageTooLarge(f"the arguments of {owner} are too large ({error}): {_TOO_LARGE_ADVICE}") from None
     if (size := len(packed) + len(named)) > limit:
         raise MessageTooLarge(
             f"the arguments of {owner} have {size:,} bytes when packed, and the maximum is {limit:,}:"
-            " store the data elsewhere, and pass its key or path"
+            f" {_TOO_LARGE_ADVICE}"
         )
     return packed, named
 

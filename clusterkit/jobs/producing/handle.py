@@ -125,7 +125,7 @@ class JobHandle(Generic[R_co]):
 
     async def _send(self, name: str, value: Any, sent_id: str | None, *, is_json: bool) -> bool:
         """Implement `send`. With ``is_json`` the value is from the command line, and the worker converts it."""
-        name, packed = check_name(name, "name of a value", MAX_NAME), pack_value(value)
+        name, packed = check_name(name, "name of a value", MAX_NAME), pack_value(value, self._table.max_payload)
         sent_id = None if sent_id is None else check_name(sent_id, "id of a value", MAX_NAME)
         if len(packed) > (limit := self._table.max_payload):
             raise MessageTooLarge(f"the value for {name!r} has {len(packed):,} bytes, and the maximum is {limit:,}")

@@ -192,7 +192,7 @@ class Invocation(NamedTuple):
     def _returned(self, result: Any) -> Outcome:
         """Pack a result. One that cannot be stored is not retried, because that would only repeat the side effects."""
         try:
-            packed = self.kind.pack_result(result)
+            packed = self.kind.pack_result(result, self.max_payload)
         except BaseException as cause:  # noqa: BLE001 - the class of a result may raise anything
             error = cause
             problem = self._with_hint(

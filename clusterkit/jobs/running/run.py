@@ -214,8 +214,7 @@ class Run:
             self._failures.repeated.difference_update(repeated)
 
     def _with_failure(self, step: Step, error: BaseException) -> Step:
-        assert self._overview is not None
-        packer = Packer(self._overview.max_payload)
+        packer = Packer(self.max_payload())
         step = step._replace(error=summary_of(error), exception=packer.pack(error))
         if packer.lost:
             self._incomplete.add((name_of(error), ", ".join(packer.lost)))
@@ -283,7 +282,7 @@ class Run:
             try:
                 result = await invoke()
                 with failing_job(problem):
-                    return await self._store(call, results.pack(result, call.step))
+                    return await self._store(call, results.pack(result, call.step, self.max_payload()))
             except Exception as error:
                 if self._is_over and (self._owner.is_cancelled or not self.is_suspended):  # nobody can handle it
                     raise
@@ -321,6 +320,11 @@ class Run:
         if end is None or end.error:
             raise self._failure(call, end.error if end and end.error else unpack_failure(stored.exception))
         return awaited.result(stored, end)
+
+    def max_payload(self) -> int:
+        """Return how many bytes one stored value may have. That is known once a step or a wait has begun."""
+        assert self._overview is not None
+        return self._overview.max_payload
 
     def lock_for(self, call: Call) -> asyncio.Lock | None:
         """Return the lock that keeps concurrent waits for values of one name in their order."""

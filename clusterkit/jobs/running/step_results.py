@@ -22,7 +22,7 @@ from clusterkit.values.codecs.base import PLAIN
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.hints import hints_of, without_modules
 from clusterkit.values.loaded_classes import defined_as, find_class, is_unimported
-from clusterkit.values.payload import PayloadError, decode_plain, encode_stored
+from clusterkit.values.payload import UNLIMITED, PayloadError, decode_plain, encode_stored
 from clusterkit.values.signatures import UNTYPED, LazyCodec, function_signature
 from clusterkit.values.stored import decode_stored, field_names
 
@@ -48,14 +48,14 @@ class Results:
         self._module = function.__module__ if is_written else ""
         self._modules = len(sys.modules)  # before the function runs
 
-    def pack(self, result: Any, step: Step) -> Step:
-        """Return a step with its result."""
+    def pack(self, result: Any, step: Step, maximum: int = UNLIMITED) -> Step:
+        """Return a step with its result. Raises `UnsupportedPayload`, and `MessageTooLarge` far above ``maximum``."""
         if self._codec.is_untyped:
-            annotation, packed = pack_by_class(result)
+            annotation, packed = pack_by_class(result, maximum)
             if len(sys.modules) > self._modules and type(result).__module__ in [*sys.modules][self._modules :]:
                 _warn_of_late_import(type(result), step.name)
         else:
-            annotation, packed = self.annotation, encode_stored(result, "result", self._codec)
+            annotation, packed = self.annotation, encode_stored(result, "result", self._codec, maximum)
         step = step._replace(annotation=annotation, result=packed)
         if type(result) is defaultdict:
             _warn_of_lost_factory(result, self.unpack(packed, step), step.name)
@@ -73,10 +73,10 @@ class Results:
             return result
 
 
-def pack_by_class(value: Any) -> tuple[str, bytes]:
+def pack_by_class(value: Any, maximum: int = UNLIMITED) -> tuple[str, bytes]:
     """Pack a value without an annotation. Return the name of its class for `unpack_by_class`, and the bytes."""
     annotation = f"={type(value).__module__}:{type(value).__qualname__}"
-    return annotation, encode_stored(value, "result", _codec_of_class(_named_class(annotation)))
+    return annotation, encode_stored(value, "result", _codec_of_class(_named_class(annotation)), maximum)
 
 
 def unpack_by_class(annotation: str, packed: bytes) -> Any:
@@ -236,11 +236,11 @@ def json_problem(value: Any, expected: type | bytes | None) -> str:
     return ""
 
 
-def pack_value(value: Any) -> bytes:
-    """Pack a value as if it had the annotation that describes it. Raises `UnsupportedPayload`."""
+def pack_value(value: Any, maximum: int = UNLIMITED) -> bytes:
+    """Pack a value as if it had the annotation that describes it. Raises as `encode_stored` does."""
     with suppress(UnsupportedPayload):
-        return encode_stored(value, "value")
-    return encode_stored(value, "value", LazyCodec(lambda: codec_of(_hint_of([value], _MAX_DEPTH))))
+        return encode_stored(value, "value", maximum=maximum)
+    return encode_stored(value, "value", LazyCodec(lambda: codec_of(_hint_of([value], _MAX_DEPTH))), maximum)
 
 
 def _hint_of(values: list[Any], deeper: int) -> Any:

@@ -298,7 +298,9 @@ class Steps(Waits):
         self, timeout: float | None, kind: JobType, inputs: Iterable[Any], kwargs: Mapping[str, Any], call: Call
     ) -> Any:
         if self._run is not None:
-            result = await self._run.wait(call, Children(self._run.ask, timeout, kind, inputs, kwargs))
+            result = await self._run.wait(
+                call, Children(self._run.ask, timeout, kind, inputs, kwargs, self._run.max_payload)
+            )
             return self._checked(result, f"from the child job {kind.name}")
         results = Results(kind.function)
         step = call.step._replace(annotation=results.annotation)

@@ -5,12 +5,13 @@ Each stores the step with which it begins, and says whether and when it has ende
 
 import asyncio
 import logging
-import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext
 from typing import Any
 
 from clusterkit import hooks
+from clusterkit.errors import MessageTooLarge
+from clusterkit.jobs.declaring.control import FailJob
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.declaring.preparing import prepare
 from clusterkit.jobs.model.history import End, Overview, Step
@@ -69,10 +70,17 @@ class Children(Sleep):
     """A ``call`` or a ``map``."""
 
     def __init__(
-        self, ask: Ask, seconds: float | None, kind: JobType, inputs: Iterable[Any], kwargs: Mapping[str, Any]
+        self,
+        ask: Ask,
+        seconds: float | None,
+        kind: JobType,
+        inputs: Iterable[Any],
+        kwargs: Mapping[str, Any],
+        max_payload: Callable[[], int],
     ) -> None:
         super().__init__(ask, seconds)
         self._kind, self._inputs, self._kwargs = kind, inputs, kwargs
+        self._max_payload = max_payload
         self._results = Results(kind.function)
 
     async def start(self, key: str, step: Step) -> Step:
@@ -81,8 +89,12 @@ class Children(Sleep):
         step = self._timed(step)._replace(annotation=self._results.annotation, job=kind.name)
         with hooks.sending(hooks.Work("job", kind.name)) as headers:
             options = {"unique": False} if kind.options.unique else {}  # a parent needs the result of its own child
-            records = [dump(prepare(kind, args, self._kwargs, headers, sys.maxsize, options)) for args in self._inputs]
-            with failing_job(f"the children of step {step.name!r} cannot be stored"):
+            problem, limit = f"the children of step {step.name!r} cannot be stored", self._max_payload()
+            try:
+                records = [dump(prepare(kind, args, self._kwargs, headers, limit, options)) for args in self._inputs]
+            except MessageTooLarge as error:
+                raise FailJob(f"{problem} ({error})") from error
+            with failing_job(problem):
                 stored: Step = await self._ask("plan", key, step, records)
         return stored
 

@@ -4,21 +4,26 @@ from typing import Any
 
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.values.codecs.base import SCALARS
-from clusterkit.values.payload import Packed, decode, encode_wide
+from clusterkit.values.payload import UNLIMITED, Packed, decode, encode_wide
 from clusterkit.values.signatures import LazyCodec, Signature
 
 
-def as_received(value: Any, root: str, codec: LazyCodec, kernel: Kernel) -> Any:
+def as_received(value: Any, root: str, codec: LazyCodec, kernel: Kernel, maximum: int = UNLIMITED) -> Any:
     """Return a value as another node would receive it. Raises `UnsupportedPayload`."""
-    return value if type(value) in SCALARS else decode(encode_wide(value, root, codec), root, codec, kernel)
+    return value if type(value) in SCALARS else decode(encode_wide(value, root, codec, maximum), root, codec, kernel)
 
 
-def copied(args: Any, kwargs: dict[str, Any], signature: Signature, kernel: Kernel) -> tuple[Any, dict[str, Any]]:
-    """Return arguments as another node would receive them. Raises `UnsupportedPayload`."""
+def copied(
+    args: Any, kwargs: dict[str, Any], signature: Signature, kernel: Kernel, maximum: int = UNLIMITED
+) -> tuple[Any, dict[str, Any]]:
+    """Return arguments as another node would receive them.
+
+    Raises `UnsupportedPayload`, and `MessageTooLarge` far above the ``maximum``.
+    """
     if type(args) is Packed:
         return args, kwargs
-    args = as_received(args, "args", signature.arguments, kernel)
-    return args, kwargs and as_received(kwargs, "kwargs", signature.named, kernel)
+    args = as_received(args, "args", signature.arguments, kernel, maximum)
+    return args, kwargs and as_received(kwargs, "kwargs", signature.named, kernel, maximum)
 
 
 def size_of(args: Any, kwargs: dict[str, Any], signature: Signature) -> int:

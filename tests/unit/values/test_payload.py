@@ -2,6 +2,7 @@
 
 from collections import OrderedDict, namedtuple
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import IntEnum
@@ -11,7 +12,8 @@ import msgpack
 import pytest
 from freezegun.api import datetime_to_fakedatetime
 
-from clusterkit.errors import UnsupportedPayload
+from clusterkit import message
+from clusterkit.errors import MessageTooLarge, UnsupportedPayload
 from clusterkit.values.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode
 
 Point = namedtuple("Point", "x y")  # noqa: PYI024 - the plain one, as users have it
@@ -226,3 +228,29 @@ def test_the_datetimes_of_freezegun_are_sent_like_real_ones() -> None:
     assert decode(encode([datetime_to_fakedatetime(moment)])) == [moment]
     with pytest.raises(UnsupportedPayload, match="no time zone"):
         encode(datetime_to_fakedatetime(moment.replace(tzinfo=None)))
+
+
+LONG = "x" * (3 << 20)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [LONG, [LONG], {"a": [LONG.encode()]}, [[LONG, *range(20)]], [bytearray(3 << 20)], [memoryview(bytes(3 << 20))]],
+    ids=range(6),
+)
+def test_a_value_far_above_the_maximum_is_not_packed(value: Any) -> None:
+    with pytest.raises(MessageTooLarge, match="args: at least 3,145,728 bytes when packed; the maximum is 1,000"):
+        encode(value, maximum=1_000)
+    assert encode(value, limit=500, maximum=1_000).unpacked == 3 << 20
+    assert encode(value, limit=4 << 20, maximum=1_000) == encode(value, maximum=5 << 19) == encode(value)
+
+
+def test_the_text_in_objects_counts_towards_the_maximum() -> None:
+    @message
+    @dataclass
+    class Letter:
+        lines: set[str]
+        sent: datetime
+
+    with pytest.raises(MessageTooLarge, match="at least 3,145,728 bytes"):
+        encode({"number": 1, "letter": Letter({LONG}, datetime(2026, 1, 1, tzinfo=UTC))}, maximum=1_000)
