@@ -22,6 +22,7 @@ from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.definition import JobType, job_type
 from clusterkit.jobs.dispatch.schedules import Schedules
 from clusterkit.jobs.producing.handle import JobHandle
+from clusterkit.jobs.producing.producer import Producer
 from clusterkit.jobs.producing.queue import JobName
 from clusterkit.node import Node
 from clusterkit.sync import loop
@@ -115,7 +116,7 @@ class IsolatedQueue:
 
 
 class _Relay:
-    """Lets any event loop use a queue or a handle that lives on the background loop. Declaring a worker starts none."""
+    """Lets any event loop use the queue, its producer or a handle. Declaring a worker starts none."""
 
     def __init__(self, target: object, queue: IsolatedQueue) -> None:
         self._target = target
@@ -138,6 +139,8 @@ class _Relay:
         if name in ("enqueue", "submit", "enqueue_many"):
             return partial(self._add, name)
         value = getattr(self._target, name)
+        if isinstance(value, Producer):
+            return _Relay(value, self._queue)
         return (lambda *args, **kwargs: self._relayed(value(*args, **kwargs))) if inspect.ismethod(value) else value
 
     def _relayed(self, value: Any) -> Any:

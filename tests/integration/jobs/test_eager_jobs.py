@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import clusterkit.sync
-from clusterkit import ConfigError, JobFailed, Node, RetryJob, UsageError, current_job, job
+from clusterkit import ConfigError, GenServer, JobFailed, Node, RetryJob, UsageError, call, current_job, job
 from clusterkit.testing import IsolatedJobs, eager_jobs
 
 
@@ -187,3 +187,20 @@ def test_an_ini_option_makes_a_whole_suite_eager(pytester):
     pytester.runpytest_inprocess(*options).assert_outcomes(passed=3)
     assert not list(pytester.path.glob("real.db*"))
     assert "eager or collect" in pytester.runpytest_inprocess(*options, "-o", "clusterkit_jobs=yes").stderr.str()
+
+
+async def test_a_job_that_an_actor_enqueues_after_its_save_runs():
+    shipped = asyncio.Queue()
+
+    @job
+    async def ship(item: str) -> None:
+        shipped.put_nowait(item)
+
+    class Order(GenServer):
+        @call
+        async def pay(self) -> None:
+            self.enqueue_after_save(ship, "pear")
+
+    async with IsolatedJobs(eager=True), Node("shop") as node:
+        await node.actors(Order)["ada"].pay()
+        assert await asyncio.wait_for(shipped.get(), 30) == "pear"

@@ -2,18 +2,19 @@
 
 # ruff: noqa: PT027 - the project does not use pytest
 
+import asyncio
 from contextlib import nullcontext, suppress
 from unittest import skipIf
 
 import django
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.core.management import call_command
 from django.core.management.base import SystemCheckError
 from django.db import connection, connections, transaction
 from django.db.models.signals import post_delete
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
 
-from clusterkit import ConfigError, Node, UsageError, job
+from clusterkit import ConfigError, Node, UsageError, current_job, job
 from clusterkit.testing import IsolatedJobs
 from shop import tasks
 from shop.tasks import after, at_once, enqueues_another, inside, inside_other, node, undecided
@@ -92,6 +93,25 @@ class RealTransactions(WithQueue, TransactionTestCase):
                 node.jobs.submit(inside_other, ["overridden"], connection=connection)
             roll_back()
         assert self.ran() == ["by alias", "given"]
+
+    def test_the_background_loop_does_not_ask_the_thread_that_waits_for_it(self):
+        def view():
+            with transaction.atomic():
+                node.run(lambda member: asyncio.wait_for(member.jobs.enqueue(after, "now"), 20))
+                roll_back()
+
+        async_to_sync(sync_to_async(view))()
+        assert self.values() == ["now"]
+
+    def test_a_job_on_the_loop_of_a_test_uses_the_handle_of_a_committed_job(self):
+        @job
+        def parent():
+            with transaction.atomic():
+                handle = current_job().sync.jobs.enqueue(after, "child")
+            return handle.info().args
+
+        node.jobs.enqueue(parent)
+        assert [info.result for info in async_to_sync(self.queue.arun)()] == [["child"], "child"]
 
     def test_manual_transactions(self):
         transaction.set_autocommit(False)
