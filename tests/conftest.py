@@ -25,7 +25,7 @@ from tests.support.nodes import COOKIE, QUICK, eventually
 
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
-pytest_plugins = ["tests.support.selection"]
+pytest_plugins = ["tests.support.selection", "tests.support.pausing"]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved CLI contexts
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings

@@ -1,0 +1,25 @@
+"""The option ``--pause`` stops and resumes the processes of a test."""
+
+import pytest
+
+from tests.support.pages import ROOT
+
+PROBE = """
+import signal, subprocess, sys, threading
+
+def test_both_are_resumed():
+    resumed = threading.Event()
+    signal.signal(signal.SIGCONT, lambda *_: resumed.set())
+    program = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCONT]); signal.sigwait([signal.SIGCONT])"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=100)
+    while not resumed.wait(0.05):
+        pass
+"""
+
+
+@pytest.mark.slow
+def test_a_test_and_its_child_are_paused(pytester, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    pytester.makepyfile(PROBE)
+    result = pytester.runpytest_subprocess("-p", "tests.support.pausing", "-p", "no:asyncio", "--pause=1", timeout=200)
+    result.assert_outcomes(passed=1)
