@@ -52,6 +52,7 @@ BENCHMARKS = {
     "store": Benchmark("store", RIVALS, 135),
     "watches": Benchmark("store.watches", RIVALS, 45),
     "databases": Benchmark("store.databases", RIVALS, 55),
+    "writers": Benchmark("store.writers", RIVALS, 70),
     "local-store": Benchmark("store.local", RIVALS, 20),
     "locks": Benchmark("locks", RIVALS, 55),
     "registry": Benchmark("registry", RIVALS, 20),

@@ -9,9 +9,14 @@ from typing import Any
 
 _SLOW_SYNC = """
 #include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
-int fsync(int file) { usleep(DELAY); return syscall(SYS_fsync, file); }
-int fdatasync(int file) { usleep(DELAY); return syscall(SYS_fdatasync, file); }
+static void delay(void) {
+    struct timespec left = {DELAY / 1000000, DELAY % 1000000 * 1000};
+    while (nanosleep(&left, &left)) {}  /* a signal must not shorten it */
+}
+int fsync(int file) { delay(); return syscall(SYS_fsync, file); }
+int fdatasync(int file) { delay(); return syscall(SYS_fdatasync, file); }
 """
 
 
@@ -19,7 +24,7 @@ def slow_sync(folder: Path, seconds: float) -> dict[str, str]:
     """Return the environment variables with which each sync of a program takes longer. Needs a C compiler."""
     library = str(folder / "slow_sync.so")
     command = ["cc", "-shared", "-fPIC", f"-DDELAY={round(seconds * 1e6)}", "-o", library, "-x", "c", "-"]
-    subprocess.run(command, input=_SLOW_SYNC, text=True, check=True)
+    subprocess.run(command, input=_SLOW_SYNC, text=True, check=True, umask=0o022)  # a server may have another user
     return {"LD_PRELOAD": library}
 
 
