@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, IntFlag, StrEnum
 from operator import getitem
 from types import GenericAlias
-from typing import Annotated, Any, Dict, Final, List, Literal, NewType, Optional, Tuple, TypeVar, Union, cast  # noqa: UP035
+from typing import Annotated, Any, ClassVar, Dict, Final, List, Literal, NewType, Optional, Tuple, TypeVar, Union, cast  # noqa: UP035
 
 import pytest
 
@@ -191,6 +191,7 @@ UNCHECKABLE: list[tuple[Any, str]] = [
     (bytearray, "bytearray cannot be checked"),
     (Sequence[int], "collections.abc.Sequence[int] cannot be checked"),
     (T, "~T cannot be checked"),
+    (ClassVar[int], "ClassVar[int] cannot be checked"),
     ([int], "[<class 'int'>] cannot be checked"),
     (int | Decimal, "Decimal cannot be checked"),
     (Literal[Plain.ONE], "cannot be checked on arrival; use None, bool, int, str and bytes"),
@@ -223,3 +224,11 @@ def test_check_does_not_modify_its_input() -> None:
     told = {"k": [[1], [2]]}
     assert compiled(dict[str, tuple[tuple[int, ...], ...]])(told) == {"k": ((1,), (2,))}
     assert told == {"k": [[1], [2]]}
+
+
+def test_an_alias_that_is_reached_by_many_paths_is_compiled_once() -> None:
+    pair = TypeAliasType(int)
+    for _ in range(28):
+        pair = TypeAliasType(GenericAlias(tuple, (pair, pair)))
+    with pytest.raises(Mismatch, match="expected tuple"):
+        compiled(pair)([1, 2])

@@ -4,19 +4,22 @@ import json
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from enum import Enum, IntEnum
+from enum import Enum, IntEnum, IntFlag
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 import pytest
+import typing_extensions
 from pydantic import BaseModel, BeforeValidator, Field, RootModel, field_validator, model_validator
 
-from clusterkit import job, message
+from clusterkit import VectorClock, job, message, register_type
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
 from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload import decode_plain
 
 ID = UUID(int=7)
@@ -88,7 +91,41 @@ class Short(BaseModel):
         return {"by": value} if isinstance(value, str) else value
 
 
+class Rights(IntFlag):
+    READ = 1
+
+
+class Range(NamedTuple):
+    low: int
+    high: int = 9
+
+
+class Money(int):
+    pass
+
+
+class Folder(typing_extensions.TypedDict):
+    inside: "list[Folder]"
+
+
+class Report(BaseModel):
+    """In a model, pydantic converts these, so their shapes accept anything."""
+
+    point: Point | None = None
+    folder: Folder | None = None
+    cat: Cat | None = None
+    level: Level = Level.HIGH
+    short: Short | None = None
+
+
+register_type(Money, pack=lambda money: {"cents": int(money)}, unpack=lambda plain: Money(plain["cents"]))
+
 FITTING = [
+    (Rights, "READ", Rights.READ),
+    (Range, [1], Range(1)),
+    (Money, {"cents": 5}, Money(5)),
+    (Report, {"point": ["2026-01-02", "1"], "level": "2"}, Report(point=Point(date(2026, 1, 2), 1))),
+    (Folder, {"inside": [{"inside": []}]}, {"inside": [{"inside": []}]}),
     (Decimal, 9.9, Decimal("9.9")),
     (UUID, str(ID), ID),
     (UUID | str, str(ID), str(ID)),
@@ -159,6 +196,33 @@ def test_json_that_cannot_fit_is_refused_without_the_type_and_with_it(hint, text
     expected, given = Expected(hint), json.loads(text)
     assert json_problem(given, expected.shape)
     assert expected.problem_with(expected.converted(pack_value(given))[0])
+
+
+@pytest.mark.parametrize(
+    ("hint", "given"), [(set[list[int]], [[1]]), (dict[int, int], {"[1]": 1}), (VectorClock, {"entries": {}})]
+)
+def test_json_that_has_the_shape_may_still_be_refused(hint, given):
+    with pytest.raises(Mismatch):
+        codec_of(hint).from_json(given)
+
+
+def test_a_value_that_has_its_type_already_is_kept():
+    moment = datetime(2026, 1, 2, tzinfo=UTC)
+    assert codec_of(datetime).from_json(moment) is moment
+
+
+def test_a_named_tuple_that_refuses_its_values_is_a_mismatch():
+    class Odd(Range):
+        def __new__(cls, low):
+            return super().__new__(cls, low)
+
+    with pytest.raises(Mismatch, match="TypeError"):
+        codec_of(Odd).from_json([1, 2])
+
+
+@pytest.mark.parametrize("hint", [dict[str, int], Options, Tree, Paid, list[int], set[int]])
+def test_a_plain_value_of_another_kind_is_left_for_loading_to_refuse(hint):
+    assert codec_of(hint).from_plain("text") == "text"
 
 
 @job
