@@ -89,7 +89,7 @@ class _Features(Wrapper[C]):
 
     @property
     def runs_on_this_loop(self) -> bool:
-        """Whether the caller is on the event loop that serves this object, where nothing may wait for it, even through a thread."""
+        """Whether the caller's event loop serves this object, and so must not wait for a thread that uses it."""
         if (running := running_loop()) is None:
             return False
         return loop.is_current() or self._source.home is running
@@ -266,8 +266,8 @@ def only_node() -> Node:
             " with node.jobs.enqueue(...), or reach the others with sync.connect"
         )
     raise ConfigError(
-        'this process has no open sync.Node: put node = clusterkit.sync.Node("shop", database=...) into a module that it'
-        " imports"
+        'this process has no open sync.Node: put node = clusterkit.sync.Node("shop", database=...) into a module'
+        " that it imports"
     )
 
 

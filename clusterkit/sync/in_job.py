@@ -34,7 +34,7 @@ if TYPE_CHECKING:
         def sync(self) -> "BlockingCluster":
             """The worker's jobs, stores, locks, topics and actors with blocking methods, for a plain ``def``."""
 
-    def current_job() -> RunningJob:
+    def current_job(*, warn: bool = True) -> RunningJob:
         """Return the attempt in which the caller runs."""
 
 

@@ -5,6 +5,8 @@ import asyncio
 import copy
 import inspect
 import pickle
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta, timezone
@@ -132,6 +134,22 @@ def test_threads_next_to_a_running_job_get_no_warning(node, caplog):
     node.jobs.work(parent, echo)
     assert parent.delay().get(WAIT) == [1, 2]
     assert "stand-in" not in caplog.text
+
+
+@pytest.mark.slow
+def test_any_thread_of_the_worker_command_enqueues_with_its_node(node, group, database, tmp_path):
+    (tmp_path / "tasks.py").write_text(
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "from clusterkit.contrib.celery import shared_task\n"
+        "@shared_task\n"
+        "def count_down(number):\n"
+        "    with ThreadPoolExecutor(1) as pool:\n"
+        "        return number and pool.submit(count_down.delay, number - 1).result().id\n"
+    )
+    first = AsyncResult(node.jobs.enqueue("tasks.count_down", 1).id)
+    arguments = ["jobs", "work", "tasks", "--burst", "--group", group, "--database", database]
+    subprocess.run([sys.executable, "-m", "clusterkit", *arguments], cwd=tmp_path, check=True, timeout=2 * WAIT)
+    assert AsyncResult(first.get(WAIT)).get(WAIT) == 0
 
 
 def test_delay_on_commit_needs_django():
