@@ -39,6 +39,7 @@ from clusterkit.jobs import FailJob, RetryJob, current_job, job
 
 P = ParamSpec("P")
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 T = TypeVar("T")
 
 _KEEP_RESULT = 86_400  # seconds
@@ -80,7 +81,7 @@ class Request:
             raise unsupported.no_attribute("request", name, unsupported.REQUEST, advice)
 
 
-class Task(Generic[P, R]):
+class Task(Generic[P, R_co]):
     """A function that `shared_task` has decorated. Calling it runs it directly, and `delay` enqueues it."""
 
     MaxRetriesExceededError = MaxRetriesExceededError
@@ -90,7 +91,7 @@ class Task(Generic[P, R]):
     def __init_subclass__(cls) -> None:
         raise TypeError(unsupported.describe("subclasses of Task", unsupported.DECORATOR["base"]))
 
-    def __init__(self, function: Callable[..., R], *, bind: bool, options: TaskOptions) -> None:
+    def __init__(self, function: Callable[..., R_co], *, bind: bool, options: TaskOptions) -> None:
         self.name = options.get("name") or f"{function.__module__}.{function.__name__}"
         self.queue = options.get("queue")
         self.autoretry_for = _exception_classes(options.get("autoretry_for", ()))
@@ -120,7 +121,7 @@ class Task(Generic[P, R]):
         )(self)
         TASKS[self.name] = self
 
-    def _resemble(self, function: Callable[..., R], *, bind: bool) -> None:
+    def _resemble(self, function: Callable[..., R_co], *, bind: bool) -> None:
         """Take the name and the parameters of the function, but not its annotations, which a job would enforce."""
 
         def untyped(*args: Value, **kwargs: Value) -> Value:
@@ -148,7 +149,7 @@ class Task(Generic[P, R]):
     @overload
     def delay(self: "Task[P, Coroutine[Any, Any, T]]", /, *args: P.args, **kwargs: P.kwargs) -> AsyncResult[T]: ...
     @overload
-    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncResult[R]: ...
+    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncResult[R_co]: ...
     def delay(self, /, *args: Any, **kwargs: Any) -> AsyncResult[Any]:
         """Enqueue the task with these arguments. Raises what `apply_async` raises."""
         return self.apply_async(args, kwargs)
@@ -173,7 +174,7 @@ class Task(Generic[P, R]):
         expires: float | timedelta | datetime | str | None = None,
         queue: str | None = None,
         **options: Any,
-    ) -> AsyncResult[R]:
+    ) -> AsyncResult[R_co]:
         """Enqueue the task, to start after ``countdown`` seconds or at ``eta``.
 
         It is dropped unless it starts before ``expires``. Seconds count from now, and a datetime without a zone is in
@@ -194,7 +195,7 @@ class Task(Generic[P, R]):
         stored_args = [storable(value, f"args[{index}]") for index, value in enumerate(args)]
         stored_kwargs = {name: storable(value, f"kwargs[{name!r}]") for name, value in kwargs.items()}
         timing = _timing(countdown, eta, expires)
-        result = AsyncResult[R](task_id or uuid4())
+        result = AsyncResult[R_co](task_id or uuid4())
         result._is_ignored = self.ignore_result
         cluster = find_cluster()
 
@@ -250,7 +251,7 @@ class Task(Generic[P, R]):
             raise retry
         return retry
 
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Run the function."""
         run, enclosing = current_job(warn=False), self._call.get()
         is_attempt = run.name == self.name and (enclosing is None or enclosing[0] is not run)
@@ -264,7 +265,7 @@ class Task(Generic[P, R]):
         finally:
             self._call.reset(token)
         is_async = inspect.iscoroutine(result)
-        return cast("R", self._await(run, request, result) if is_async else self._returned(request, result))
+        return cast("R_co", self._await(run, request, result) if is_async else self._returned(request, result))
 
     async def _await(self, run: object, request: Request, work: Any) -> Any:
         token = self._call.set((run, request))
