@@ -5,6 +5,7 @@ import gc
 import linecache
 import logging
 import signal
+import sqlite3
 import sys
 import time
 from collections import Counter, deque
@@ -22,6 +23,7 @@ from benchmarks.servers import COOKIE
 from benchmarks.soak.workload import ErrorLog, Workload, persist
 from clusterkit import Config, Node
 from clusterkit.cache.invalidations import InvalidationLog
+from clusterkit.disk.sqlite import connect
 from clusterkit.gossip.membership import Membership
 from clusterkit.testing.child import report
 
@@ -45,6 +47,14 @@ SMALLER_LIMITS = {
     "clusterkit.topics.subscriptions._MAX_CACHED": 50,
 }
 """Bounded buffers that would take hours to fill at this load. They must be full after the warm-up, or they look like leaks."""
+
+
+def connect_with_small_caches(*arguments: Any, **options: Any) -> sqlite3.Connection:
+    """Open a connection to SQLite whose caches of statements and of pages are full after the warm-up."""
+    options["cached_statements"] = 10
+    db = connect(*arguments, **options)
+    db.execute("PRAGMA cache_size = 10")
+    return db
 
 
 def census() -> dict[str, int]:
@@ -133,6 +143,7 @@ async def run(settings: dict[str, Any]) -> None:
     logging.getLogger().addHandler(ErrorLog())
     for name, limit in SMALLER_LIMITS.items():
         patch(name, limit).start()
+    patch("clusterkit.store.sql.sqlite.connect", connect_with_small_caches).start()
     patch.dict(InvalidationLog.__init__.__kwdefaults__, max_count=50).start()
     patch.dict(Membership.__init__.__kwdefaults__, removal_ttl=120).start()
     folder = None if settings["database"] else Path(settings["state_dir"])

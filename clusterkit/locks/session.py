@@ -29,6 +29,8 @@ logger = logging.getLogger("clusterkit.locks")
 
 FAILURES = (ClusterError, OSError, TimeoutError)
 """The errors that the methods of `Registers` raise. After any of them, the change may have been applied."""
+IDLE = "idle"
+"""Why a session has ended that releases itself."""
 _IDLE = 2.0  # leases without any lock after which a session ends
 _ATTEMPT = 0.25  # the fraction of a lease for one renewal attempt, because an answer may be lost
 _RETRY = 0.02  # the fraction of a lease to wait after a failure
@@ -161,7 +163,7 @@ class LockSession:
             if self.uses:
                 self._used = now()
             elif now() > self._used + self._lease * _IDLE:
-                self.end("idle")
+                self.end(IDLE)
                 self.is_reusable = await self.release()
                 return
             sent, began = now(), self._timer.clock()

@@ -53,6 +53,24 @@ async def test_occasional_locking_reuses_one_session() -> None:
     assert len(await registers.keys("session/", 99)) == 1
 
 
+async def test_a_session_that_is_lost_without_any_lock_is_released() -> None:
+    registers, ended = MemoryRegisters(), []
+
+    async def end(session):  # with SQLite, this closes a file
+        ended.append(session)
+
+    registers.end = end
+    client = client_of("a", registers)
+    ticket = await client.enter("nightly", 1, inf)
+    await client.leave(ticket)
+    registers.is_down = True
+    await asyncio.sleep(15.0)
+    registers.is_down = False
+    await asyncio.sleep(5.0)
+    assert ended == [ticket.session.id]
+    await client.aclose()
+
+
 async def test_acquire_waits_for_unavailable_lock_storage(caplog: pytest.LogCaptureFixture) -> None:
     registers = MemoryRegisters()
     client = client_of("a", registers)
