@@ -39,6 +39,7 @@ BENCHMARKS = {
     "whole-site": Benchmark("whole_site", RIVALS, 300),
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
+    "schedules": Benchmark("schedules", OTHERS, 70),
     "job-processes": Benchmark("job_processes", RIVALS, 125),
     "jobs": Benchmark("jobs", RIVALS, 120),
     "messages": Benchmark("redis_messages", RIVALS, 60),

@@ -7,14 +7,16 @@ do not respond in time are listed. Rows added by a later release are printed as 
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Literal, Protocol
 
-from clusterkit.admin.problems import REMEDIES, Thresholds, command_line, positional
+from clusterkit.admin.problems import LATE_ANSWER, REMEDIES, Thresholds, command_line, positional
 from clusterkit.admin.replies import Call, MemberRow, RowReport, StatusReport
-from clusterkit.admin.store_health import judge_copies
+from clusterkit.admin.store_health import is_late, judge_copies, late_members, with_suspects
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import counted, span
-from clusterkit.errors import NoSuchMethod, RemoteError
+from clusterkit.errors import ConfigError, NoSuchMethod, RemoteError
+from clusterkit.jobs.model.django_tasks import PREFIX as DJANGO_TASKS
 from clusterkit.runtime import now, until
 
 Fields = dict[str, Any]
@@ -23,6 +25,8 @@ State = Literal["ok", "part", "warn", "fail"]
 _HEALTHY = frozenset({"ok", "warn"})
 # The rows whose warnings mean that work is held up or lost:
 _URGENT = frozenset({"handlers", "locks", "subscribers", "jobs", "job threads"})
+_FAILURES = "job failures"  # a row of the members, which is shown as a part of the row of the jobs
+_WORKER, _DJANGO_WORKER = "clusterkit jobs work", "manage.py clusterkit_worker"
 _MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
 _ALL = 3.0  # seconds for a request that makes the node ask all members
 _PART = 0.6  # but at most this fraction of the remaining time
@@ -73,16 +77,16 @@ async def ask_status(
         async with turns:
             return await _report(session, member["name"], period, thresholds)
 
-    waiting = Thresholds(**thresholds).job
-    copies, jobs, reports = await asyncio.gather(
-        _copies(session), _jobs(session, waiting), asyncio.gather(*map(report, members))
+    copies, (counts, outboxes), reports = await asyncio.gather(
+        _copies(session), _jobs(session), asyncio.gather(*map(report, members))
     )
     answered = [{**member, **reply} for member, reply in zip(members, reports, strict=True)]
+    jobs = _of_jobs(counts, outboxes, Thresholds(**thresholds).job, any(reply.get("django") for reply in reports))
     return judge(ring, session.name, answered, copies, jobs, options)
 
 
-async def _jobs(session: Session, threshold: float) -> Fields | None:
-    """Return the row about background jobs, or None if there are none. If the store is silent, its own row says so."""
+async def _jobs(session: Session) -> tuple[list[Fields], list[Fields]]:
+    """Return the counts of the jobs, and the outboxes. If the store is silent, its own row says so."""
 
     async def ask(field: str, *request: Any) -> list[Fields]:
         try:
@@ -91,8 +95,12 @@ async def _jobs(session: Session, threshold: float) -> Fields | None:
             return []
 
     deadline = now() + min(_ALL, session.left * _PART)
-    counts, outboxes = await asyncio.gather(ask("jobs", "jobs", "counts"), ask("outboxes", "job_waits", "outboxes", {}))
-    found = job_problems(counts, threshold) + outbox_problems(outboxes, min(threshold, _UNDRAINED))
+    return await asyncio.gather(ask("jobs", "jobs", "counts"), ask("outboxes", "job_waits", "outboxes", {}))
+
+
+def _of_jobs(counts: Sequence[Fields], outboxes: Sequence[Fields], threshold: float, is_django: bool) -> Fields | None:
+    """Return the row about background jobs, or None if there are none."""
+    found = job_problems(counts, threshold, is_django=is_django) + outbox_problems(outboxes, min(threshold, _UNDRAINED))
     problems = [_problem("", "") | problem | {"harmless": True} for problem in found]
     text = ", ".join(f"{sum(row[state] for row in counts)} {state}" for state in ("running", "waiting", "failed"))
     return _row("jobs", "warn" if problems else "ok", text, problems) if counts or problems else None
@@ -105,7 +113,7 @@ def outbox_problems(outboxes: Sequence[Fields], threshold: float) -> list[dict[s
         if row["error"]:
             why = row["error"]
         elif not row["has_worker"]:
-            command = "clusterkit jobs work" if row["name"] == "database" else "manage.py clusterkit_worker"
+            command = _WORKER if row["name"] == "database" else _DJANGO_WORKER
             why = f"no member drains it: start a worker of this release, as with `{command}`"
         elif row["oldest_age"] >= threshold:
             why = "the workers have not taken it: their log says why, unless they are all of release 0.3.0 or earlier"
@@ -119,12 +127,14 @@ def outbox_problems(outboxes: Sequence[Fields], threshold: float) -> list[dict[s
     return problems
 
 
-def job_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
+def job_problems(counts: Sequence[Fields], threshold: float, *, is_django: bool = False) -> list[dict[str, Any]]:
     """List the queues that are paused or lack a worker, and those whose oldest job has waited for ``threshold`` seconds."""
     problems = []
     for row in counts:
         what = f"{counted(row['waiting'], 'job')} waiting"
         command = ["list", "--state=waiting", f"--name={row['name']}"]
+        is_of_django = is_django or row["name"].startswith(DJANGO_TASKS)
+        start = f"start `{_DJANGO_WORKER}`" if is_of_django else f"start `{_WORKER}` with its module"
         if row.get("paused"):  # an earlier release has neither this field nor the next
             why, command = "it is paused", ["resume", *positional(row["name"])]
         elif row.get("unfit") and row["workers"]:
@@ -132,9 +142,9 @@ def job_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, A
             why = "start a worker with the version of the function that they were enqueued for"
         elif unserved := row.get("unserved"):
             what = f"jobs waiting for a worker of the queue {' and '.join(unserved)}"
-            why = f"start `clusterkit jobs work` with its module and --queue={unserved[0]}"
+            why = f"{start} {'with' if is_of_django else 'and'} --queue={unserved[0]}"
         elif row["waiting"] and not row["workers"]:
-            what, why = f"{what} for a worker", "no member runs it: start `clusterkit jobs work` with its module"
+            what, why = f"{what} for a worker", f"no member runs it: {start}"
         elif row["waiting"] and row["oldest_age"] >= threshold:
             why = "add workers, or raise their concurrency"
         else:
@@ -148,7 +158,7 @@ async def _copies(session: Session) -> Fields | None:
     """Return the state of the stores, or ``silent`` with a reason, or None if the ring uses no store."""
     within = min(_ALL, session.left * _PART)
     try:
-        copies: Fields = await until(now() + within, settled_copies(session.call, now() + within / 2))
+        copies: Fields = await until(now() + within, _uncounted_copies(session.call, now() + within / 2))
     except NoSuchMethod:  # an older release
         return None
     except TimeoutError:
@@ -158,12 +168,28 @@ async def _copies(session: Session) -> Fields | None:
     return copies if copies["used"] else None
 
 
-async def settled_copies(call: Callable[[str, str], Awaitable[Any]], deadline: float) -> Any:
+async def _uncounted_copies(call: Call, deadline: float) -> Any:
+    """Return the state of the stores, without making a database count its keys."""
+    try:
+        return await settled_copies(call, deadline, "health")
+    except ConfigError:  # a release before 0.5.0 lacks that command
+        pass
+    with suppress(NoSuchMethod):
+        if (await call("overview", "holding"))["holding"] is None:
+            place = await call("overview", "locate", {"store": "status", "key": "status"})
+            if place["database"] and place["exists"] is None:
+                return {"used": True, "silent": "the database did not answer in time"}
+            if place["database"]:
+                return {"used": True, "unavailable": 0, "can_stop": True}
+    return await settled_copies(call, deadline)
+
+
+async def settled_copies(call: Callable[[str, str], Awaitable[Any]], deadline: float, command: str = "status") -> Any:
     """Return the state of the stores.
 
     Asks again if partitions lack a leader although no member is missing, as they do while a first write creates them.
     """
-    while (copies := await call("store", "status"))["used"] and now() < deadline:
+    while (copies := await call("store", command))["used"] and now() < deadline:
         if not copies["unavailable"] or copies.get("waiting_for", True):
             break
         await asyncio.sleep(_ELECTION)
@@ -236,7 +262,7 @@ def _checked(report: StatusReport) -> Fields:
         for row in report["rows"]
     ]
     unreached = {str(name): str(why) for name, why in report["unreached"].items()}
-    return {"version": str(report["version"]), "unreached": unreached, "rows": rows}
+    return {"version": str(report["version"]), "unreached": unreached, "rows": rows, "django": report.get("django")}
 
 
 # -- evaluating the reports
@@ -252,9 +278,18 @@ def judge(
 ) -> Fields:
     """Merge the reports of all members, row by row; ``copies`` is the state of the ring's stores."""
     reported = [member for member in members if "rows" in member]
-    stores = [] if copies is None else [_of_stores(copies)]
-    stores += [] if jobs is None else [jobs]
-    rows = [_of_members(ring, name, members), *_of_reports(reported, len(members)), *stores, _of_versions(members)]
+    reports = {row["name"]: row for row in _of_reports(reported, len(members))}
+    failures = reports.pop(_FAILURES, None)
+    rows = [_of_members(ring, name, members), *reports.values()]
+    if copies is not None:
+        rows.append(_of_stores(with_suspects(copies, members), reports.get("database")))
+    rows += [] if jobs is None else [jobs]
+    attention = [row["name"] for row in rows if row["name"] in _URGENT and row["problems"]]
+    if failures is not None:  # jobs fail in any program, so this needs no attention
+        if jobs is None:
+            rows.append(jobs := _row("jobs", "warn", ""))
+        jobs.update(state="warn", problems=jobs["problems"] + failures["problems"], left_out=failures["left_out"])
+    rows.append(_of_versions(members))
     listed = [
         {
             "name": member["name"],
@@ -272,14 +307,13 @@ def judge(
         row["remedy"] = _remedy(row) if row["state"] == "fail" else None
         row["problems"] = [problem | {"command": _next(problem, options)} for problem in row["problems"]]
     well = all(row["state"] in _HEALTHY for row in rows)
-    attention = [row["name"] for row in rows if row["name"] in _URGENT and row["problems"]]
     return {"well": well, "attention": attention, "ring": ring, "members": listed, "rows": rows}
 
 
 def _remedy(row: Fields) -> str:
     """Return what to do about the first problem of a failing row."""
     own = row["problems"] and row["problems"][0].get("remedy")
-    return str(own or REMEDIES.get(row["name"], "see the logs of these members"))
+    return str(own or row.get("remedy") or REMEDIES.get(row["name"], "see the logs of these members"))
 
 
 def _next(problem: Fields, options: Sequence[str]) -> str | None:
@@ -308,7 +342,8 @@ def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
         for name, why in member.get("unreached", {}).items()
         if name not in ill
     ]
-    return _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and responding", problems)
+    row = _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and responding", problems)
+    return row | {"remedy": LATE_ANSWER} if ill and ill <= late_members(members) else row
 
 
 def _of_member(member: Fields) -> Fields | None:
@@ -355,11 +390,14 @@ def _merged(name: str, fine: str, problems: list[Fields], left_out: int, answere
     return _row(name, "warn" if problems else "ok", text, problems, left_out)
 
 
-def _of_stores(copies: Fields) -> Fields:
+def _of_stores(copies: Fields, database: Fields | None) -> Fields:
     """Report whether all keys are fully replicated, and whether it is safe to stop a member."""
     if "silent" in copies:
         return _row("stores", "part", f"unknown: {copies['silent']}")
-    return _row("stores", *judge_copies(copies))
+    row = _row("stores", *judge_copies(copies))
+    if row["state"] == "ok" and database is not None and database["state"] == "fail":
+        return _row("stores", "warn", "they are in the database, which has a problem")
+    return row | {"remedy": LATE_ANSWER} if is_late(copies) else row
 
 
 def _of_versions(members: Sequence[Fields]) -> Fields:

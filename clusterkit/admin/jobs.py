@@ -270,6 +270,8 @@ def measure_jobs(node: Host) -> Iterator[Iterable[Any]]:
         yield "clusterkit_jobs_workers", queue.name, len(queue.workers)
     expired = {**dict.fromkeys(attempts, 0), **jobs.count_expired()}  # `rate` misses the first rise of a new series
     yield from (("clusterkit_jobs_expired_total", *counted) for counted in expired.items())
+    missed = {**dict.fromkeys(attempts, 0), **jobs._table.missed}  # noqa: SLF001 - hidden from programs
+    yield from (("clusterkit_schedule_runs_skipped_total", *counted) for counted in missed.items())
     for name, stats in attempts.items():
         yield from (("clusterkit_job_attempts_total", name, *counted) for counted in stats.outcomes.items())
         yield "clusterkit_job_duration_seconds", name, [*stats.buckets, stats.seconds]

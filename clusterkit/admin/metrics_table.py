@@ -86,6 +86,7 @@ METRICS: Final = (
     Metric("clusterkit_jobs_oldest_waiting_seconds", "gauge", "Time that the oldest due job has waited.", ("name",)),
     Metric("clusterkit_jobs_workers", "gauge", "Members that run jobs of this name.", ("name",)),
     Metric("clusterkit_jobs_expired_total", "counter", "Jobs that this node dropped as too late.", ("name",)),
+    Metric("clusterkit_schedule_runs_skipped_total", "counter", "Runs of schedules that this node skipped.", ("name",)),
     Metric("clusterkit_job_attempts_total", "counter", "Attempts that ended on this node.", ("name", "outcome")),
     Metric("clusterkit_job_duration_seconds", "histogram", "Duration of attempts on this node.", ("name",), DURATIONS),
     # stores; these are absent on a node that takes no part in any store

@@ -114,6 +114,8 @@ class StatusReport(Ping):
 
     unreached: dict[str, str]
     rows: list[RowReport]
+    django: NotRequired[bool]
+    """Whether the node belongs to a Django project that has the worker command."""
 
 
 class SubscriberRow(TypedDict):

@@ -45,7 +45,7 @@ from clusterkit.admin.problems import checked_thresholds
 from clusterkit.admin.replies import LockList
 from clusterkit.admin.requests import Others
 from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
-from clusterkit.admin.status import StatusRows
+from clusterkit.admin.status import StatusRows, has_django_worker
 from clusterkit.admin.stores import StoreCommands
 from clusterkit.admin.topics import TopicMessages, describe_topics
 from clusterkit.errors import ClusterError, ConfigError, JoinError, MailboxFull, UsageError
@@ -64,7 +64,7 @@ _MAX_CHECK, _MAX_ASK = 10.0, 300.0  # seconds
 _MAX_JOIN = 10.0
 _MAX_PERIOD = 7 * 86_400.0
 _ROOM = 0.5  # seconds of the caller's timeout that are reserved for sending the reply
-_BACKEND_WAIT, _BACKEND_SHARE = 1.5, 0.7  # for the lock backend to answer: seconds, and the fraction of the time left
+_BACKEND_WAIT, _BACKEND_SHARE = 1.5, 0.7  # for a backend to answer: seconds, and the fraction of the time left
 _MAX_KEY = 64 << 10  # characters
 
 
@@ -310,19 +310,18 @@ class CommandServer(GenServer):
     async def status(self, period: float = 600.0, thresholds: dict[str, float] | None = None) -> replies.StatusReport:
         """Report this node's current problems and any that occurred in the last ``period`` seconds."""
         period, limits = checked_wait(period, "period", _MAX_PERIOD), checked_thresholds(thresholds)
-        backend, timeout = self._status.lock_backend, min(_BACKEND_WAIT, _BACKEND_SHARE * self._time_left())
+        timeout = min(_BACKEND_WAIT, _BACKEND_SHARE * self._time_left())
 
         async def report() -> replies.StatusReport:
-            if backend.is_used:
-                await backend.check(timeout)
-            rows = self._status.report(period, limits)
+            await self._status.check(timeout)
             return {
                 **self._describe_self(),
                 "unreached": views.describe_unreached(self._kernel, self._ring),
-                "rows": rows,
+                "rows": self._status.report(period, limits),
+                "django": has_django_worker(),
             }
 
-        if backend.is_used:
+        if self._status.needs_check:
             self._answer_with(report())
         return await report()
 

@@ -4,14 +4,23 @@ To add a row, write a subclass of `Row` in `status_rows` or `status_warnings`, a
 prints every row that it receives, including rows added by a newer release.
 """
 
+import asyncio
 import logging
+import sys
 
 from clusterkit.admin.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
 from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.replies import ProblemReport, RowReport
 from clusterkit.admin.status_access import Certificates, DatabaseMembers, Isolation, LockBackend
 from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters, FailingCalls, Row
-from clusterkit.admin.status_warnings import HeldLocks, LingeringJobs, SlowSubscribers, StuckHandlers, UnsavedState
+from clusterkit.admin.status_warnings import (
+    FailingJobs,
+    HeldLocks,
+    LingeringJobs,
+    SlowSubscribers,
+    StuckHandlers,
+    UnsavedState,
+)
 from clusterkit.admin.views import AdminNode
 from clusterkit.runtime import now
 
@@ -35,6 +44,7 @@ ROWS: tuple[type[Row], ...] = (
     SlowSubscribers,
     UnsavedState,
     LingeringJobs,
+    FailingJobs,
 )
 """The rows, in the order in which they are printed."""
 
@@ -45,11 +55,28 @@ class StatusRows:
     def __init__(self, node: AdminNode) -> None:
         self._rows = [row(node) for row in ROWS]
         self.lock_backend = next(row for row in self._rows if isinstance(row, LockBackend))
+        self._checked = [row for row in self._rows if isinstance(row, LockBackend | DatabaseMembers)]
+
+    @property
+    def needs_check(self) -> bool:
+        """Whether `check` has anything to do before a `report`."""
+        return any(row.is_used for row in self._checked)
+
+    async def check(self, timeout: float) -> None:
+        """Try the database and the lock backend, for at most ``timeout`` seconds."""
+        if self.needs_check:
+            await asyncio.gather(*(row.check(timeout) for row in self._checked if row.is_used))
 
     def report(self, period: float, thresholds: Thresholds) -> list[RowReport]:
         """Return all rows as plain types, with the problems of the last ``period`` seconds."""
         rows = (_report_row(row, now() - period, thresholds) for row in self._rows)
         return [row for row in rows if row["fine"] or row["problems"]]
+
+
+def has_django_worker() -> bool:
+    """Return whether this process belongs to a Django project that has the command ``clusterkit_worker``."""
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return bool(apps and apps.ready and apps.is_installed("clusterkit.contrib.django"))
 
 
 def _report_row(row: Row, since: float, thresholds: Thresholds) -> RowReport:

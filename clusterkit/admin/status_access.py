@@ -16,6 +16,7 @@ from clusterkit.runtime import Tasks, wall_time
 from clusterkit.store.sql.database import database_of
 from clusterkit.transport.tcp import TcpNetwork
 
+_WRITE_WAIT = 1.0  # seconds
 _DAY = 86_400.0
 _WARN_BEFORE = 21 * _DAY  # tools that renew a certificate of 90 days do so when 30 are left
 _VOTERS = "start the voters under their names in Config.voters, each with its state_dir, and check the network to them"
@@ -34,17 +35,35 @@ class Isolation(Row):
 
 
 class DatabaseMembers(Row):
-    """Members that only the database knows, members that use a copy of it, and a database that does not answer."""
+    """A database that cannot be read or written, members that only it knows, and members that use a copy of it."""
 
     name = "database"
+
+    def __init__(self, node: AdminNode) -> None:
+        super().__init__(node)
+        self._found: list[Problem] = []
+
+    @property
+    def is_used(self) -> bool:
+        """Whether there is a database to `check`."""
+        return database_of(self._node) is not None
+
+    async def check(self, timeout: float) -> None:
+        """Make a test write, and wait for it for at most ``timeout`` seconds."""
+        database, timeout = database_of(self._node), min(timeout, _WRITE_WAIT)
+        assert database is not None
+        failure = "" if database.roster.failure else await database.write_check.run(timeout)
+        if failure is None:
+            self._found = [Problem(f"a test write takes more than {timeout:.2g} s", "", harmless=True)]
+        else:
+            self._found = [Problem(f"cannot write: {failure}", "")] if failure else []
 
     def problems(self, _since: float, _thresholds: Thresholds) -> Iterator[Problem]:
         """List them. A member that has stopped renewing its record has probably crashed, which is only a warning."""
         if (database := database_of(self._node)) is None or (attendance := database.attendance) is None:
             return
         roster = database.roster
-        if roster.failure:
-            yield Problem(roster.failure, "")
+        yield from [Problem(roster.failure, "")] if roster.failure else self._found
         for text in attendance.on_copies.values():
             yield Problem(text, "", remedy="give all members the same database, and stop those that use a copy")
         for record in attendance.unreached:

@@ -160,6 +160,22 @@ class LingeringJobs(Row):
             yield Problem(what, why, harmless=True, command=("jobs", "show", *positional(job.id)))
 
 
+class FailingJobs(Row):
+    """Attempts of jobs that have failed on this node, and jobs that it has failed because their workers were lost."""
+
+    name = "job failures"
+
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """List the recent failures by job name, each with the latest error."""
+        jobs = LazyJobs.of(self._node).used
+        for seen in jobs._table.failures if jobs else ():  # noqa: SLF001 - hidden from programs
+            name, is_final = seen.kind
+            if seen.at >= since:
+                what = f"{name} failed" if is_final else f"{name} failed and was to be retried"
+                command = ("jobs", "list", f"--state={'failed' if is_final else 'scheduled'}", f"--name={name}")
+                yield Problem(what, seen.text, seen.count, seen.at, harmless=True, command=command)
+
+
 class UnsavedState(Row):
     """State that a restart would lose: replicas that are only in memory, and attributes that actors do not save."""
 

@@ -1,6 +1,9 @@
-"""Evaluate the answer to the request ``store status``."""
+"""Evaluate the answer to the request ``store status`` or ``store health``.
 
-from collections.abc import Mapping
+Recovering a store can lose acknowledged writes. So only members that are known to be missing count as a lost quorum.
+"""
+
+from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 
 from clusterkit.core.text import counted
@@ -10,6 +13,32 @@ _CAUSES = {
     "rollback": "{members} used a state directory that was rolled back or copied",
     "merge": "the separate stores of {members} were merged",
 }
+
+
+def late_members(members: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Return the members that have not answered, but are not known to be down."""
+    return {
+        member["name"]
+        for member in members
+        if member["state"] == "suspect" or (member["state"] == "alive" and member.get("silent"))
+    }
+
+
+def with_suspects(data: Mapping[str, Any], members: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    """Add as ``slow`` the members that the store waits for, and that may only be late with their answers."""
+    slow = sorted(late_members(members).intersection(data.get("waiting_for") or ()))
+    return {**data, "slow": slow} if slow else {**data}
+
+
+def silent_database(data: Mapping[str, Any]) -> str:
+    """Return the URL of the database if that has not answered. All releases give it in place of a member's name."""
+    return next((name for name in data.get("waiting_for") or () if "://" in name), "")
+
+
+def is_late(data: Mapping[str, Any]) -> bool:
+    """Return whether keys are unavailable because answers are late, and not because members are missing."""
+    names_nobody = data.get("used") and "waiting_for" in data and not data["waiting_for"]
+    return bool(data["unavailable"] and (names_nobody or data.get("slow") or silent_database(data)))
 
 
 def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
@@ -43,6 +72,11 @@ def describe_losses(data: Mapping[str, Any]) -> str:
 
 def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
     """Return the state of the replicas, and a sentence that explains it."""
+    if database := silent_database(data):
+        return "fail", f"the database {database} did not answer in time"
+    if is_late(data):
+        late = ", ".join(data.get("slow", ())) or "their leaders"
+        return "fail", f"{counted(data['unavailable'], 'partition')} unavailable: no answer from {late} in time"
     if unavailable := data["unavailable"]:
         text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
         if waiting_for := data.get("waiting_for"):

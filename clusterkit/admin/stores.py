@@ -14,11 +14,14 @@ from clusterkit.admin.arguments import Answer, checked_text, checked_wait, show
 from clusterkit.admin.polling import MAX_WAIT, Items, PolledStreams, StreamItem
 from clusterkit.admin.replies import StoreItem, StorePage, WatchPage
 from clusterkit.errors import ConfigError, TooManyWatches
+from clusterkit.runtime import now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
+from clusterkit.store.client.pages import ALL
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.limits import check_key
 from clusterkit.store.replication.recovery import RecoveryPlan
 from clusterkit.store.ring import RingBackend
+from clusterkit.store.sql.backend import DatabaseBackend
 from clusterkit.store.store import Store
 from clusterkit.store.stores import Stores
 from clusterkit.store.table import Item
@@ -31,6 +34,7 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "list": ("prefix", "after"),
     "watch": ("prefix", "watch", "wait"),
     "status": (),
+    "health": (),
     "names": (),
     "create": (),
     "plan": (),
@@ -42,6 +46,7 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
 
 _MISSING = Item(None, "", exists=False)
 _MAX_KEYS = 1_000  # in one reply
+_COUNTING = 0.5  # the part of a request's time in which keys are counted
 
 
 class StoreCommands:
@@ -63,7 +68,9 @@ class StoreCommands:
         if unknown := options.keys() - {*known, "copies"}:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
         given = {option: options.get(option) for option in known}
-        if command in ("status", "create", "plan", "recover", "acknowledge"):
+        if command in ("status", "health"):
+            return await self._status(timeout * _COUNTING if command == "status" else 0.0)
+        if command in ("create", "plan", "recover", "acknowledge"):
             return await self._operate(command, given, timeout)
         if command in backups.OPTIONS:
             return cast("Answer", await getattr(self._backups, command)(**given))
@@ -73,12 +80,19 @@ class StoreCommands:
         answer: Answer = await getattr(self, f"_{command}")(store, **given)
         return answer
 
+    async def _status(self, seconds: float) -> Answer:
+        """Return the state of the replicas. The keys of a database are counted for at most ``seconds``."""
+        backend = self._stores.backend if self._stores.is_used else None
+        if isinstance(backend, DatabaseBackend):
+            status, is_counted = await backend.status_until(ALL, now() + seconds)
+        else:
+            status, is_counted = await self._stores.status(), True
+        losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
+        answer = {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
+        return answer if is_counted else answer | {"more_keys": True}
+
     async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Answer:
         """Run a command that concerns the replicas of all stores."""
-        if command == "status":
-            status = await self._stores.status()
-            losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
-            return {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
         if command == "create":
             backend = self._stores.backend
             return {"created": isinstance(backend, RingBackend) and await backend.create(timeout)}

@@ -27,7 +27,6 @@ Query = Mapping[str, str]
 _HEARTBEAT, _PULSE, _STATUS = 0.5, 1.0, 2.0  # seconds between two requests in a small cluster
 _MEMBERS_PER_SECOND = 32  # that are sent one kind of request
 _COUNTED_PER_SECOND, _INSPECTED_PER_SECOND = 10_000, 1_000  # actors of one member
-_ROWS_PER_SECOND = 100_000  # that are counted in a database
 _JOBS_PER_SECOND = 2_000  # that are read by a release without an index
 _MAX_INTERVAL = 30.0  # seconds
 _HEARTBEAT_WAIT = 1.0  # seconds
@@ -74,7 +73,7 @@ class Cluster:
         self._settings = settings
         self._history = History()
         self._most_actors = 0
-        self._counting = 0.0  # the shortest interval that the counting of keys and jobs allows
+        self._counting = 0.0  # the shortest interval that the counting of jobs allows
         self._states: object = None
         self._events = Events()
         self._tasks = Tasks("dashboard")
@@ -229,7 +228,7 @@ class _StatusSession:
         self.name = connection.name
         self.member = connection.member
         self.counting = 0.0
-        """The seconds of rest that the node has earned by counting keys and jobs."""
+        """The seconds of rest that the node has earned by counting jobs."""
         self._cluster = cluster
         self._deadline = now() + _STATUS_TIMEOUT
 
@@ -240,9 +239,7 @@ class _StatusSession:
     @typed_replies
     async def call(self, command: str, *args: Any) -> Any:
         answer = await self._cluster.call(command, *args)
-        if command == "store" and answer["partitions"] == 1:  # a database has to count its rows
-            self.counting += answer["keys"] / _ROWS_PER_SECOND
-        elif command == "jobs" and not any(row["workers"] or "paused" in row for row in answer["jobs"]):
+        if command == "jobs" and not any(row["workers"] or "paused" in row for row in answer["jobs"]):
             self.counting += sum(row.get(state, 0) for row in answer["jobs"] for state in STATES) / _JOBS_PER_SECOND
         return answer
 

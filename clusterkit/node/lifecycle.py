@@ -135,7 +135,7 @@ class Lifecycle:
     def _storage_obstacle(self) -> str:
         if self.database is None:
             return next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
-        failure = self.database.roster.failure
+        failure = self.database.roster.failure or self.database.write_check.failure
         return failure and f"node {self.address.name} cannot use its database: {failure}"
 
     # -- opening

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.admin.store_health import describe_losses, describe_replication
+from clusterkit.admin.store_health import describe_losses, describe_replication, with_suspects
 from clusterkit.cli.ask.duration import Duration
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import print_answer, short_json, wants_json
@@ -226,7 +226,12 @@ def status(settings: Settings) -> int:
 
     In a rolling restart, wait for this command to succeed before you stop the next member.
     """
-    found = answer(settings, lambda session: session.call("store", "status"), show_status)
+
+    async def request(session: "NodeSession") -> Any:
+        data = await session.call("store", "status")
+        return with_suspects(data, await session.call("members")) if data["unavailable"] else data
+
+    found = answer(settings, request, show_status)
     return ExitCode.OK if found["can_stop"] else ExitCode.REFUSED
 
 
@@ -244,6 +249,8 @@ def show_status(data: Mapping[str, Any]) -> str:
     """
     where = "available" if data["unavailable"] else f"in {counted(data['partitions'], 'partition')}"
     lines = [f"{counted(data['keys'], 'key')} {where}"]
+    if data.get("more_keys"):
+        lines = [f"at least {lines[0]}; a longer --timeout counts more"]
     lines += filter(None, (describe_losses(data), describe_replication(data)[1]))
     survives = data.get("survives_machine_loss")  # release 0.1 does not report it
     if data["partitions"] and not data["unavailable"] and survives is not None:

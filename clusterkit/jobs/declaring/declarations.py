@@ -29,6 +29,7 @@ Order: TypeAlias = Literal["oldest", "turns"]
 
 ORDERS: tuple[Order, ...] = get_args(Order)
 DEFAULT_CONCURRENCY = 10
+_MAX_EXPRESSION = 4_096  # characters; one that lists every value of every field has about 550
 _MAX_CRON_ARGUMENTS = 4_096  # bytes; they are part of every renewal of the lease
 _MARK = "__clusterkit_schedules__"
 
@@ -88,8 +89,17 @@ def schedule_of(  # noqa: PLR0913 - keyword options
     expires: Duration | None = None,
     queue: str | None = None,
     limit: int = _MAX_CRON_ARGUMENTS,
+    stored: str = "",
 ) -> tuple[str, Declaration]:
-    """Check a schedule, and return its name and its declaration. The member that declares it adds the time."""
+    """Check a schedule, and return its name and its declaration. The member that declares it adds the time.
+
+    An expression that is ``stored`` already may have any length.
+    """
+    if isinstance(expression, str) and len(expression) > _MAX_EXPRESSION and expression != stored:
+        raise ConfigError(
+            f"the cron expression {expression[:40]!r}... has {len(expression):,} characters, and the limit is"
+            f" {_MAX_EXPRESSION:,}: use ranges and steps, as in 1-5 and */10"
+        )
     zone = zone_name(str(timezone))
     timing = _timing(expression, every, zone)
     if not isinstance(args, list | tuple):

@@ -60,12 +60,19 @@ def call_key_function(function: Callable[..., object], option: str, args: Any, k
 
 def given_key(value: object) -> str:
     """Return the unique key for a value that a program has chosen; empty for None. Raises `TypeError`."""
+    try:
+        return _text_of(value)
+    except RecursionError:
+        raise TypeError("a unique_key contains itself, or is nested too deeply: give a flat tuple of values") from None
+
+
+def _text_of(value: object) -> str:
     if value is None:
         return ""
     if isinstance(value, _SIMPLE):
         return short_text(str(value.value if isinstance(value, Enum) else value))
     if isinstance(value, tuple | list):
-        return short_text(repr([*map(given_key, value)]))
+        return short_text(repr([*map(_text_of, value)]))
     raise TypeError(
         f"a unique_key is {value!r:.80}: it must be text, a whole number, a UUID, a date or a tuple of them"
     )

@@ -100,6 +100,8 @@ class Dispatcher:
         self._needs_settling = asyncio.Event()
         self._timer = ResettableTimer()
         self._is_running = self._is_serving = self._is_closed = False
+        self.uptime: Callable[[], float] = lambda: 0.0
+        """Returns the seconds for which this member's worker has held its lease. The worker sets it."""
         self.is_settling = False
         """Whether it is working through ended children, and so may be about to wake their parents."""
         self._is_idle = False  # whether the next review would be too late to notice the exit of a worker
@@ -134,7 +136,8 @@ class Dispatcher:
     # -- following the store
 
     async def _run(self) -> None:
-        recovery, schedules = Recovery(self._table, self._lease), Schedules(self._table)
+        recovery = Recovery(self._table, self._lease)
+        schedules = Schedules(self._table, lambda: self.uptime())  # noqa: PLW0108 - it is replaced
         families = Families(self._table)
         tasks = [
             self._tasks.spawn(self._follower.run(self._tasks), "watch"),

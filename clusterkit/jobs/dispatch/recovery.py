@@ -62,6 +62,8 @@ class Recovery:
             return lost
 
         if await self._table.change(job_id, lose) and lost is not None:
+            if lost.state == FAILED:
+                self._table.note_failure(lost)
             level, fate = (logging.ERROR, "failed") if lost.state == FAILED else (logging.WARNING, "will be retried")
             extra = {"job": lost.name, "job_id": job_id, "attempt": lost.attempts}
             extra |= {"task": task} if (task := task_of(lost)) else {}

@@ -9,19 +9,27 @@ after its result has expired. So an occurrence takes three conditional writes, w
 1. Its job is created as *proposed*, with a random token. It cannot run yet.
 2. The schedule moves its cursor to the occurrence and names that token. This succeeds once, and is the decision.
 3. The proposal with that token becomes a waiting job. Any other proposal up to the cursor is deleted.
+
+Only downtime and overlap make a schedule miss an occurrence, and never the time that it waits for other schedules. See
+`clusterkit.jobs.model.cron.Turn`.
 """
 
 import logging
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from itertools import islice
 from math import inf
 
+from clusterkit.core.text import counted
 from clusterkit.errors import ConfigError, Conflict, ValueUnreadable
 from clusterkit.jobs.dispatch.mirror import Mirror
+from clusterkit.jobs.model.agenda import Agenda
 from clusterkit.jobs.model.cron import (
+    LATE,
     Declared,
+    Turn,
     approval,
+    count_missed,
     declared_schedules,
     following,
     is_ahead,
@@ -51,77 +59,125 @@ from clusterkit.runtime import entropy, gather_all, in_batches, now, wall_time
 
 logger = logging.getLogger("clusterkit.jobs")
 
+_LEFT = "this member leaves the schedule %r to the others: %s"
 _FORGET_AFTER = 7 * 86_400.0  # seconds since the first occurrence for which nobody declared the schedule
 _MIN_UPTIME = 600.0  # seconds, so that members which are starting after a long downtime can declare their schedules
 _RECHECK = 60.0  # seconds after which a schedule that waits for something other than a time is looked at anyway
 _BATCH = 200  # schedules in one review, which lost workers and other requests may have to wait for
+_PLANNED = 2 * _BATCH  # changed schedules in one review; more than the changes that its own writes cause
+_MAX_BUSY = 3_600.0  # seconds of delay that are made up for at most, in case of overload or a jump of the clock
+_LOG_EVERY = 60.0  # seconds between two reports of missed runs
 _JUMP = 1.0  # seconds by which the clock must go back to count as changed
+
+
+class MissedRuns:
+    """Counts missed runs by job name, and logs them as sums, because many schedules may miss one together."""
+
+    def __init__(self, totals: Counter[str]) -> None:
+        self._totals = totals
+        self._unlogged: dict[tuple[str, str, str], tuple[int, str]] = {}  # the number, and one of the schedules
+        self._log_at = -inf
+
+    def add(self, name: str, declaration: Declaration, number: int, *, is_overlap: bool) -> None:
+        """Count the runs that one schedule has missed."""
+        if number:
+            self._totals[declaration.job] += number
+            cause = "the previous run was unfinished" if is_overlap else "of downtime"
+            kind = declaration.job, declaration.missed, cause
+            self._unlogged[kind] = self._unlogged.get(kind, (0, ""))[0] + number, name
+
+    def log(self) -> None:
+        """Log the runs since the last report, unless that is recent. It is a warning if no run replaces them."""
+        if self._unlogged and now() >= self._log_at:
+            for (job, missed, cause), (number, name) in self._unlogged.items():
+                level = logging.WARNING if missed == "skip" else logging.INFO
+                text = "skipped %s of job %s because %s, most recently in the schedule %r, which has missed=%r"
+                logger.log(level, text, counted(number, "run"), job, cause, name, missed, extra={"job": job})
+            self._unlogged.clear()
+            self._log_at = now() + _LOG_EVERY
 
 
 class Schedules:
     """Advances schedules. Its methods raise the errors of the store.
 
-    There may be many thousands, so a review takes only those that are due or have changed.
+    There may be many thousands, so a review takes only some of those that are due or have changed. ``uptime``
+    returns the seconds for which this member's worker has held its lease.
     """
 
-    def __init__(self, table: JobTable) -> None:
+    def __init__(self, table: JobTable, uptime: Callable[[], float]) -> None:
         self._table = table
+        self._uptime = uptime
         self._records = ScheduleTable(table.store)
         self._expiry = Expiry(table)
+        self._missed = MissedRuns(table.missed)
         self._began = now()
-        self._wake_at: dict[str, float] = {}
-        self._seen: object = None  # the mirror and the workers for which those times were decided
+        self._agenda = Agenda()
+        self._mirror: Mirror | None = None  # for which the times of the agenda were decided
+        self._workers: object = None  # likewise
         self._offset = -inf  # the largest difference between the wall clock and the loop's clock since then
-        self._warned: set[tuple[str, str]] = set()
+        self._declared: list[str] = []  # the schedules of those workers
+        self._blocked: set[str] = set()  # the schedules that wait for their previous runs
+        self._of_workers: set[str] = set()  # those that would not wait if some workers were gone
+        self._enqueued_late: dict[str, float] = {}  # when a run was enqueued, if the next one was due already
+        self._busy_since = inf  # the wall time of the first review in a row that has left work
+        self._reviewed_at = -inf  # the loop time at which the last successful one began
+        self._warned: dict[str, set[str]] = {}  # the warnings that were logged, by schedule
 
     async def review(self, mirror: Mirror) -> float:
         """Take the steps that are due according to a mirror. Return the seconds until the next one."""
         workers = mirror.workers()
         declared = declared_schedules(workers)
         await in_batches(_BATCH, map(self._settle, list(mirror.backlog.proposed)))
-        wall, seen = wall_time(), (mirror, workers, [*map(mirror.is_alive, workers)])
-        if seen != self._seen or wall - now() < self._offset - _JUMP:
-            self._seen, self._offset = seen, -inf
-            mirror.changed_schedules.update(declared, mirror.saved, mirror.schedules)
-        self._offset = max(self._offset, wall - now())
-        self._wake_at |= dict.fromkeys(sorted(mirror.changed_schedules), -inf)
+        self._note_changes(mirror, workers, declared)
+        began, wall = now(), wall_time()
+        is_continued = began < self._reviewed_at + LATE and 0 <= wall - self._busy_since < _MAX_BUSY
+        turn = Turn(self._busy_since if is_continued else wall, wall - self._uptime())
+        for name in self._agenda.take_changed(_PLANNED):
+            self._agenda.put(name, self._next_at(name, declared.get(name), mirror))
+        due = self._agenda.due(wall_time(), _BATCH)
+        await gather_all(self._step(name, declared.get(name), mirror, turn, began) for name in due)
+        delay = self._agenda.next_at - wall_time()
+        self._busy_since, self._reviewed_at = turn.busy_since if delay <= 0 else inf, began
+        if delay > 0 or wall > turn.busy_since + _LOG_EVERY:
+            self._missed.log()
+        return delay
+
+    def _note_changes(
+        self, mirror: Mirror, workers: Mapping[str, WorkerRecord], declared: Mapping[str, Declared]
+    ) -> None:
+        offset, seen = wall_time() - now(), (workers, [*map(mirror.is_alive, workers)])
+        if mirror is not self._mirror or offset < self._offset - _JUMP:
+            self._mirror, self._workers, self._offset = mirror, None, -inf
+            self._agenda.mark([*mirror.saved, *mirror.schedules])
+            mirror.changed_schedules.clear()
+        self._offset = max(self._offset, offset)
+        if seen != self._workers:
+            self._agenda.mark([*sorted(self._of_workers), *self._declared, *declared])
+            self._workers, self._declared = seen, [*declared]
+        self._agenda.mark(sorted(mirror.changed_schedules))
         mirror.changed_schedules.clear()
-        due = list(islice((name for name, at in self._wake_at.items() if at <= wall), _BATCH))
-        await gather_all(self._review(name, declared.get(name), mirror) for name in due)
-        return min(self._wake_at.values(), default=inf) - wall_time()
 
-    async def _review(self, name: str, declared: Declared | None, mirror: Mirror) -> None:
-        self._wake_at[name] = self._wake_at.pop(name)  # to the end, so that all get their turn
-        saved, stored, wake_at = mirror.saved.get(name), mirror.schedules.get(name), inf
+    def _next_at(self, name: str, declared: Declared | None, mirror: Mirror) -> float:
+        """Return when a schedule has its next step according to the mirror, unless a change comes first."""
+        saved, stored, wall = mirror.saved.get(name), mirror.schedules.get(name), wall_time()
+        if declared is None:
+            if saved is None:
+                self._set_free(name)
+                self._warned.pop(name, None)
+                return inf if stored is None else wall
+            declared = Declared(saved, 0.0, [])
+        elif not any(map(mirror.is_alive, declared.workers)):
+            return inf
+        elif saved is not None:
+            text = "the schedule %r is saved, but the declaration of %s counts instead: remove one of them"
+            self._warn(text, name, member_of(declared.workers[0]))
         try:
-            if declared is None:
-                if saved is None:
-                    await self._forget(name, stored)
-                else:
-                    wake_at = await self._look(name, Declared(saved, 0.0, []), mirror)
-            elif any(map(mirror.is_alive, declared.workers)):
-                if saved is not None:
-                    text = "the schedule %r is saved, but the declaration of %s counts instead: remove one of them"
-                    self._warn(text, name, member_of(declared.workers[0]))
-                wake_at = await self._look(name, declared, mirror)
-        except (ConfigError, ValueUnreadable) as error:  # this member lacks cronsim, the time zone or the format
-            if declared or saved:
-                self._warn("this member leaves the schedule %r to the others: %s", name, error)
-        if declared or saved or stored:
-            self._wake_at[name] = wake_at if wake_at < inf else wall_time() + _RECHECK
-        else:
-            del self._wake_at[name]
-
-    def _warn(self, text: str, name: str, detail: object) -> None:
-        if (text, name) not in self._warned:
-            self._warned.add((text, name))
-            logger.warning(text, name, detail)
-
-    async def _look(self, name: str, declared: Declared, mirror: Mirror) -> float:
-        """Take the next step of a schedule, if it has one. Return when it is due, unless a change comes first."""
-        stored, wall = mirror.schedules.get(name), wall_time()
-        step = plan(stored, declared.newest, declared.since, wall, is_busy=False)
+            step = plan(stored, declared.newest, declared.since, wall, is_busy=False)
+        except ConfigError as error:  # this member lacks cronsim or the time zone
+            self._warn(_LEFT, name, error)
+            return wall + _RECHECK
         if step.record is None:
+            self._set_free(name)
             return step.wake_at
         if stored is not None and is_ahead(stored, wall):
             text = (
@@ -129,12 +185,39 @@ class Schedules:
                 " advances it, it continues by this clock after one period"
             )
             self._warn(text, name, stored.cursor - wall)
-        return await self._advance(name, declared, mirror.workers())
+        return min(wall, step.record.cursor)
 
-    async def _forget(self, name: str, stored: ScheduleRecord | None) -> None:
+    def _set_free(self, name: str) -> None:
+        """Forget what held up a schedule that has nothing due."""
+        self._blocked.discard(name)
+        self._of_workers.discard(name)
+        self._enqueued_late.pop(name, None)
+
+    async def _step(self, name: str, declared: Declared | None, mirror: Mirror, turn: Turn, began: float) -> None:
+        """Take the next step of a schedule if it is still due, and note when to look at it again."""
+        wake_at = self._next_at(name, declared, mirror)
+        if wake_at <= wall_time():
+            if declared is None and name in mirror.saved:
+                declared = Declared(mirror.saved[name], 0.0, [])
+            wake_at = inf
+            try:
+                if declared is None:
+                    await self._forget(name, mirror.schedules[name])
+                else:
+                    wake_at = await self._advance(name, declared, mirror.workers(), turn, began)
+            except (ConfigError, ValueUnreadable) as error:  # the store has a newer record than the mirror
+                if declared is not None:
+                    self._warn(_LEFT, name, error)
+            wake_at = wake_at if wake_at < inf else wall_time() + _RECHECK
+        self._agenda.put(name, wake_at)
+
+    def _warn(self, text: str, name: str, detail: object) -> None:
+        if text not in self._warned.setdefault(name, set()):
+            self._warned[name].add(text)
+            logger.warning(text, name, detail)
+
+    async def _forget(self, name: str, stored: ScheduleRecord) -> None:
         """Delete the record of a schedule that nobody has declared for long, or that is no longer saved."""
-        if stored is None:
-            return
         if not (rule := rule_of(stored.expression)).is_saved and (
             now() < self._began + _MIN_UPTIME
             or following(rule.timing, stored.timezone, stored.cursor) >= wall_time() - _FORGET_AFTER
@@ -145,28 +228,69 @@ class Schedules:
             with suppress(Conflict):
                 await self._table.store.delete(CRON + name, version=version)
 
-    async def _advance(self, name: str, declared: Declared, workers: Mapping[str, WorkerRecord]) -> float:
+    async def _advance(
+        self, name: str, declared: Declared, workers: Mapping[str, WorkerRecord], turn: Turn, began: float
+    ) -> float:
         """Take the next step of a schedule, based on the store itself. If another member is faster, nothing happens."""
         stored, version = await self._records.read(name)
         # In this order: a caller that pauses or removes a saved schedule then changes its record, so the write below fails.
         declaration = declared.newest if declared.workers else (await self._records.read_saved(name))[0]
         if declaration is None:
             return inf
-        is_busy = False
-        if stored is not None and stored.last_id and (last := await self._settle(stored.last_id)) is not None:
-            is_busy = not (is_leftover(last, declaration, workers.values()) or is_stranded(last, stored, wall_time()))
-        step = plan(stored, declaration, declared.since, wall_time(), is_busy=is_busy)
+        is_busy = stored is not None and await self._is_busy(name, stored, declaration, workers)
+        was_blocked, is_blocked = name in self._blocked, is_busy and not declaration.overlap
+        grace = self._grace_of(name, stored)
+        if is_blocked and wall_time() < grace:
+            return grace
+        if was_blocked or now() > began + LATE:  # it was not waiting for its turn, or this process was suspended
+            turn = Turn(up_since=wall_time() - self._uptime())
+        is_owed = grace > -inf and not (was_blocked or is_blocked)
+        terms = declaration._replace(missed="all") if is_owed else declaration
+        step = plan(stored, terms, declared.since, wall_time(), is_busy=is_busy, turn=turn)
         if (record := step.record) is None:
+            if is_blocked and step.wake_at == inf:
+                self._blocked.add(name)
             return step.wake_at
-        with suppress(Conflict):
+        try:
             if step.enqueues:
                 job_id = occurrence_id(name, record.cursor, is_repeated=bool(marks_of(record).reached))
                 token = await self._propose(job_id, name, declaration, record.cursor)
                 record = record._replace(last_id=job_id, last_token=token)
             await self._table.store.put(CRON + name, dump(record), version=version)
-            if step.enqueues:
-                await self._settle(record.last_id)
-        return inf
+        except Conflict:
+            return inf
+        self._missed.add(name, declaration, count_missed(stored, step), is_overlap=was_blocked or is_blocked)
+        self._set_free(name)
+        wall = wall_time()
+        if step.enqueues:
+            await self._settle(record.last_id)
+        following_step = plan(record, declaration, declared.since, wall, is_busy=False)
+        if following_step.record is None:
+            return following_step.wake_at
+        if step.enqueues and now() < began + LATE:
+            self._enqueued_late[name] = wall
+        return wall
+
+    async def _is_busy(
+        self, name: str, stored: ScheduleRecord, declaration: Declaration, workers: Mapping[str, WorkerRecord]
+    ) -> bool:
+        """Return whether a schedule has an unfinished run that counts as an overlap."""
+        if not stored.last_id or (last := await self._settle(stored.last_id)) is None:
+            return False
+        if is_leftover(last, declaration, ()):
+            self._of_workers.add(name)
+        return not (is_leftover(last, declaration, workers.values()) or is_stranded(last, stored, wall_time()))
+
+    def _grace_of(self, name: str, stored: ScheduleRecord | None) -> float:
+        """Return until when a run that was enqueued late is no overlap; minus infinity for other runs.
+
+        It gets the period that it would have had if it had been on time. The next occurrence waits for it meanwhile.
+        """
+        wall, enqueued = wall_time(), self._enqueued_late.get(name, -inf)
+        if stored is None or not enqueued <= wall < enqueued + LATE or stored.cursor < wall - _MAX_BUSY:
+            return -inf
+        period = following(rule_of(stored.expression).timing, stored.timezone, stored.cursor) - stored.cursor
+        return enqueued + min(period, LATE)
 
     async def _propose(self, job_id: str, name: str, declaration: Declaration, occurrence: float) -> str:
         """Return the token of the proposal for an occurrence, which another member may have made. Raises `Conflict`."""

@@ -32,6 +32,7 @@ from clusterkit.jobs.model.records import (
 from clusterkit.jobs.model.transitions import expiring
 
 LATE = 60.0  # seconds after which an occurrence counts as missed for missed="skip", and a cursor as ahead
+MAX_COUNTED = 200  # occurrences that one step passes; each costs a tenth of a millisecond
 _GRACE = 10.0  # seconds for which a member with a faster clock may be late
 _FAR_FUTURE = 2.0**37  # a Unix time that no cursor reaches
 _HOURS = 24
@@ -193,7 +194,24 @@ def redefine(stored: ScheduleRecord | None, declared: Declaration, now: float) -
     return ScheduleRecord(*text, job, cursor, stored.last_id, stored.last_token)
 
 
-def plan(stored: ScheduleRecord | None, declared: Declaration, since: float, now: float, *, is_busy: bool) -> Plan:
+class Turn(NamedTuple):
+    """The times that keep a dispatcher's own delay before a schedule's turn from counting as downtime."""
+
+    busy_since: float = inf
+    """Since when the dispatcher has been busy with schedules. The occurrences after that are taken one by one."""
+    up_since: float = inf
+    """Since when its member has been a worker that can write to the store, without a gap."""
+
+
+def plan(
+    stored: ScheduleRecord | None,
+    declared: Declaration,
+    since: float,
+    now: float,
+    *,
+    is_busy: bool,
+    turn: Turn = Turn(),  # noqa: B008 - it is immutable
+) -> Plan:
     """Decide the next step of a schedule.
 
     ``since`` is the time since which running members have declared it, and ``is_busy`` says whether its last job is
@@ -211,10 +229,27 @@ def plan(stored: ScheduleRecord | None, declared: Declaration, since: float, now
     is_blocked = is_busy and not declared.overlap
     if is_blocked and declared.missed != "skip":
         return Plan(None)
-    occurrence = first if declared.missed == "all" and not reached else latest(*timing, first, now)
-    is_late = occurrence < now - LATE or occurrence < since <= now
+    until = now if is_blocked else min(now, max(first, since, turn.busy_since))
+    occurrence = first if declared.missed == "all" and not reached else latest(*timing, first, until)
+    is_late = occurrence < min(now, *turn) - LATE or occurrence < since <= now
     is_skipped = declared.missed == "skip" and (is_blocked or is_late)
     return Plan(stored._replace(cursor=occurrence, job=Marks(declared.job, 0.0, reached).text), not is_skipped)
+
+
+def count_missed(stored: ScheduleRecord | None, step: Plan) -> int:
+    """Return how many occurrences a step passes without a run. For a cron expression, at most `MAX_COUNTED`."""
+    record = step.record
+    if stored is None or record is None or marks_of(stored).reached:
+        return 0
+    if (stored.expression, stored.timezone) != (record.expression, record.timezone):
+        return 0
+    timing = rule_of(stored.expression).timing
+    if (interval := interval_of(timing)) is not None:
+        return max(0, round((record.cursor - stored.cursor) / interval) - step.enqueues)
+    passed, time = 0, stored.cursor
+    while passed < MAX_COUNTED + step.enqueues and (time := following(timing, stored.timezone, time)) <= record.cursor:
+        passed += 1
+    return passed - step.enqueues
 
 
 def is_ahead(stored: ScheduleRecord, now: float) -> bool:

@@ -148,10 +148,12 @@ class ScheduleMethods:
         return found
 
 
-def _declare(kind: JobType, name: str, expression: str | None, options: Mapping[str, Any]) -> Declaration:
+def _declare(
+    kind: JobType, name: str, expression: str | None, options: Mapping[str, Any], stored: str = ""
+) -> Declaration:
     settings = {option: value for option, value in options.items() if option in ScheduleSettings.__annotations__}
     _, declared = schedule_of(
-        kind, expression, name=check_name(name, "schedule name"), limit=_MAX_ARGUMENTS, **settings
+        kind, expression, name=check_name(name, "schedule name"), limit=_MAX_ARGUMENTS, stored=stored, **settings
     )
     return declared._replace(priority=check_int(options.get("priority", declared.priority), "priority"))
 
@@ -194,7 +196,7 @@ def _changed(name: str, former: Declaration, kind: JobType, changes: dict[str, A
                 text = f"the saved arguments of {name!r} do not fit {kind.name}, so give both args= and kwargs="
                 raise TypeError(f"{text}: {error}") from error
         kept = {}
-    declared = _declare(kind, name, expression, options | changes)
+    declared = _declare(kind, name, expression, options | changes, rule.timing)
     rule = rule_of(declared.expression)
     text = rule._replace(needs=" ".join(sorted(needs.union(rule.needs.split())))).text
     return _as_saved(

@@ -8,9 +8,11 @@ from typing import NamedTuple
 
 from msgpack import Packer
 
+from clusterkit.core.tally import Tally
 from clusterkit.errors import Conflict, ValueUnreadable
 from clusterkit.jobs.model.records import (
     DONE,
+    FAILED,
     HELD,
     JOB,
     PAUSE,
@@ -27,7 +29,7 @@ from clusterkit.jobs.model.records import (
     load_worker,
 )
 from clusterkit.jobs.model.transitions import ttl_of
-from clusterkit.runtime import in_batches
+from clusterkit.runtime import in_batches, now
 from clusterkit.store.client.pages import KeyUpdate, Page
 from clusterkit.store.client.watch import Source
 from clusterkit.store.sql.backend import SqlBackend
@@ -39,6 +41,7 @@ from clusterkit.store.table import Item
 
 _pack = Packer().pack
 
+_MAX_FAILING = 64  # kinds of failure that are remembered
 BATCH = 400  # jobs that are written concurrently, and so share commits
 RESERVED = 32 << 10
 """The bytes of a record that its arguments and its result must leave for the other fields, such as a traceback."""
@@ -80,6 +83,20 @@ class JobTable:
     def expired(self) -> Counter[str]:
         """How many jobs of each name were dropped through this table, for the metrics."""
         return Counter()
+
+    @cached_property
+    def missed(self) -> Counter[str]:
+        """How many runs of each job name were skipped through this table by schedules, for the metrics."""
+        return Counter()
+
+    @cached_property
+    def failures(self) -> Tally[tuple[str, bool]]:
+        """The latest attempts that have failed, by job name and whether no retry follows. For ``status``."""
+        return Tally(_MAX_FAILING)
+
+    def note_failure(self, record: JobRecord) -> None:
+        """Count a failed attempt, given the record that was written for it."""
+        self.failures.add((record.name, record.state == FAILED), now(), text=record.error)
 
     @cached_property
     def warned(self) -> set[str]:

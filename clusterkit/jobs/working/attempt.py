@@ -383,6 +383,8 @@ class Attempt:
             outcome = "suspended"
         else:
             outcome = {DONE: "done", FAILED: "failed"}.get(record.state, "retried")
+        if outcome in ("failed", "retried") and record.error:
+            self._place.table.note_failure(record)
         self._place.stats[self.name].add(outcome, seconds, "" if self._execution is None else self._execution.task)
         self._place.stats[self.name].history.add(outcome, seconds, wall_time())
         if self._execution is not None:

@@ -61,6 +61,7 @@ class WorkerLease:
         self._changed = asyncio.Event()
         self._writing = asyncio.Lock()  # so that an older record does not replace a newer one
         self._timer = LeaseTimer(HOLD, self._lapse)
+        self._valid_since = 0.0  # on the timer's clock
 
     def publish(self) -> None:
         """Renew the lease now, with the current record."""
@@ -69,6 +70,10 @@ class WorkerLease:
     def is_unbroken(self, lapses: int) -> bool:
         """Return whether the lease has been valid without a gap since `lapses` had this value."""
         return self.lapses == lapses and self._timer.is_valid
+
+    def uptime(self) -> float:
+        """Return the seconds for which the lease has been valid without a gap."""
+        return self._timer.clock() - self._valid_since if self._timer.is_valid else 0.0
 
     async def keep(self) -> None:
         """Renew the lease until cancelled."""
@@ -94,6 +99,8 @@ class WorkerLease:
         async with self._writing:
             sent = self._timer.clock()
             await self._store.put(WORKER + self.worker, dump_worker(self.record), ttl=self._duration)
+        if not self._timer.is_valid:
+            self._valid_since = self._timer.clock()
         self._timer.extend(sent, self._duration)
         if self._timer.is_valid:
             self.valid.set()

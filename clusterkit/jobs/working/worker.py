@@ -87,6 +87,7 @@ class Worker:
         self.stats: dict[str, JobStats] = {}
         self._node = node
         self._dispatchers = dispatchers
+        dispatchers.local.uptime = self.lease.uptime
         self._upkeep = Tasks(f"jobs/{me.name}", parent)
         self._tasks = Tasks(f"job/{me.name}", parent)
         self.runner = Runner(node, access, self._tasks, rng(f"jobs:{me.name}").random, max_payload)

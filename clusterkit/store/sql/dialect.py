@@ -195,6 +195,9 @@ CHANGES = f"""
 COUNT = f"SELECT count(*) FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND {_LIVE}"
 """The number of live entries from the key ``$1`` to before ``$2``."""
 
+KEY_AT = "SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 1 OFFSET $3"
+"""The key that has ``$3`` others before it in that range; no row if there are not so many."""
+
 USED_REGISTERS = f"""
     SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND length(value) > {VERSION_SIZE}
     ORDER BY key LIMIT $3"""

@@ -31,6 +31,7 @@ def statements(newest):
     yield sql.CHANGES, newest - 1, b"o", b"p"
     yield POLL, newest - 1, b"o", b"p", 1, [b"key"]
     yield sql.COUNT, b"jobs", b"jobt"
+    yield sql.KEY_AT, b"jobs", b"jobt", 10
     yield sql.USED_REGISTERS, b"\0\0r", b"\0\0s", 10
     yield sql.EXPIRED_SINCE, 0.0
     yield (sql.HISTORY,)

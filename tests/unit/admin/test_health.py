@@ -6,8 +6,8 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.admin.health import ask_status, judge
-from clusterkit.admin.problems import REMEDIES
+from clusterkit.admin.health import ask_status, job_problems, judge
+from clusterkit.admin.problems import LATE_ANSWER, REMEDIES
 from clusterkit.cli.commands.status import show_status
 from clusterkit.errors import CallTimeout, NodeDown, NoSuchMethod
 from clusterkit.runtime import now
@@ -51,7 +51,7 @@ def test_row_is_ok_only_when_every_member_has_answered() -> None:
     assert shown(told) == [
         "fail  members   1 of 2 are up and responding",
         "                b: silent: no answer within 2 s",
-        f"                  fix: {REMEDIES['members']}",
+        f"                  fix: {LATE_ANSWER}",
         "part  actors    none crashed on 1 of 2 members",
         "ok    versions  1.0",
         "",
@@ -217,3 +217,46 @@ def test_a_partition_that_is_being_created_is_no_failure(leaderless, waiting_for
 
     told = simulate(play)
     assert [row["state"] for row in told["rows"] if row["name"] == "stores"] == [state]
+
+
+@pytest.mark.parametrize(
+    ("waiting_for", "other", "is_lost"),
+    [
+        (["b"], silent("b", state="down", why="stopped"), True),
+        (["b"], member("b"), True),  # it has returned without its disk
+        (["b"], silent("b", state="suspect"), False),
+        (["b"], silent("b"), False),
+        ([], member("b"), False),
+        (["sqlite:///shop.db"], member("b"), False),
+    ],
+)
+def test_only_missing_members_are_a_lost_quorum(waiting_for, other, is_lost):
+    copies = {"used": True, "unavailable": 1, "waiting_for": waiting_for}
+    report = judge("r", "a", [member("a"), other], copies)
+    text = "\n".join(shown(report))
+    assert (report["well"], "quorum" in text, "recover" in text) == (False, is_lost, is_lost)
+
+
+def test_failures_of_jobs_are_shown_with_the_jobs_and_need_no_attention():
+    failed = member("a", row(problem("mail failed", harmless=True), name="job failures"))
+    jobs = {"name": "jobs", "state": "ok", "text": "1 failed", "problems": [], "left_out": 0}
+    for counted in (jobs, None):
+        report = judge("r", "a", [failed, member("b")], None, counted)
+        [found] = [row for row in report["rows"] if "job" in row["name"]]
+        assert (found["name"], found["state"], found["problems"][0]["what"]) == ("jobs", "warn", "mail failed")
+        assert (report["well"], report["attention"]) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("name", "is_django", "command"),
+    [
+        ("mail", False, "jobs work"),
+        ("mail", True, "clusterkit_worker"),
+        ("django:default:a", False, "clusterkit_worker"),
+    ],
+)
+@pytest.mark.parametrize("unserved", [[], ["bulk"]])
+def test_a_django_site_is_told_its_own_worker_command(name, is_django, command, unserved):
+    counts = {"name": name, "waiting": 1, "workers": [], "oldest_id": None, "unserved": unserved}
+    [found] = job_problems([counts], 300, is_django=is_django)
+    assert command in found["why"]

@@ -49,6 +49,8 @@ export function holders(roles, isInDatabase, { answer }) {
 
 function replication(status, isReplicated) {
   if (status.unavailable && !isReplicated) return notice("fail", "The database cannot be reached.");
+  if (status.unavailable && status.waiting_for?.length === 0)
+    return notice("fail", `${plural(status.unavailable, "partition")} unavailable: no answer from their leaders in time.`);
   if (status.unavailable) {
     const waiting = status.waiting_for?.length ? ` They are waiting for ${names(status.waiting_for)}.` : "";
     return notice(
@@ -97,7 +99,7 @@ export const stores = {
     return [
       replication(status, isReplicated),
       figures(
-        [status.unavailable ? "Available keys" : "Keys", count(status.keys)],
+        [status.unavailable ? "Available keys" : "Keys", count(status.keys) + (status.more_keys ? "+" : "")],
         !isReplicated && ["Stores", count(list.length)],
         isReplicated && ["Under-replicated partitions", tally(status.under_replicated, "warn")],
         isReplicated && ["Moving partitions", tally(status.moving)],
