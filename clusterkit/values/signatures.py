@@ -81,7 +81,7 @@ class LazyCodec:
 class Signature:
     """The codecs of one handler: of positional arguments, of keyword arguments, and of the result.
 
-    ``compile_hints`` compiles its annotations by name, and ``arrange`` makes the three codecs from their codecs.
+    ``compile_hints`` compiles its annotations by name, and ``arrange`` combines their codecs into those three.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Builds the values of an actor's fields from their saved trees (`clusterkit.keyed.fields.saved_values`). This is pure.
 
 The fields of nested dataclasses and pydantic models follow the same rules as the actor's own fields
-(`clusterkit.keyed.fields.restoring`). Validators and ``__post_init__`` run again and may refuse an object. But as long as its
-class has the fields that it was saved with, they cannot change a saved value.
+(`clusterkit.keyed.fields.restoring`). Validators and ``__post_init__`` run again and may refuse an object. But as long
+as its class has the fields that it was saved with, they cannot change a saved value.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

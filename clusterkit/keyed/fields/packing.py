@@ -246,7 +246,7 @@ class StatePacker:
 
 
 def _unchanged_parts(last: bytes, fingerprint: Fingerprint | None) -> Mapping[str, PackedField] | None:
-    """Return the parts of the last state whose fields have the same fingerprint now, or None to pack all at once."""
+    """Return the parts of the last state whose fields have the same fingerprint now, or None to pack all together."""
     if fingerprint is None or sum(map(len, fingerprint[0].values())) < _SMALL:
         return None
     if not isinstance(last, DetailedFields):

@@ -1,7 +1,7 @@
 """Packs the fields of an actor, and parses them again without building any of the user's objects. This is pure.
 
-Saved fields are a payload (`clusterkit.values.payload`), which every release can read. A payload has no room for the time
-zones of its datetimes, the annotations of its nested classes, or the difference between a tuple and a list. So
+Saved fields are a payload (`clusterkit.values.payload`), which every release can read. A payload has no room for the
+time zones of its datetimes, the annotations of its nested classes, or the difference between a tuple and a list. So
 `DetailedFields` carries these next to it.
 
 Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagged` and `SavedMessage` nodes. A tree can
@@ -69,7 +69,7 @@ class PackedField(NamedTuple):
 
 
 def join(fields: Collection[DetailedFields]) -> DetailedFields:
-    """Put fields that were packed one by one together. The result is the same as if they had been packed at once."""
+    """Put fields that were packed one by one together. The result is the same as if they had been packed together."""
     zones: dict[SavedZone, list[int]] = {}
     shapes: dict[str, dict[str, int]] = {}
     datetimes = 0

@@ -1,8 +1,8 @@
 """Finds out which fields are certain to be loaded as they are, without loading them. This module is pure.
 
 A field is *regular* if each of its parts has exactly the type that its codec builds, and loading runs none of the
-user's code. The others are loaded on trial and compared (`clusterkit.keyed.fields.forms`), which is many times slower. So a
-field may be called irregular in doubt, but never regular.
+user's code. The others are loaded on trial and compared (`clusterkit.keyed.fields.forms`), which is many times slower.
+So a field may be called irregular in doubt, but never regular.
 
 This runs for every change. All values at the same place of an annotation are looked at together, such as the prices of
 all lines of a cart, so that the loops run in C.

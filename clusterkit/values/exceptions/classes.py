@@ -16,7 +16,7 @@ _HEAP_TYPE = 1 << 9  # the type flag of classes created at run time
 
 
 class Description(NamedTuple):
-    """What may be sent or stored of one exception. Its methods run code of the exception's class, which may raise."""
+    """The parts of one exception that may be sent or stored. The methods run code of its class, which may raise."""
 
     error: BaseException
     text: str
