@@ -451,6 +451,11 @@ class CommandServer(GenServer):
         """The same as `jobs`, for callers that need a member which knows sent values and the history of steps."""
         self._answer_with(answer_jobs(self.node, command, options))
 
+    @call(timeout=30.0)
+    async def job_times(self, command: str, options: dict[str, Any]) -> replies.JobsReply:
+        """The same as `jobs`, for callers that need a member which lists the newest jobs and keeps a history."""
+        self._answer_with(answer_jobs(self.node, command, options))
+
     # -- caches
 
     @call

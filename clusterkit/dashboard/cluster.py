@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from hmac import compare_digest
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 from clusterkit.admin.client import is_unknown_request
@@ -22,6 +22,7 @@ from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.jobs.model.info import STATES
 from clusterkit.runtime import Tasks, now, wall_time
 
+T = TypeVar("T")
 Query = Mapping[str, str]
 
 _HEARTBEAT, _PULSE, _STATUS = 0.5, 1.0, 2.0  # seconds between two requests in a small cluster
@@ -101,7 +102,7 @@ class Cluster:
         readings = {"health": health.describe(), "figures": figures.describe(), "view": shown.describe()}
         return answer | readings | {"charts": charts}
 
-    async def change(self, change: Callable[["Cluster", str], Awaitable[str]], subject: str) -> str:
+    async def change(self, change: Callable[["Cluster", str], Awaitable[T]], subject: str) -> T:
         """Make a change, after which all readings are refreshed."""
         if (heartbeat := await self._heartbeat()).error is not None:
             raise NodeDown(heartbeat.error, reason="unreachable")

@@ -8,7 +8,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import Context
-from functools import cache
+from functools import cache, partial
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from typing import Any
@@ -22,6 +22,7 @@ from starlette.types import Receive, Scope, Send
 from clusterkit.dashboard.access import Access, Refused
 from clusterkit.dashboard.cluster import Cluster, StatusSettings
 from clusterkit.dashboard.connection import CommandConnection, NodeConnection
+from clusterkit.dashboard.jobs import change_batch
 from clusterkit.dashboard.readings import describe_error
 from clusterkit.dashboard.views import VIEWS
 from clusterkit.errors import ClusterError, UsageError
@@ -44,6 +45,7 @@ _MEDIA_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript",
 _MAX_BODY = 16 << 10  # bytes
 _MAX_PARAMETER = 2_048  # characters
 _TIMEOUT = 15.0  # seconds for a change
+_BATCHES = {"retry-all": "retry", "cancel-all": "cancel"}  # the changes of many jobs, and the command of each
 
 
 class Dashboard:
@@ -94,7 +96,7 @@ class Dashboard:
         path, root = request.scope["path"], request.scope.get("root_path", "")
         rest = path.removeprefix(root) if f"{path}/".startswith(f"{root}/") else path
         name = rest.strip("/")
-        if name.startswith("api/changes/") and (action := name.removeprefix("api/changes/")) in CHANGES:
+        if name.startswith("api/changes/") and (action := name.removeprefix("api/changes/")) in (*CHANGES, *_BATCHES):
             _check_method(request, "POST")
             return await self._change(request, action)
         _check_method(request, "GET", "HEAD")
@@ -119,9 +121,12 @@ class Dashboard:
     async def _change(self, request: Request, action: str) -> Response:
         if not await self._access.may_change(request):
             raise HTTPException(403, "This dashboard is read-only.")
-        subject = await _read_subject(request)
+        body, cluster = await _read_body(request), self._cluster_for(request)
         try:
-            return _json({"message": await self._cluster_for(request).change(CHANGES[action], subject)})
+            if action in _BATCHES:
+                selection = _selection_in(body)
+                return _json(await cluster.change(partial(change_batch, selection=selection), _BATCHES[action]))
+            return _json({"message": await cluster.change(CHANGES[action], _subject_in(body))})
         except (OSError, ClusterError) as error:
             raise HTTPException(409, describe_error(error).encode(errors="backslashreplace").decode()) from error
 
@@ -148,8 +153,8 @@ def _check_method(request: Request, *allowed: str) -> None:
         raise HTTPException(405, f"Use {allowed[0]}.", {"allow": ", ".join(allowed)})
 
 
-async def _read_subject(request: Request) -> str:
-    """Read the job id or lock name of a change. A form on another site cannot send this content type."""
+async def _read_body(request: Request) -> Mapping[str, Any]:
+    """Read the object that describes a change; an empty one if it is invalid. Another site's form cannot send JSON."""
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
         raise HTTPException(415, "Send application/json.")
     body = b""
@@ -157,9 +162,21 @@ async def _read_subject(request: Request) -> str:
         async for chunk in request.stream():
             if len(body := body + chunk) > _MAX_BODY:
                 raise HTTPException(413, f"The body has more than {_MAX_BODY:,} bytes.")
-        subject = json.loads(body)["subject"]
-    except (ValueError, LookupError, TypeError, RecursionError, ClientDisconnect):
-        subject = None
+        found = json.loads(body)
+    except (ValueError, RecursionError, ClientDisconnect):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _selection_in(body: Mapping[str, Any]) -> dict[str, Any]:
+    selection = {field: body.get(field) for field in ("name", "state", "after")}
+    if not all(isinstance(value, str) for value in selection.values()):
+        raise HTTPException(400, 'Send {"name": "...", "state": "...", "after": ""}. An empty name or state means all.')
+    return selection
+
+
+def _subject_in(body: Mapping[str, Any]) -> str:
+    subject = body.get("subject")
     if not isinstance(subject, str) or not subject:
         raise HTTPException(400, 'Send {"subject": "..."} with the id of a job or the name of a lock.')
     return subject

@@ -15,11 +15,13 @@ from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.client import is_unknown_request, suppress_unknown_request
 from clusterkit.admin.health import settled_copies
 from clusterkit.admin.overview import INTERNAL
-from clusterkit.admin.replies import JobsReply, TopicList, read_as
+from clusterkit.admin.replies import TopicList, read_as
 from clusterkit.config import STUCK_AFTER
 from clusterkit.dashboard.cluster import Cluster, View
 from clusterkit.dashboard.connection import Fields
+from clusterkit.dashboard.jobs import attempts, page_of_jobs
 from clusterkit.errors import UsageError
+from clusterkit.jobs.model.info import STATES as JOB_STATES
 from clusterkit.keyed.state.storage import STATES
 from clusterkit.runtime import now
 from clusterkit.store.protocol.placement import USUAL_COPIES
@@ -254,12 +256,13 @@ async def locks(cluster: Cluster, start: str) -> Fields:
     return _page(rows, start) | {"is_partial": found["more"]}
 
 
-async def jobs(cluster: Cluster, name: str, state: str, after: str, schedule: str = "") -> Fields:
-    """Return the counts by name, one page of the schedules that follow ``schedule``, and one page of jobs.
+async def jobs(cluster: Cluster, name: str, state: str, after: str, schedule: str = "", order: str = "") -> Fields:
+    """Return the counts by name, the charts, one page of the schedules that follow ``schedule``, and one page of jobs.
 
     Without a chosen state, the page has the failed jobs if there are any, and otherwise jobs in any state.
     """
-    counts, schedules = await asyncio.gather(
+    history, counts, schedules = await asyncio.gather(
+        attempts(cluster, name),
         cluster.call("jobs", "counts", timeout=_SLOW_TIMEOUT),
         cluster.call(
             "jobs", "schedules", {"name": name or None, "after": schedule, "limit": PAGE}, timeout=_SLOW_TIMEOUT
@@ -267,18 +270,19 @@ async def jobs(cluster: Cluster, name: str, state: str, after: str, schedule: st
     )
     counted = [row for row in counts["jobs"] if name in ("", row["name"])]
     state = state or ("failed" if any(row["failed"] for row in counted) else "all")
-    page: JobsReply = {"jobs": [], "more": False}
+    page: Fields = {"jobs": [], "more": False, "next": None, "order": order or "newest"}
     if state == "all" or any(row.get(state) for row in counted):  # finding no job would take a scan of all of them
-        options = {"name": name or None, "state": None if state == "all" else state, "after": after, "limit": PAGE}
-        page = await cluster.call("jobs", "list", options, timeout=_SLOW_TIMEOUT)
+        page = await page_of_jobs(cluster, name, state, after, order, PAGE)
     return {
         "counts": [row | {"workers": len(row["workers"])} for row in counts["jobs"][:_MAX_NAMES]],
         "schedules": [row | {"members": len(row["members"])} for row in schedules["schedules"][:_MAX_NAMES]],
         "more_schedules": schedules.get("more", False),
         "state": state,
         "jobs": [row | {"error": row["error"] and row["error"][:_PREVIEW]} for row in page["jobs"]],
-        "more": page["more"],
-    }
+        "is_sorting": page.get("is_sorting", False),
+        "totals": {other: sum(row.get(other, 0) for row in counted) for other in JOB_STATES},
+        "history": history,
+    } | {field: page[field] for field in ("more", "next", "order")}
 
 
 async def job(cluster: Cluster, job_id: str) -> Fields:
@@ -312,7 +316,7 @@ VIEWS: Mapping[str, View] = {
     "value": View(store_value, ("store", "key")),
     "topics": View(topics, ("topic", "start"), 2.0, asks_all=True),
     "locks": View(locks, ("start",)),
-    "jobs": View(jobs, ("name", "state", "after", "schedule")),
+    "jobs": View(jobs, ("name", "state", "after", "schedule", "order")),
     "job": View(job, ("id",)),
 }
 """The views by the name in their URL."""

@@ -160,7 +160,7 @@ class JobQueue(Wrapper[queue.JobQueue]):
     def list(
         self, job: queue.JobName | None = None, *, state: str | None = None, after: str = "", newest_first: bool = False
     ) -> Iterator[JobInfo]:
-        """Iterate over the jobs of one name or all, in one state or all, in the order of their ids or the newest first."""
+        """Iterate over the jobs of one name or all, in one state or all, by id or the newest first."""
         return self._iterate(lambda target: target.list(job, state=state, after=after, newest_first=newest_first))
 
     counts = blocking(queue.JobQueue.counts)

@@ -76,7 +76,7 @@ class WorkerOutput:
     def __init__(self, write: Callable[[str], object], level: str | None) -> None:
         self._write = write
         self._level = None if level is None else logging.getLevelNamesMapping()[level.upper()]
-        handlers = [*_handlers_of(logger.name)] or [logging.lastResort]
+        handlers: list[object] = [*_handlers_of(logger.name)] or [logging.lastResort]
         self._console = next((handler for handler in handlers if isinstance(handler, _ConsoleHandler)), None)
         self._failures: dict[str, logging.LogRecord] = {}  # by job id, until the attempt has ended
 

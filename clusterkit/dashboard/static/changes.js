@@ -2,11 +2,24 @@
 
 import { h } from "./dom.js";
 import { refusal } from "./feed.js";
-import { capital } from "./format.js";
+import { capital, plural } from "./format.js";
 
 const CHANGES = {
   retry: { label: "Retry", verb: "Retry job", effect: "The job is enqueued again with the same arguments." },
   cancel: { label: "Cancel", verb: "Cancel job", effect: "A running attempt is interrupted.", harsh: true },
+  "retry-all": {
+    label: "Retry all",
+    verb: "Retry all",
+    effect: "They are enqueued again with the same arguments, including those on further pages.",
+    done: "Retried",
+  },
+  "cancel-all": {
+    label: "Cancel all",
+    verb: "Cancel all",
+    effect: "This includes further pages, and jobs that arrive meanwhile. Running attempts are interrupted.",
+    done: "Cancelled",
+    harsh: true,
+  },
   pause: { label: "Pause", verb: "Pause jobs", effect: "Running jobs finish, and the others wait.", harsh: true },
   resume: { label: "Resume", verb: "Resume jobs", effect: "The waiting jobs start again." },
   "pause-schedule": { label: "Pause", verb: "Pause schedule", effect: "It enqueues no more jobs.", harsh: true },
@@ -33,8 +46,15 @@ export function changeButton(action, subject) {
   return h("button.button", { ...attributes, "aria-label": `${verb} ${subject}` }, label);
 }
 
+/** A button for all jobs with a name and a state, either of which may be empty. `subject` describes them. */
+export function changeAllButton(action, subject, name, state) {
+  const button = changeButton(action, subject);
+  Object.assign(button.dataset, { name, state });
+  return button;
+}
+
 /** Ask for confirmation, and make the change. Resolves when the server has answered. */
-export async function confirmChange({ change, subject }) {
+export async function confirmChange({ change, subject, name, state }) {
   const { verb, effect, harsh } = CHANGES[change];
   const dialog = document.getElementById("dialog");
   const back = h("button.button", { value: "", autofocus: true }, "Back");
@@ -48,26 +68,44 @@ export async function confirmChange({ change, subject }) {
   dialog.returnValue = "";
   dialog.showModal();
   await new Promise((resolve) => dialog.addEventListener("close", resolve, { once: true }));
-  if (dialog.returnValue === "yes") toast(...(await send(change, subject)));
+  if (dialog.returnValue !== "yes") return;
+  if (CHANGES[change].done) return changeAll(change, name, state);
+  const [answer, error] = await send(change, { subject });
+  toast(error ?? answer.message, error ? "fail" : "ok");
 }
 
-async function send(change, subject) {
+/** Change many jobs, a batch in each request, and show the progress. */
+async function changeAll(change, name, state) {
+  let [changed, skipped, after] = [0, 0, ""];
+  const summary = () => `${CHANGES[change].done} ${plural(changed, "job")}`;
+  while (after !== null) {
+    toast(`${summary()} so far. Keep this page open.`, "ok", Infinity);
+    const [answer, error] = await send(change, { name, state, after });
+    if (error) return toast(`${summary()}, and then stopped. ${error}`, "fail", 5 * TOAST);
+    [changed, skipped, after] = [changed + answer.changed, skipped + answer.skipped, answer.next];
+  }
+  const note = skipped ? ` Skipped ${plural(skipped, "job")} whose failure a parent has handled.` : "";
+  toast(`${summary()}.${note}`, "ok");
+}
+
+/** Send a change, and return the answer and the error, one of which is null. */
+async function send(change, body) {
   try {
     // Behind a proxy without HTTPS, only this token shows the server that the change comes from its own page.
     const given = await fetch("api/token", { redirect: "manual" });
-    if (!given.ok) return [capital(await refusal(given)), "fail"];
+    if (!given.ok) return [null, capital(await refusal(given))];
     const headers = { "content-type": "application/json", "x-clusterkit-token": (await given.json()).token };
     const request = { method: "POST", headers, redirect: "manual" };
-    const response = await fetch(`api/changes/${change}`, { ...request, body: JSON.stringify({ subject }) });
-    return response.ok ? [(await response.json()).message, "ok"] : [capital(await refusal(response)), "fail"];
+    const response = await fetch(`api/changes/${change}`, { ...request, body: JSON.stringify(body) });
+    return response.ok ? [await response.json(), null] : [null, capital(await refusal(response))];
   } catch {
-    return ["The server did not answer. The change may or may not have been made.", "fail"];
+    return [null, "The server did not answer. The change may or may not have been made."];
   }
 }
 
-function toast(text, tone) {
+function toast(text, tone, shownFor = TOAST) {
   const place = document.getElementById("toast");
   place.replaceChildren(h("p", { class: tone }, text));
   clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => place.replaceChildren(), TOAST);
+  if (shownFor < Infinity) toastTimer = setTimeout(() => place.replaceChildren(), shownFor);
 }

@@ -50,6 +50,7 @@ FEATURE_TYPES: list[tuple[tuple[Any, ...], Any]] = [
     (("store", "watch", "prices", {"wait": 0}), replies.WatchPage),
     (("jobs", "list"), replies.JobsReply),
     (("job_waits", "list", {}), replies.JobsReply),
+    (("job_times", "newest", {}), replies.JobsReply),
     (("job_queue", "pause", {"name": "report"}), replies.JobsReply),
 ]
 

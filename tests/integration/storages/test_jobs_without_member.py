@@ -113,7 +113,8 @@ async def test_the_variable_stands_in_only_for_members_that_are_not_chosen(make_
     await run("jobs", "-d", "shop-1", "--database", storage.url, code=ExitCode.USAGE)
 
     [node] = await storage.start()
-    assert (await run("--group", "shop", "jobs"))[1] == ""
+    data, note = await run("--group", "shop", "jobs", "list", "--newest-first")
+    assert ([row["id"] for row in data["jobs"]], note) == (["a", "z", ODD], "")
     port = str(node.id.port)
     await storage.stop()
     monkeypatch.setenv("CLUSTERKIT_COOKIE", "c" * 32)

@@ -1,10 +1,13 @@
-// Background jobs: the counts by name, one page of jobs, the schedules, and a single job.
+// Background jobs: the charts, the counts by name, one page of jobs, the schedules, and a single job.
 
-import { changeButton } from "../changes.js";
+import { changeAllButton, changeButton } from "../changes.js";
+import { jobCharts } from "../charts.js";
 import { h } from "../dom.js";
-import { NONE, capital, clock, count, duration, relative } from "../format.js";
+import { NONE, capital, clock, count, duration, plural, relative } from "../format.js";
 import { href } from "../route.js";
-import { badge, bar, card, code, empty, facts, keyPager, link, muted, name, pager, table, tally } from "../widgets.js";
+import {
+  badge, bar, card, code, empty, facts, finder, keyPager, link, muted, name, pager, table, tally,
+} from "../widgets.js";
 
 const TONES = { failed: "fail", running: "active", waiting: "", scheduled: "", done: "ok", cancelled: "", expired: "warn" };
 const ACTIONS = { failed: "retry", cancelled: "retry", expired: "retry", running: "cancel", waiting: "cancel", scheduled: "cancel" };
@@ -46,7 +49,7 @@ function countsCard(counts, { answer }) {
     counts.some(queuesOf) && ["Queues", (row) => (queuesOf(row) ? name(queuesOf(row)) : muted(NONE)), "wide"],
     ofState("scheduled", "number wide"),
     ofState("waiting"),
-    ofState("running"),
+    ofState("running", answer.may_change ? "number wide" : "number"),
     ofState("done", "number wide"),
     ofState("failed"),
     counts.some((row) => row.expired) && ofState("expired"),
@@ -55,9 +58,44 @@ function countsCard(counts, { answer }) {
     answer.may_change && ["", (row) => changeButton(row.paused ? "resume" : "pause", row.name), "number"],
   ];
   return card(
-    "Queues",
+    "Jobs by name",
     null,
-    table("Queues", columns, counts, (row) => row.name),
+    table("Jobs by name", columns, counts, (row) => row.name),
+  );
+}
+
+function chartsOf({ minutes, reporting, asked }) {
+  const note = `The charts cover ${reporting} of ${plural(asked, "member")}. The others are silent or too old.`;
+  return [reporting > 0 && jobCharts(minutes), reporting < asked && h("p.muted", note)];
+}
+
+/** The buttons that change all jobs of the filter, on every page. */
+function changesOfAll({ state, totals }, only = "") {
+  const button = (action, number, adjective, chosen) => {
+    const subject = `${plural(number, `${adjective} job`)}${only && ` named ${only}`}`;
+    return number > 0 && changeAllButton(action, subject, only, chosen);
+  };
+  const unfinished = totals.scheduled + totals.waiting + totals.running;
+  return [
+    (state === "failed" || state === "all") && button("retry-all", totals.failed, "failed", "failed"),
+    ACTIONS[state] === "cancel" && button("cancel-all", totals[state], state, state),
+    state === "all" && button("cancel-all", unfinished, "unfinished", ""),
+  ];
+}
+
+function toolbar(data, { answer, params }) {
+  const total = data.totals[data.state] ?? Object.values(data.totals).reduce((sum, number) => sum + number);
+  const isById = data.order === "id";
+  const other = href("jobs", { name: params.name, state: data.state, order: isById ? "" : "id" });
+  const switchOrder = h("a", { href: other }, isById ? "Newest first" : "By id");
+  const isTooOld = isById && params.order !== "id";
+  return h(
+    "div.toolbar",
+    muted(
+      `${plural(total, "job")}, ${isById ? "by id" : "newest first"} · `,
+      isTooOld ? "upgrade a member to see the newest first" : switchOrder,
+    ),
+    answer.may_change && h("div.chips", changesOfAll(data, params.name)),
   );
 }
 
@@ -65,7 +103,10 @@ function listCard(data, { answer, params, now }) {
   const tab = (state) =>
     h(
       "a",
-      { href: href("jobs", { name: params.name, state }), "aria-current": state === data.state && "true" },
+      {
+        href: href("jobs", { name: params.name, state, order: params.order }),
+        "aria-current": state === data.state && "true",
+      },
       capital(state),
     );
   const text = (row) => (row.waiting_for ? `Waiting for ${row.waiting_for}` : row.error);
@@ -82,11 +123,14 @@ function listCard(data, { answer, params, now }) {
   ];
   const hasExpired = data.state === "expired" || data.counts.some((row) => row.expired);
   const states = Object.keys(TONES).filter((state) => state !== "expired" || hasExpired);
+  const search = finder("Find a job by its id", "job", {}, "id");
+  const nothing = data.is_sorting ? "The jobs are being sorted by time. This happens once." : "There are no such jobs.";
   return card(
     "Jobs",
-    h("nav.tabs", { "aria-label": "States" }, [...states, "all"].map(tab)),
-    data.jobs.length ? table("Jobs", columns, data.jobs, (row) => row.id) : empty("There are no such jobs."),
-    keyPager("jobs", { ...params, state: data.state }, data.more && data.jobs.at(-1)?.id),
+    h("div.filters", h("nav.tabs", { "aria-label": "States" }, [...states, "all"].map(tab)), search),
+    (data.jobs.length > 0 || data.is_sorting) && toolbar(data, { answer, params }),
+    data.jobs.length ? table("Jobs", columns, data.jobs, (row) => row.id) : empty(nothing),
+    keyPager("jobs", { ...params, state: data.state }, !data.is_sorting && data.next),
   );
 }
 
@@ -167,6 +211,7 @@ export const jobs = {
     const threads = page.answer.health.data?.rows.find((row) => row.name === "job threads")?.problems ?? [];
     return [
       threads.length > 0 && threadsCard(threads),
+      data.history && chartsOf(data.history),
       counts.length > 0 && countsCard(counts, page),
       (schedules.length > 0 || page.params.schedule) && schedulesCard(schedules, data.more_schedules, page),
       listCard(data, page),

@@ -1,0 +1,44 @@
+"""The data of the views of jobs, and the changes of all jobs of a filter."""
+
+from clusterkit.admin.client import suppress_unknown_request
+from clusterkit.admin.replies import JobsReply
+from clusterkit.dashboard.cluster import Cluster
+from clusterkit.dashboard.connection import Fields
+from clusterkit.jobs.model.minutes import Minute, add_up
+from clusterkit.runtime import wall_time
+
+_TIMEOUT = 20.0  # seconds for a request that may have to read many jobs
+_HISTORY_INTERVAL = 2.0  # seconds
+_MEMBERS_PER_SECOND = 16  # that are asked for their attempts
+
+
+async def page_of_jobs(cluster: Cluster, name: str, state: str, after: str, order: str, limit: int) -> Fields:
+    """Return one page of jobs: the newest, unless ``order`` is "id" or no member can sort them."""
+    options = {"name": name or None, "state": None if state == "all" else state, "after": after, "limit": limit}
+    if order != "id":
+        with suppress_unknown_request():
+            return {**await cluster.call("job_times", "newest", options, timeout=_TIMEOUT), "order": "newest"}
+    page: JobsReply = await cluster.call("jobs", "list", options, timeout=_TIMEOUT)
+    following = page["jobs"][-1]["id"] if page["more"] and page["jobs"] else None
+    return {**page, "next": following, "order": "id"}
+
+
+async def attempts(cluster: Cluster, name: str) -> Fields | None:
+    """Return the attempts of one name or all in each minute of the last hour, and how many members report them."""
+
+    async def read() -> Fields:
+        asked = cluster.up
+        answers = await cluster.ask_each(asked, "job_times", "history", {"name": name or None})
+        minutes = (Minute._make(row[: len(Minute._fields)]) for one in answers.values() for row in one["minutes"])
+        return {"minutes": add_up(minutes, wall_time()), "reporting": len(answers), "asked": len(asked)}
+
+    interval = max(_HISTORY_INTERVAL, len(cluster.members) / _MEMBERS_PER_SECOND)
+    found: Fields | None = (await cluster.readings.get(("attempts", name), read, interval)).value
+    return found
+
+
+async def change_batch(cluster: Cluster, verb: str, selection: Fields) -> Fields:
+    """Retry or cancel some jobs with a ``name`` and a ``state``, from ``after`` on, and say where to continue."""
+    options = {"name": selection["name"] or None, "state": selection["state"] or None, "after": selection["after"]}
+    answer = await cluster.call("job_waits", verb, options, timeout=_TIMEOUT)
+    return {"changed": answer["changed"], "skipped": answer.get("skipped", 0), "next": answer.get("next")}
