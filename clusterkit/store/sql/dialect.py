@@ -104,6 +104,9 @@ class ServerDialect(Dialect, Protocol):
     async def identify(self) -> None:
         """Read `identity` again, which changes when a restored or renamed copy takes the place of the database."""
 
+    async def tidy(self) -> None:
+        """Remove what the commits of ended statements have left behind."""
+
     async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
         """Commit a plan of `clusterkit.store.sql.assumptions` and return no rows, or else `LOAD` keys and its requests."""
 
