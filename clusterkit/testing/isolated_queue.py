@@ -10,17 +10,14 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from math import inf
 from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
-from unittest.mock import AsyncMock, patch
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Target
 from clusterkit.jobs import isolation
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.definition import JobType, job_type
-from clusterkit.jobs.dispatch.schedules import Schedules
 from clusterkit.jobs.producing.handle import JobHandle
 from clusterkit.jobs.producing.producer import Producer
 from clusterkit.jobs.producing.queue import JobName
@@ -56,9 +53,6 @@ class IsolatedQueue:
         self.eager = EagerJobs(self.node, self.node_settings, self._kind_named)
         self.client = await stack.enter_async_context(ClusterClient(*self.way_in()))
         self.jobs = _Relay(self.queue, self)
-        stack.enter_context(
-            patch.object(Schedules, "review", AsyncMock(return_value=inf))
-        )  # saved schedules do not run
         isolation.current = self
         stack.callback(self._withdraw)
 

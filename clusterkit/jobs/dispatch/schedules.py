@@ -22,6 +22,7 @@ from math import inf
 
 from clusterkit.core.text import counted
 from clusterkit.errors import ConfigError, Conflict, ValueUnreadable
+from clusterkit.jobs import isolation
 from clusterkit.jobs.dispatch.mirror import Mirror
 from clusterkit.jobs.model.agenda import Agenda
 from clusterkit.jobs.model.cron import (
@@ -125,6 +126,8 @@ class Schedules:
 
     async def review(self, mirror: Mirror) -> float:
         """Take the steps that are due according to a mirror. Return the seconds until the next one."""
+        if isolation.current is not None:  # a test runs no schedules, not even saved ones
+            return inf
         workers = mirror.workers()
         declared = declared_schedules(workers)
         await in_batches(_BATCH, map(self._settle, list(mirror.backlog.proposed)))
