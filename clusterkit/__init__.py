@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from clusterkit.importing.exports import lazy_exports
 from clusterkit.importing.moved import FormerPaths
+from clusterkit.importing.providers import provide
 
 if TYPE_CHECKING:
     from clusterkit import dashboard as dashboard
@@ -210,3 +211,4 @@ else:
     )
 
 sys.meta_path.append(FormerPaths())
+provide("ClusterAccess", "clusterkit.sync.in_job")  # a job gets blocking wrappers, which are built on jobs

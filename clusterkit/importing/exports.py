@@ -28,7 +28,7 @@ def exported_names(package: str) -> dict[str, str]:
     return {
         name: module
         for module, names in _imports(package)
-        if module.startswith("clusterkit") and module not in (__name__, "clusterkit.importing.moved")
+        if module.startswith("clusterkit") and not module.startswith("clusterkit.importing.")
         for name in names
     }
 

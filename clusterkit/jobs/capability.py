@@ -12,7 +12,6 @@ from clusterkit.values.references import RECEIVER
 
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs
-    from clusterkit.jobs.running.cluster_access import ClusterAccess
     from clusterkit.jobs.storage.index import DatabaseIndex
 
 _ANY_JOB = "SELECT 1 FROM clusterkit_entry WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 1"
@@ -21,9 +20,8 @@ _ANY_JOB = "SELECT 1 FROM clusterkit_entry WHERE key >= $1 AND key < $2 ORDER BY
 class LazyJobs:
     """Creates the `Jobs` of a node on first use. ``used`` is None until then."""
 
-    def __init__(self, node: Host, access: "ClusterAccess") -> None:
+    def __init__(self, node: Host) -> None:
         self.used: Jobs | None = None
-        self._access = access
         self._node = node
         self._tasks = Tasks(f"jobs/{node.kernel.id.name}")  # for the context of the node, instead of the first user's
         self._tasks.context.run(RECEIVER.set, node.kernel)  # for the references that jobs are given
@@ -55,7 +53,7 @@ class LazyJobs:
                 raise UsageError(f"node {self._node.kernel.id.name} is closing or closed: it cannot begin to use jobs")
             from clusterkit.jobs.member import Jobs  # noqa: PLC0415 - a node without jobs does not import them
 
-            self.used = Jobs(self._node, self._access, self._tasks)
+            self.used = Jobs(self._node, self._tasks)
         return self.used
 
     async def drain(self) -> None:

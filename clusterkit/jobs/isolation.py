@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Isolation(Protocol):
-    """What the library asks of the queue of a test."""
+    """The queue of a test, as the library sees it."""
 
     node: Any
     """The `Node` that stands in for those of blocking code and back ends. It runs on the background loop."""

@@ -22,7 +22,6 @@ from clusterkit.jobs.model.info import JobCounts, Tally, count_jobs
 from clusterkit.jobs.model.queues import takes
 from clusterkit.jobs.model.records import Declaration, WorkerRecord
 from clusterkit.jobs.producing.queue import JobQueue
-from clusterkit.jobs.running.cluster_access import ClusterAccess
 from clusterkit.jobs.running.context import RunningJob
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.jobs.transactions.drainer import Drainer
@@ -42,9 +41,8 @@ _SENIORITY = 3e9  # seconds; it outranks earlier releases, which subtract less a
 class Jobs(JobQueue):
     """Background jobs and cron: ``node.jobs``. See docs/guides/jobs.md."""
 
-    def __init__(self, node: Host, access: ClusterAccess, tasks: Tasks) -> None:
+    def __init__(self, node: Host, tasks: Tasks) -> None:
         self._node = node
-        self._access = access
         self._stores = cast("StoreHost", node).store
         store, limit = self._stores(STORE), self._stores.max_value
         super().__init__(store, max_value=limit, parent=tasks, group=lambda: node.ring.id, loop=node.kernel.loop)
@@ -186,7 +184,6 @@ class Jobs(JobQueue):
         if self._worker is None:
             self._worker = Worker(
                 node,
-                self._access,
                 self._liveness.own_id(),
                 self._table,
                 self._dispatchers,

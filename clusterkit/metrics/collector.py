@@ -16,6 +16,7 @@ from clusterkit.admin.metrics_table import METRICS, TASK_METRICS, Metric
 from clusterkit.admin.server import metrics_of
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
+from clusterkit.system.loops import run_on
 
 try:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -95,11 +96,9 @@ def _ask(node: Node) -> Reading:
 
     if node.kernel.loop.is_closed():
         return {}
-    answer = asyncio.run_coroutine_threadsafe(read(), node.kernel.loop)
     try:
-        return answer.result(READ_TIMEOUT)
+        return run_on(node.kernel.loop, read(), READ_TIMEOUT)
     except TimeoutError:
-        answer.cancel()
         return SILENT
 
 

@@ -7,7 +7,6 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, get_origin, overload
 
@@ -43,7 +42,7 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.telemetry import Telemetry
 from clusterkit.keyed.classes import ActorClasses
 from clusterkit.locks.locks import Locks
-from clusterkit.node.lifecycle import JobAccess, Lifecycle, NodePlan
+from clusterkit.node.lifecycle import Lifecycle, NodePlan
 from clusterkit.registry.services import Services
 from clusterkit.runtime import Tasks, now
 from clusterkit.settings.node import Cookie, resolve_settings
@@ -210,7 +209,7 @@ class Node:
     _commands = Provided(Commands)
     _gateway = Provided(Gateway)
     # Closes before the gateway, because the processes of jobs are its clients.
-    _jobs = Provided(partial(LazyJobs, access=JobAccess()))
+    _jobs = Provided(LazyJobs)
 
     @property
     def jobs(self) -> "Jobs":

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import NamedTuple
 
 from clusterkit.actors.capability import Capability
 from clusterkit.actors.table import ActorTable
@@ -43,9 +43,6 @@ from clusterkit.store.sql.url import SqliteUrl
 from clusterkit.store.stores import Stores
 from clusterkit.wire.channel import Reason
 
-if TYPE_CHECKING:
-    from clusterkit.sync.in_job import BlockingCluster, WorkerClient
-
 logger = logging.getLogger("clusterkit.node")
 
 _WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
@@ -66,22 +63,6 @@ class NodePlan:
     make_kernel: Callable[[NodeId], Kernel]
     make_capabilities: Callable[[], Iterable[Capability]]
     has_cookie: bool
-
-
-class JobAccess:
-    """The `ClusterAccess` of every node's jobs. The blocking wrappers are built on `Node`, so they load on first use."""
-
-    def blocking(self, node: Any, home: asyncio.AbstractEventLoop) -> "BlockingCluster":
-        """Return a node with blocking methods."""
-        from clusterkit.sync.in_job import BlockingCluster  # noqa: PLC0415
-
-        return BlockingCluster.of(node, home)
-
-    def child_client(self, worker: Kernel) -> "WorkerClient":
-        """Return the client for the child processes of a worker."""
-        from clusterkit.sync.in_job import WorkerClient  # noqa: PLC0415
-
-        return WorkerClient.of(worker)
 
 
 class _Step(NamedTuple):

@@ -1,4 +1,7 @@
-"""``current_job().sync``: the cluster for a plain ``def`` job, through its worker."""
+"""``current_job().sync``: the cluster for a plain ``def`` job, through its worker.
+
+This module implements `clusterkit.jobs.running.cluster_access.ClusterAccess`.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Sequence
@@ -41,10 +44,15 @@ if TYPE_CHECKING:
 class BlockingCluster(_Features[Any]):
     """The jobs, stores, locks, topics and actors of a job's worker, with the blocking methods of `clusterkit.sync`."""
 
-    @classmethod
-    def of(cls, node: Node, home: asyncio.AbstractEventLoop) -> "BlockingCluster":
-        """Use a node that runs on the event loop ``home``. Not part of the public interface."""
-        return cls(Pinned(node, home))
+
+def blocking(node: Node, home: asyncio.AbstractEventLoop) -> BlockingCluster:
+    """Return a node that runs on the event loop ``home``, with blocking methods."""
+    return BlockingCluster(Pinned(node, home))
+
+
+def child_client(worker: Kernel) -> "WorkerClient":
+    """Return the client for the child processes of a worker."""
+    return WorkerClient(worker.id, worker.config, worker.links.acceptor.own_address, worker.links.acceptor.network)
 
 
 class WorkerClient(Target):
@@ -63,11 +71,6 @@ class WorkerClient(Target):
         self._client: ClusterClient | None = None
         self._source = OwnClient(lambda: ClusterClient(self, network))
         self.blocking = BlockingCluster(self._source)
-
-    @classmethod
-    def of(cls, worker: Kernel) -> "WorkerClient":
-        """Return the client for the children of a worker."""
-        return cls(worker.id, worker.config, worker.links.acceptor.own_address, worker.links.acceptor.network)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Describe the client to a fresh interpreter, which reads the files for TLS itself. Raises `ConfigError`."""

@@ -171,7 +171,7 @@ class _Call:
         tasks.context = self._context = jobs._tasks.context.copy()
         worker_id = jobs._liveness.own_id()
         max_payload = jobs.producer.max_payload
-        self.worker = Worker(node, jobs._access, worker_id, jobs._table, jobs._dispatchers, max_payload, tasks)
+        self.worker = Worker(node, worker_id, jobs._table, jobs._dispatchers, max_payload, tasks)
         self.errors: list[BaseException] = []
         """Of the jobs that have failed permanently. The failure of a child is left to its parent."""
         self._table = jobs._table

@@ -33,7 +33,7 @@ def test_programs_get_the_names_that_type_checkers_see(path):
 
 @pytest.mark.parametrize("path", LAZY, ids=lambda path: path.parent.name)
 def test_no_import_is_exported_by_accident_or_under_another_name(path):
-    allowed = {"lazy_exports", "FormerPaths"}
+    allowed = {"lazy_exports", "FormerPaths", "provide"}
     for statement in ast.walk(ast.parse(path.read_text())):
         if isinstance(statement, ast.ImportFrom) and (statement.level or statement.module.startswith("clusterkit")):
             assert not statement.level, "a relative import is not exported"

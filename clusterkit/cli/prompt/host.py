@@ -24,6 +24,7 @@ from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, ListenError
 from clusterkit.node import Node
 from clusterkit.runtime import Daemon, Tasks
+from clusterkit.system.loops import run_on
 from clusterkit.transport.tls import TLS
 
 T = TypeVar("T")
@@ -55,12 +56,7 @@ class BackgroundLoop:
 
     def do(self, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
         """Run ``work`` on the loop and wait for it; Ctrl-C and the timeout cancel it."""
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        try:
-            return future.result(timeout)
-        except BaseException:
-            future.cancel()
-            raise
+        return run_on(self._loop, work, timeout)
 
     def begin(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
         """Start a task on the loop."""

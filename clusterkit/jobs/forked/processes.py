@@ -30,7 +30,7 @@ from clusterkit.jobs.forked.surroundings import Surroundings
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.model.records import JobRecord
-from clusterkit.jobs.running.cluster_access import ClusterAccess
+from clusterkit.jobs.running.cluster_access import cluster_access
 from clusterkit.jobs.running.invocation import Invocation, Outcome, failure
 from clusterkit.locks.locks import LockFactory
 from clusterkit.locks.record import LockRecord
@@ -63,10 +63,9 @@ class ProcessDied(ClusterError):
 class Processes:
     """Starts a child when none is idle, so there are as many as process jobs have run at the same time."""
 
-    def __init__(self, node: Host, access: ClusterAccess, parent: Tasks, max_payload: int) -> None:
+    def __init__(self, node: Host, parent: Tasks, max_payload: int) -> None:
         self._node = node
         self._kernel = node.kernel
-        self._access = access
         self._tasks = Tasks(f"job processes/{node.kernel.id.name}", parent)
         self._max_payload = max_payload
         self._handlers: dict[int, logging.Handler] = {}
@@ -95,7 +94,7 @@ class Processes:
     def _program(self) -> Program:
         handlers = worker_handlers()
         self._handlers |= handlers
-        client = self._access.child_client(self._kernel)
+        client = cluster_access().child_client(self._kernel)
         return Program(self._forked, handlers.values(), client, self._tasks.context, self._max_payload)
 
     async def run(
@@ -160,7 +159,7 @@ class Processes:
         if idle:  # it is of the other nursery, and makes room
             idle.pop(0).dismiss()
         if source is self._spawning:
-            client = self._access.child_client(self._kernel)
+            client = cluster_access().child_client(self._kernel)
             start = Start.of(self._spawned.values(), client, self._max_payload, self._tasks.context)
             self._handlers |= all_handlers()
         try:

@@ -127,7 +127,7 @@ class Transactional(Destination):
 
 
 class AfterDjangoCommit(Transactional):
-    """The store, when all of this thread's transactions have committed. ``name`` is that of the job."""
+    """The store, when all of this thread's transactions have committed. ``name`` is the job's name."""
 
     def __init__(self, reach: Reach, name: str, on_commit: OnCommit) -> None:
         super().__init__(reach.current_producer())

@@ -1,4 +1,4 @@
-"""`Producer`: the part of a queue that new jobs need, whoever enqueues them and wherever they go."""
+"""`Producer`: the part of a queue that new jobs need, for every caller and every destination."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias, TypeVar

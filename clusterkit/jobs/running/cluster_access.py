@@ -1,6 +1,6 @@
 """How a job's function reaches the cluster with blocking methods, or from a child process.
 
-Both are built on jobs, in `clusterkit.sync.in_job`. So jobs only declare what they need, and the node supplies it.
+Both are built on jobs, in a higher layer. So jobs only declare what they need: see `clusterkit.importing.providers`.
 """
 
 import asyncio
@@ -8,6 +8,7 @@ from collections.abc import Awaitable
 from typing import Any, Protocol, TypeVar
 
 from clusterkit.actors.host import Host
+from clusterkit.importing.providers import provider_of
 from clusterkit.kernel.kernel import Kernel
 
 T = TypeVar("T")
@@ -38,3 +39,9 @@ class ClusterAccess(Protocol):
 
     def child_client(self, worker: Kernel) -> ChildClient:
         """Return the client for the child processes of a worker."""
+
+
+def cluster_access() -> ClusterAccess:
+    """Return the implementation, and load it on first use."""
+    access: ClusterAccess = provider_of("ClusterAccess")
+    return access

@@ -37,7 +37,7 @@ class Added(NamedTuple):
 
 
 class _Key(NamedTuple):
-    """What a caller has read of a unique key: its pointer, and the job to which that leads."""
+    """A unique key as a caller has read it: its pointer, and the job to which that leads."""
 
     version: str
     pointer: Pointer

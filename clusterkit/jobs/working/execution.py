@@ -19,7 +19,7 @@ from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model.django_tasks import task_of, title
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.model.records import FAILED, JobRecord
-from clusterkit.jobs.running.cluster_access import ClusterAccess
+from clusterkit.jobs.running.cluster_access import cluster_access
 from clusterkit.jobs.running.context import RunningJob
 from clusterkit.jobs.running.invocation import Invocation, Outcome, failure
 from clusterkit.jobs.working.gil import GilWatch
@@ -27,6 +27,7 @@ from clusterkit.jobs.working.step_store import StepStore
 from clusterkit.kernel.telemetry import JOB_START, JOB_STOP
 from clusterkit.runtime import Tasks, Threads, is_simulated, now, wall_time
 from clusterkit.system.logs import warn_once
+from clusterkit.system.loops import arun_on, run_on
 
 if TYPE_CHECKING:
     from clusterkit.jobs.forked.processes import Processes
@@ -45,11 +46,8 @@ Ending = Callable[[JobRecord], JobRecord]
 class Runner:
     """The threads and child processes of one worker."""
 
-    def __init__(
-        self, node: Host, access: ClusterAccess, tasks: Tasks, chance: Callable[[], float], max_payload: int
-    ) -> None:
+    def __init__(self, node: Host, tasks: Tasks, chance: Callable[[], float], max_payload: int) -> None:
         self.node = node
-        self.access = access
         self.tasks = tasks
         self.chance = chance
         self.max_payload = max_payload
@@ -64,7 +62,7 @@ class Runner:
         if any(kind.options.process for kind in kinds) and not is_simulated():
             from clusterkit.jobs.forked.processes import Processes  # noqa: PLC0415 - most workers never need it
 
-            self.processes = self.processes or Processes(self.node, self.access, self.tasks, self.max_payload)
+            self.processes = self.processes or Processes(self.node, self.tasks, self.max_payload)
             self.processes.add(kinds)
 
     async def aclose(self) -> None:
@@ -160,12 +158,12 @@ class Execution:
 
     def blocking(self) -> Any:
         """Return the worker's node with blocking methods."""
-        return self._runner.access.blocking(self._runner.node, self._loop)
+        return cluster_access().blocking(self._runner.node, self._loop)
 
     async def ask(self, operation: str, *args: Any) -> Any:
         """Perform an operation of the job's steps."""
         if asyncio.get_running_loop() is not self._loop:  # a plain function runs a loop of its own
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.ask(operation, *args), self._loop))
+            return await arun_on(self._loop, self.ask(operation, *args))
         self._steps = self._steps or self._make_steps()
         return await self._steps.ask(operation, *args)
 
@@ -188,7 +186,7 @@ class Execution:
             finally:
                 self._awaited.remove(task)
 
-        result, error = asyncio.run_coroutine_threadsafe(watch(), self._loop).result()
+        result, error = run_on(self._loop, watch())
         if error is not None:
             raise error
         return result

@@ -18,7 +18,6 @@ from clusterkit.jobs.model.django_tasks import title_of
 from clusterkit.jobs.model.info import state_of
 from clusterkit.jobs.model.queues import takes
 from clusterkit.jobs.model.records import FEATURES, RUNNING, WAITING, JobRecord, worker_of
-from clusterkit.jobs.running.cluster_access import ClusterAccess
 from clusterkit.jobs.storage.index import DatabaseIndex
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.working.attempt import LAPSED, STOPPED, Attempt, JobStats, Workplace
@@ -75,7 +74,6 @@ class Worker:
     def __init__(
         self,
         node: Host,
-        access: ClusterAccess,
         worker: str,
         table: JobTable,
         dispatchers: Dispatchers,
@@ -90,7 +88,7 @@ class Worker:
         dispatchers.local.uptime = self.lease.uptime
         self._upkeep = Tasks(f"jobs/{me.name}", parent)
         self._tasks = Tasks(f"job/{me.name}", parent)
-        self.runner = Runner(node, access, self._tasks, rng(f"jobs:{me.name}").random, max_payload)
+        self.runner = Runner(node, self._tasks, rng(f"jobs:{me.name}").random, max_payload)
         self._place = Workplace(table, self.lease, self.runner, self.stats)
         self._pools: dict[str, Pool] = {}  # by job name
         self._attempts: dict[str, Attempt] = {}  # by token
