@@ -9,6 +9,8 @@ Rules:
 
 - A writer that finds the lock free commits as if the table did not exist. The next two take a *seat*, which is an
   advisory lock, and wait to lead without leaving their plans. So two writers, who could share nothing, pay little.
+- A seated writer also holds the *bell* of its seat. Followers wait for the bells in shared mode, so a commit wakes them
+  all, and neither the next leader nor the next writer in that seat has to wait until they have run.
 - An answer becomes visible with the leader's commit, which has been synced by then. That commit may have stopped
   waiting for a synchronous standby. So where there is one, each follower ends with a commit of its own, without the
   write lock.
@@ -28,6 +30,7 @@ from clusterkit.store.sql.postgres_functions import SETTINGS, WRITE_LOCK
 
 # The outcomes of `clusterkit_share`:
 DONE = "done"  # the plan has been decided, and has an answer
+FREE = "free"  # the same, and the write lock was free
 ALONE = "alone"  # it was not applied and never will be, so its writer commits it without sharing
 UNKNOWN = "unknown"  # it may have been applied
 
@@ -50,11 +53,18 @@ _FIELDS = f"""kind text, {_COMMIT_FIELDS},
 
 _START = "date_part('epoch', statement_timestamp())"
 _TERMS = "concat_ws(' ', 'clusterkit_meta'::regclass::oid, current_setting('synchronous_commit'), current_user)"
-_TAKE_SEAT = " OR ".join(
-    f"pg_try_advisory_xact_lock(x'636b733{seat}'::integer, 'clusterkit_meta'::regclass::oid::integer)" for seat in "12"
-)
+_SEAT = "x'636b7330'::integer + {}, 'clusterkit_meta'::regclass::oid::integer"
+_BELL = "x'636b6230'::integer + {}, 'clusterkit_meta'::regclass::oid::integer"
+_TAKE_SEAT = f"""seat := CASE
+    WHEN pg_try_advisory_xact_lock({_SEAT.format(1)}) THEN 1
+    WHEN pg_try_advisory_xact_lock({_SEAT.format(2)}) THEN 2
+END;
+IF seat IS NOT NULL THEN
+    PERFORM pg_advisory_xact_lock({_BELL.format("seat")});
+END IF;"""
 _TICKET = "x'636b7469'::integer, {}::bit(32)::integer"
 _OWN_ROW = "since = started AND ticket = own_ticket"
+_IS_WAITING = f"EXISTS (SELECT FROM {_TABLE} WHERE {_OWN_ROW} AND outcome IS NULL)"
 _DURABLE = "current_setting('synchronous_commit') <> 'local' AND current_setting('synchronous_standby_names') <> ''"
 
 
@@ -135,7 +145,8 @@ BEGIN
     FOR plan IN
         SELECT * FROM {_TABLE} AS waiting
         WHERE waiting.since >= earliest AND waiting.outcome IS NULL AND waiting.terms = own_terms
-            AND NOT EXISTS (SELECT FROM clusterkit_request WHERE id = waiting.attempt)  -- it has been given up
+            -- Its writer has not given it up. EXISTS would be a join, which can be planned as a full scan.
+            AND (SELECT true FROM clusterkit_request WHERE id = waiting.attempt) IS NULL
         ORDER BY waiting.since FOR UPDATE OF waiting SKIP LOCKED
     LOOP
         IF plan.ticket IS DISTINCT FROM own_ticket THEN
@@ -170,21 +181,25 @@ _FOLLOW_DEFINITION = f"""clusterkit_follow(
 ) {SETTINGS} AS $$
 DECLARE
     started float8 := {_START};
+    is_waiting boolean := true;
+    seat integer;
     own_requests bytea[];
 BEGIN
     BEGIN
         PERFORM pg_advisory_xact_lock({_TICKET.format("own_ticket")});
-        BEGIN
-            -- All followers of a leader get this lock together.
-            PERFORM pg_advisory_xact_lock_shared({WRITE_LOCK});
-            RAISE SQLSTATE 'CK000';
-        EXCEPTION WHEN SQLSTATE 'CK000' THEN
-            NULL;
-        END;
-        IF EXISTS (SELECT FROM {_TABLE} WHERE {_OWN_ROW} AND outcome IS NULL) THEN
-            PERFORM {_TAKE_SEAT.replace(" OR ", chr(10) + " " * 16 + "OR ")};
+        FOR bell IN 1 .. 2 LOOP
+            BEGIN
+                PERFORM pg_advisory_xact_lock_shared({_BELL.format("bell")});
+                RAISE SQLSTATE 'CK000';
+            EXCEPTION WHEN SQLSTATE 'CK000' THEN
+                is_waiting := {_IS_WAITING};
+            END;
+            EXIT WHEN NOT is_waiting;
+        END LOOP;
+        IF is_waiting THEN
+            {_indent(_TAKE_SEAT, 3)}
             PERFORM pg_advisory_xact_lock({WRITE_LOCK});
-            IF NOT EXISTS (SELECT FROM {_TABLE} WHERE {_OWN_ROW} AND outcome IS NULL) THEN
+            IF NOT {_IS_WAITING} THEN
                 RAISE SQLSTATE 'CK000';
             END IF;
             PERFORM clusterkit_lead(own_terms, own_ticket);
@@ -193,8 +208,9 @@ BEGIN
         NULL;  -- the row says what has become of the plan
     END;
     BEGIN
-        -- If the row is locked, a leader has the plan and has not committed yet.
-        PERFORM FROM {_TABLE} WHERE {_OWN_ROW} FOR UPDATE NOWAIT;
+        IF is_waiting THEN  -- if the row is locked, a leader has the plan and has not committed yet
+            PERFORM FROM {_TABLE} WHERE {_OWN_ROW} FOR UPDATE NOWAIT;
+        END IF;
         DELETE FROM {_TABLE} WHERE {_OWN_ROW} RETURNING coalesce(outcome, '{ALONE}'), answers, requests[1:1]
         INTO STRICT own_outcome, own_answers, own_requests;
         IF own_outcome = '{DONE}' AND {_DURABLE.replace(" AND ", chr(10) + " " * 12 + "AND ")} THEN
@@ -219,6 +235,7 @@ _SHARE_DEFINITION = f"""{_PROCEDURE}(
 ) LANGUAGE plpgsql AS $$
 DECLARE
     own_terms text;
+    seat integer;
     own_ticket bigint;
 BEGIN
     IF NOT pg_try_advisory_xact_lock({WRITE_LOCK}) THEN
@@ -227,10 +244,10 @@ BEGIN
             SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
         END IF;
         own_terms := {_TERMS};
-        IF NOT (
-            {_TAKE_SEAT.replace(" OR ", chr(10) + " " * 12 + "OR ")}
-        ) THEN
-            PERFORM set_config('lock_timeout', '2s', true), set_config('synchronous_commit', 'off', true);
+        PERFORM set_config('lock_timeout', '2s', true);
+        {_indent(_TAKE_SEAT, 2)}
+        IF seat IS NULL THEN
+            PERFORM set_config('synchronous_commit', 'off', true);
             own_ticket := txid_current();
             INSERT INTO {_TABLE} VALUES (
                 {_START}, own_ticket, own_terms, NULL, NULL,
@@ -243,8 +260,9 @@ BEGIN
     END IF;
     IF own_ticket IS NULL THEN
         {_indent(_apply("", _START), 1)}
-        outcome := '{DONE}';
+        outcome := '{FREE}';
         IF own_terms IS NOT NULL THEN
+            outcome := '{DONE}';
             PERFORM clusterkit_lead(own_terms, NULL);
         END IF;
     END IF;
@@ -264,6 +282,12 @@ SHARE_ADD = (
     f"CALL {_PROCEDURE}('add', $1, NULL, $3, NULL, $2, NULL, $4, $5, NULL, NULL, NULL, NULL, $6, $7, $8, NULL, NULL)"
 )
 
+# The procedure costs a tenth of a small commit. These answer as it does, for a writer that expects the lock to be free.
+_OUTCOME = f"CASE WHEN pg_try_advisory_xact_lock({WRITE_LOCK}) THEN '{FREE}' ELSE '{DONE}' END"
+LONE_COMMIT = f"SELECT {_OUTCOME}, CASE WHEN clusterkit_commit($1, $2, {_CHANGES}) THEN '{{}}'::bytea[] END"
+LONE_ASSUMED = f"SELECT {_OUTCOME}, clusterkit_assume($1, {_START}, {_CHANGES}, $2)"
+LONE_ADD = f"SELECT {_OUTCOME}, clusterkit_add($1, $2, $3, $4, $5, $6, $7, $8)"
+
 FIND_ABANDONED = f"""
     SELECT NOW - {_ABANDONED}, EXISTS (SELECT FROM {_TABLE} WHERE since >= $1 AND since < NOW - {_ABANDONED})"""
 """The time before which plans count as abandoned, and whether there is one from the time ``$1`` on."""
@@ -275,7 +299,7 @@ _HOME = "(SELECT relnamespace FROM pg_class WHERE oid = 'clusterkit_meta'::regcl
 CAN_SHARE = f"""(
     SELECT count(*) FROM pg_class, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege
     WHERE oid = to_regclass('{_TABLE}') AND relnamespace = {_HOME} AND has_table_privilege(oid, privilege)
-) = 4 AND has_table_privilege('clusterkit_request', 'UPDATE') AND (
+) = 4 AND has_table_privilege(to_regclass('clusterkit_request'), 'UPDATE') IS TRUE AND (
     SELECT count(*) FROM pg_proc WHERE proname IN {(*_FUNCTIONS, _PROCEDURE)} AND pronamespace = {_HOME}
         AND pg_function_is_visible(oid) AND has_function_privilege(oid, 'EXECUTE')
 ) = {len(_FUNCTIONS) + 1}"""

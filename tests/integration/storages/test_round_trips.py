@@ -10,7 +10,7 @@ import pytest
 from clusterkit import Config, Conflict, Node, StaleToken, job
 from clusterkit.keyed.state import cache_lease
 from clusterkit.store.sql import backend, roster
-from clusterkit.store.sql.postgres_sharing import SHARE_ADD
+from clusterkit.store.sql.postgres_sharing import LONE_ADD, SHARE_ADD
 from tests.integration.storages.released_member import Account
 from tests.support.distant import Distant
 from tests.support.nodes import eventually
@@ -119,11 +119,9 @@ async def test_members_that_share_a_counter_never_repeat_an_increment(postgres):
         proxy.trips.clear()
         counted = await asyncio.gather(*map(count, nodes))
         assert sorted(number for numbers in counted for number in numbers) == list(range(1, 61))
-        commits = [
-            sql for sql in proxy.trips if sql.startswith(("CALL", "SELECT clusterkit_")) or "WITH attempt" in sql
-        ]
+        commits = [sql for sql in proxy.trips if re.search("clusterkit_(share|add|commit|assume)[(]", sql)]
         assert 60 <= len(commits) <= 60 + 9  # and their preparation
-        assert set(commits) == {SHARE_ADD}
+        assert set(commits) <= {SHARE_ADD, LONE_ADD}
 
 
 async def test_a_statement_takes_a_connection_that_is_free_before_a_new_one_is_open(postgres, monkeypatch):

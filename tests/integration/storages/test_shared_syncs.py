@@ -8,7 +8,9 @@ import pytest
 
 from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced, job
 from clusterkit.store.sql import postgres_sharing
+from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.url import parse_url
 from tests.integration.storages.released_member import CONFIG, Account, Shop, released_member
 from tests.integration.storages.test_failover import Pair, standby_of
 from tests.integration.storages.writers import SEATS, writers
@@ -105,6 +107,15 @@ async def test_a_bad_write_fails_only_its_writer(postgres, url, trigger):
         assert (await group.stored(), await group.plans()) == ({"n": 3}, 0)
 
 
+async def test_a_writer_that_expected_a_free_lock_shares_again_after_one_commit(five, monkeypatch):
+    monkeypatch.setattr("clusterkit.store.sql.postgres._LONE", 600)
+    await five.stores[2].put("key", 0)
+    for plans in (0, 1):
+        async with five.line(*five.seated(), five.stores[2].put("key", 1)) as tasks:
+            assert await five.plans() == plans
+        await asyncio.gather(*tasks)
+
+
 async def test_large_values_are_not_copied(five):
     a, b, c = five.stores[SEATS:]
     large = bytes(postgres_sharing.MAX_SHARED + 1)
@@ -138,7 +149,6 @@ async def test_the_plan_of_a_killed_follower_is_never_applied_and_is_removed(fiv
     assert (await five.stored(), await five.plans()) == ({}, 1)
     await five.admin.execute("UPDATE clusterkit_waiting SET since = since - 30")
     five.nodes[0].database._dialect._tidied_until = 0
-    await five.nodes[0].database._dialect.tidy()
     await five.until("SELECT count(*) = 0 FROM clusterkit_waiting")
 
 
@@ -173,11 +183,27 @@ async def test_a_write_that_times_out_in_the_hands_of_the_leader_may_have_happen
     if timeout == "lock_timeout":
         await five.set_lock_timeout("2s", "follow")
     async with five.at_gate(*five.seated(), impatient.increment("gate")) as tasks:
+        await five.set_lock_timeout("1ms")  # so that no later attempt is in doubt
         with pytest.raises(NoQuorum) as unknown:
             await tasks.pop()
+        await five.set_lock_timeout(0)
     await asyncio.gather(*tasks)
     assert (unknown.value.executed, await five.stores[0].get("gate")) == ("maybe", 1)
     assert await five.stores[2].increment("gate", retry=unknown.value) == 1
+
+
+async def test_a_leader_visits_neither_old_plans_nor_old_requests(five):
+    visited = "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relname LIKE 'clusterkit%'"
+    lead = "SELECT clusterkit_lead('terms', NULL)"
+    await five.admin.execute(f"ANALYZE; {lead}")  # the server keeps the plans that it makes for the empty tables
+    async with five.admin.transaction():
+        await five.admin.execute("""
+            INSERT INTO clusterkit_request SELECT -n, int8send(n) FROM generate_series(1, 2000) AS n;
+            INSERT INTO clusterkit_waiting SELECT n, n, 'terms' FROM generate_series(1, 2000) AS n;
+            INSERT INTO clusterkit_waiting (since, ticket, terms, attempt) VALUES (1e12, 0, 'terms', 'new')""")
+        before = await five.admin.fetchval(visited)
+        await five.admin.execute(lead)
+        assert 0 < await five.admin.fetchval(visited) - before < 20
 
 
 async def test_a_crash_of_the_server_loses_no_acknowledged_increment_and_repeats_none(postgres, five):
@@ -269,6 +295,20 @@ async def test_the_owner_adds_the_table_for_all_roles_and_each_writes_in_its_own
         seat, one, two, local = [await group.transaction_of(key) for key in ("seat 0", "one", "two", "local")]
         assert (one, len({seat, one, local})) == (two, 3)
     assert not warnings(caplog)
+
+
+async def test_nodes_that_start_together_add_the_table_once(postgres, url, caplog):
+    postgres.sql(f"SET ROLE app; {ddl()} {DROP_SHARING}", database_name(url))
+    databases = await asyncio.gather(*(open_database(parse_url(url), QUICK, "shop") for _ in range(6)))
+    await asyncio.gather(*(database.aclose() for database in databases))
+    assert all(database._dialect._tables.can_share for database in databases)
+    assert not warnings(caplog)
+
+
+async def test_a_missing_table_is_still_named(postgres, url):
+    postgres.sql(f"SET ROLE app; {ddl()} DROP TABLE clusterkit_request", database_name(url))
+    with pytest.raises(StoreError, match="lacks clusterkit_request"):
+        await open_database(parse_url(url), QUICK)
 
 
 async def test_writes_continue_when_the_table_or_a_privilege_disappears(five):

@@ -6,8 +6,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import asyncpg
 
 from clusterkit import Node
+from clusterkit.store.sql.postgres import _LONE
 from clusterkit.store.sql.postgres_functions import WRITE_LOCK
-from tests.support.nodes import QUICK
+from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import TIMEOUT, database_name
 
 SEATS = 2
@@ -24,9 +25,14 @@ _PROBE = """
     END $$;
     CREATE CONSTRAINT TRIGGER note AFTER INSERT ON clusterkit_change {} FOR EACH ROW EXECUTE FUNCTION note()"""
 _BLOCKED = """
-    SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted AND classid = {}
+    SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted AND classid {} 0
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"""
-_AT_WRITE_LOCK, _AT_GATE = _BLOCKED.format(0x636B6462), _BLOCKED.format(0)
+_IN_LINE, _AT_GATE = _BLOCKED.format("<>"), _BLOCKED.format("=")
+
+
+def _is_writing(node):
+    """After an unknown outcome, the node's background work may commit too."""
+    return node.database._writes._is_running or node.database._locks._is_running
 
 
 class Writers:
@@ -52,12 +58,14 @@ class Writers:
     @asynccontextmanager
     async def line(self, *writes):
         """Hold the write lock, and yield the tasks of some writes once they wait for it in that order."""
+        await eventually(lambda: not any(map(_is_writing, self.nodes)))
         await self.admin.execute(f"SELECT pg_advisory_lock({WRITE_LOCK})")
         try:
+            await asyncio.sleep(_LONE)  # nobody expects it to be free any more
             self.pids, tasks = [], []
             for write in writes:
                 tasks.append(asyncio.ensure_future(write))
-                self.pids.append(await self.until(f"{_AT_WRITE_LOCK} AND pid <> ALL(ARRAY{self.pids}::int[])"))
+                self.pids.append(await self.until(f"{_IN_LINE} AND pid <> ALL(ARRAY{self.pids}::int[])"))
             yield tasks
         finally:
             await self.admin.execute(f"SELECT pg_advisory_unlock({WRITE_LOCK})")
