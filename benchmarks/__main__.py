@@ -36,7 +36,7 @@ class Benchmark(NamedTuple):
 
 
 BENCHMARKS = {
-    "whole-site": Benchmark("whole_site", RIVALS, 300),
+    "whole-site": Benchmark("whole_site", RIVALS, 330),
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "schedules": Benchmark("schedules", OTHERS, 70),

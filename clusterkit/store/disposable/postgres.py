@@ -27,6 +27,7 @@ _NOW = "date_part('epoch', statement_timestamp())"
 _LIVE = f"(entry.expires IS NULL OR entry.expires > {_NOW})"
 _FROM = f"FROM {TABLE} AS entry"
 _READ = f"SELECT key, number, value {_FROM} WHERE key = ANY($1::bytea[]) AND {_LIVE}"
+_READ_ONE = f"SELECT key, number, value {_FROM} WHERE key = $1 AND {_LIVE}"
 _ROW = f"SELECT number, value, version, expires - {_NOW} {_FROM} WHERE key = $1 AND {_LIVE}"
 _PAGE = f"SELECT key, number, value {_FROM} WHERE key >= $1 AND key < $2 AND {_LIVE} ORDER BY key LIMIT {PAGE_KEYS}"
 _INSERT = f"INSERT INTO {TABLE} AS entry (key, number, value, version, written, expires)"
@@ -100,6 +101,8 @@ class PostgresTable(Table):
         return {key: value for key, value in zip(keys, await asyncio.gather(*reads), strict=True) if value is not None}
 
     async def _read(self, keys: Sequence[str]) -> dict[str, Value]:
+        if len(keys) == 1:
+            return dict(self._entries(await self._run(_READ_ONE, self._key(keys[0]))))
         return dict(self._entries(await self._run(_READ, [*map(self._key, keys)])))
 
     async def _read_batch(self, batch: Sequence[QueuedOperation]) -> list[Value | None]:

@@ -11,16 +11,17 @@ of its key and value.
 import sqlite3
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
 from zlib import crc32
 
-from clusterkit.disk.disposable_file import DisposableFile, Unfit, Work
+from clusterkit.disk.disposable_file import DisposableFile, Unfit
 from clusterkit.errors import StoreError
 from clusterkit.runtime import environment, in_thread
 from clusterkit.store.disposable.table import KEEP, MAX_KEYS, PAGE_KEYS, Row, Table, Value, new_version
+from clusterkit.system.loops import finish
 
 # The statements are made of constants. Keys and values are always parameters.
 # ruff: noqa: S608
@@ -71,8 +72,7 @@ def _columns(key: str, value: Value) -> tuple[int | bytearray, int, int]:
     return bytearray(value) if isinstance(value, bytes) else value, _checksum(key, value), new_version()
 
 
-def _checked_rows(sql: str, arguments: Sequence[Any], db: sqlite3.Connection) -> list[Any]:
-    rows = db.execute(sql, arguments).fetchall()
+def _checked(rows: list[Any]) -> list[Any]:
     try:
         for row in rows:
             if row[2] != _checksum(row[0], row[1]):
@@ -80,16 +80,6 @@ def _checked_rows(sql: str, arguments: Sequence[Any], db: sqlite3.Connection) ->
     except (ValueError, TypeError, AttributeError):  # damage may also change the type of a column
         raise Unfit("an entry has a wrong checksum") from None
     return rows
-
-
-def finish(work: Awaitable[T]) -> T:
-    """Return the result of a coroutine that awaits only a `FileTable`."""
-    try:
-        work.send(None)  # type: ignore[attr-defined]
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise AssertionError("a coroutine has awaited something other than a FileTable")
 
 
 async def in_own_thread(work: Callable[[], Awaitable[T]]) -> T:
@@ -107,9 +97,9 @@ class FileTable(Table):
         self._evicted_rows = min(self._file.log_pages // 4, 128)  # each may add two pages to the log
         self._now = environment().wall_time
 
-    def _read(self, work: Work[list[Any]]) -> list[Any]:
+    def _read(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
         try:
-            return self._file.run(work)
+            return self._file.run(lambda db: _checked(db.execute(sql, arguments).fetchall()))
         except StoreError as error:
             if error.reason != "full":
                 raise
@@ -130,7 +120,7 @@ class FileTable(Table):
 
     def read_now(self, keys: Sequence[str]) -> list[Any]:
         """Return a row that begins with the key and the value, for each key that exists."""
-        return self._read(partial(_checked_rows, _select(len(keys)), (*keys, self._now())))
+        return self._read(_select(len(keys)), (*keys, self._now()))
 
     async def read(self, keys: Sequence[str]) -> dict[str, Value]:
         """Return the values of those keys that exist."""
@@ -139,13 +129,13 @@ class FileTable(Table):
     async def row(self, key: str) -> Row | None:
         """Return an entry, or None."""
         now = self._now()
-        for _, value, _, version, expires in self._read(partial(_checked_rows, _ROW, (key, now))):
+        for _, value, _, version, expires in self._read(_ROW, (key, now)):
             return Row(value, str(version), None if expires is None else expires - now)
         return None
 
     async def page(self, prefix: str, after: str) -> list[tuple[str, Value]]:
         """Return the first entries that begin with ``prefix`` and follow ``after``."""
-        rows = self._read(partial(_checked_rows, _PAGE, (max(prefix, after), after, self._now())))
+        rows = self._read(_PAGE, (max(prefix, after), after, self._now()))
         return [(key, value) for key, value, _ in rows if key.startswith(prefix)]
 
     async def put(self, values: Mapping[str, Value], ttl: float | None) -> None:
