@@ -1,13 +1,14 @@
 """Starts the actor of a key without waiting for its owner's answer, so that a first call takes no extra round trip.
 
-When a sender asks an owner where a key runs, the owner may add a *grant*: a range of activation numbers that nobody else
-will use. For its next keys the sender chooses the name of the activation itself. It sends a notice with that name, directly
-followed by the message. If the owner ignores the notice, no actor ever has that name, so this message and all later ones
-are refused unhandled, and the sender asks as usual.
+When a sender asks an owner where a key runs, the owner may add a *grant*: a range of activation numbers that nobody
+else will use. For its next keys the sender chooses the name of the activation itself. It sends a notice with that name,
+directly followed by the message. If the owner ignores the notice, no actor ever has that name, so this message and all
+later ones are refused unhandled, and the sender asks as usual.
 
-The notice carries the sender's confirmation of the store's leader. If the two are a quorum, the state is loaded without a
-message, and has every change that was saved before the notice was sent. That is enough only if no other member has run the
-key since then. So a grant is given while all members are settled (`clusterkit.keyed.placement.handover`), and lasts for that epoch.
+The notice carries the sender's confirmation of the store's leader. If the two are a quorum, the state is loaded without
+a message, and has every change that was saved before the notice was sent. That is enough only if no other member has
+run the key since then. So a grant is given while all members are settled (`clusterkit.keyed.placement.handover`), and
+lasts for that epoch.
 """
 
 from collections.abc import Iterator

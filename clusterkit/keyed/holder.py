@@ -26,6 +26,7 @@ from clusterkit.kernel.chosen_names import add_alias, remove_alias
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
+from clusterkit.keyed.alarms.check import AlarmCheck
 from clusterkit.keyed.alarms.clock import AlarmClock, Sleepers
 from clusterkit.keyed.alarms.listing import AlarmListing
 from clusterkit.keyed.fields.schema import Schema
@@ -152,8 +153,6 @@ class ClassHolder(GenServer):
         sleepers = Sleepers(self._wake, self._is_awake, self._rest)
         self.alarm_clock = AlarmClock(persistence.store, self._listing, owners, sleepers, options.max_overdue)
         """The clock that wakes this member's keys."""
-        self._handover = KeyHandover(node, owners, self._tasks, self.alarm_clock.reload)
-        self._context = ClassContext(options, persistence, self._handover, self.alarm_clock, TaskSaves(), Warnings())
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
         self._evicted: set[str] = set()  # keys that are stopping to make room
@@ -171,6 +170,11 @@ class ClassHolder(GenServer):
             self._locks = key_locks(node.kernel, database, self._tasks)
             self._activation = partial(SharedActivation, self._lease, self._locks, name)
             persistence.store.gate = self._lease.gate
+        self._check = AlarmCheck(node.kernel, persistence.store, self._listing, owners, self.alarm_clock, self._lease)
+        self._handover = KeyHandover(node, owners, self._tasks, self._check.reload)
+        self._context = ClassContext(
+            options, persistence, self._handover, self.alarm_clock, self._check, TaskSaves(), Warnings()
+        )
         owners.on_change.append(self._holders_changed)
         node.kernel.inbound.handlers[NOTICES + name] = self._start_noticed
 
@@ -183,7 +187,9 @@ class ClassHolder(GenServer):
         if self._has_alarms:
             self.create_task(self.alarm_clock.run())
             self.create_task(self.alarm_clock.work_off_backlog())
-            self.create_task(self.alarm_clock.watch_wall_clock())
+            self.create_task(self.alarm_clock.tidy())
+            self.create_task(self._check.run())
+            self.create_task(self._check.watch_wall_clock())
             self.create_task(self._context.task_saves.run())
 
     async def _follow_database(self) -> None:
@@ -272,7 +278,7 @@ class ClassHolder(GenServer):
     async def reload(self) -> None:
         """After a backup import, reload the alarms and make running actors compare their state with the store."""
         self._handover.begin_epoch()
-        self.alarm_clock.reload()
+        self._check.doubt()
 
     @call
     async def keys_with_alarms(self, places: list[str]) -> list[str] | None:
@@ -280,6 +286,18 @@ class ClassHolder(GenServer):
         if self._is_closed:  # nothing would cancel the listing
             return None
         return self.defer(self.caller, self._listing.keys_at(places))
+
+    @call
+    async def notices_until(self, request: list[Any]) -> list[list[Any]] | None:
+        """Do the same for the notices up to a time. The request has that time and the positions."""
+        if self._is_closed:
+            return None
+        return self.defer(self.caller, self._listing.notices_at(*request))
+
+    @call
+    async def is_watching_alarms(self) -> bool:
+        """Return whether a new holder may trust the coverage of the notices (`clusterkit.keyed.alarms.check`)."""
+        return self._check.is_watching
 
     @call
     async def report(self, limit: int) -> dict[str, Any]:
@@ -376,9 +394,10 @@ class ClassHolder(GenServer):
             activation.retire(SHUTDOWN, grace=self._options.move_timeout)
 
     def _holders_changed(self, name: str) -> None:
+        self._check.holder_changed(name)
         self._handover.begin_epoch(name)
         if name == self._host.kernel.id.name or name not in self._owners.holders:
-            self.alarm_clock.reload()  # for other changes, when the members have settled
+            self._check.reload()  # for other changes, when the members have settled
         moving = [run for key, run in self._running.items() if not self._owners.is_mine(key)]
         self._moving.update(run.key for run in moving)
         self._retire(iter(moving), SHUTDOWN)
@@ -395,8 +414,9 @@ class ClassHolder(GenServer):
     def _others_changed(self, has_one_left: bool) -> None:
         """Stop trusting the states in memory, because other processes may have changed any key."""
         self._handover.epoch += 1
+        self._check.lease_changed()
         if has_one_left:
-            self.alarm_clock.reload()
+            self._check.reload()
         for activation in list(self._running.values()) if self._options.save == "after" else ():
             activation.saver.save_early()
 

@@ -1,35 +1,37 @@
 """The clock that wakes this node's keys when an alarm is due, even if their actors are stopped.
 
-A running actor sets its own wake-up time after each save. The times of the other keys are read from the store whenever
-the holders change. A due key is woken again every second until a snapshot with a later time is saved.
+It keeps the times of the next minutes, and only a few later ones. A running actor sets its own after each save. Those
+of the other keys are found through their notices (`clusterkit.keyed.model.notices`), once a minute and whenever the
+holders change. A due key is woken again every second until a snapshot with a later time is saved.
 
-A key is woken immediately if its alarm is on time. Overdue ones and repeated attempts go through `clusterkit.keyed.model.backlog`.
+A key is woken immediately if its alarm is on time. Overdue ones and repeated attempts go through
+`clusterkit.keyed.model.backlog`.
 """
 
 import asyncio
-import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError
-from clusterkit.keyed.alarms.listing import AlarmListing
+from clusterkit.keyed.alarms.listing import AlarmListing, Due
 from clusterkit.keyed.alarms.setting import REPORT_AFTER
 from clusterkit.keyed.model.backlog import Backlog
-from clusterkit.keyed.model.snapshot import CLOCK_CHECK, Alarm
+from clusterkit.keyed.model.notices import HORIZON, RECORDED, notice_time
+from clusterkit.keyed.model.snapshot import Alarm
 from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.keyed.state.notices import Needed
 from clusterkit.keyed.state.storage import SnapshotStore
-from clusterkit.runtime import now, rng, wait_for_event, wall_time
-
-logger = logging.getLogger("clusterkit.actors")
+from clusterkit.runtime import now, wait_for_event, wall_time
 
 _RETRY = 1.0  # seconds
-_RECHECK = 60.0  # seconds within which a clock that jumps ahead is noticed, or an alarm that a dying member saved
+RECHECK = 60.0  # seconds within which a clock that jumps ahead is noticed, or an alarm that a dying member saved
 _LATE = 5.0  # seconds after which an alarm that this clock has been waiting for counts as overdue
-_WARN_AFTER = 60.0  # seconds for which the listing has failed
-_ALONE_EVERY = 3  # attempts, of which the last does without the holder that lists for all, which may be the obstacle
-_BATCH = 256  # snapshots that are read concurrently
+FEW = 100  # keys up to which the clock keeps distant times too, so that they ring even if no listing succeeds
+BATCH = 256  # snapshots that are read concurrently
 _WAKE_BATCH = 25  # overdue keys that are woken in one iteration of the loop
 
 
@@ -53,7 +55,7 @@ class Sleepers(NamedTuple):
 
 
 class AlarmClock:
-    """The next alarm of each key of one class. At most ``limit`` keys work on overdue alarms at a time."""
+    """The next alarms of one class. At most ``limit`` keys work on overdue alarms at a time."""
 
     def __init__(
         self, store: SnapshotStore, listing: AlarmListing, owners: ActorOwners, sleepers: Sleepers, limit: int
@@ -62,14 +64,15 @@ class AlarmClock:
         self._listing = listing
         self._owners = owners
         self._sleepers = sleepers
-        self._times: dict[str, float] = {}  # each of these keys has a timer, or waits in the backlog
+        self._times: dict[str, float] = {}  # each of these keys has a timer, is in `_unsorted`, or waits in the backlog
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._backlog = Backlog(limit)
         self._has_work = asyncio.Event()
-        self._sorted_at = -inf  # until then the backlog is being read, so its oldest key is not known yet
+        self._unsorted: set[str] = set()  # overdue keys that join the backlog when the older ones have been read too
         self._failing: dict[str, list[FailingAlarm]] = {}  # only for keys that have a time
         self._outdated = asyncio.Event()
-        self._has_fired = asyncio.Event()  # whether any repeating alarm is known to have fired
+        self._stale: list[Due] = []  # the notices of the last listing that should be moved or deleted
+        self._has_stale = asyncio.Event()
 
     def follow(self, key: str, alarms: Mapping[str, Alarm]) -> None:
         """Set the wake-up of a running actor to the earliest of its saved alarms."""
@@ -88,8 +91,8 @@ class AlarmClock:
         self._check_backlog()
 
     def _note(self, key: str, alarms: Mapping[str, Alarm], time: float) -> float | None:
-        """Cancel a key's timer. Record and return its next time, unless it has no alarm or belongs to another member."""
-        if not (alarms and self._owners.is_mine(key)):
+        """Cancel a key's timer. Record and return its next time, unless it is left to its notice or another member."""
+        if not (self._keeps(key, alarms, time) and self._owners.is_mine(key)):
             self._forget(key)
             return None
         self._cancel(key)
@@ -99,16 +102,21 @@ class AlarmClock:
             at = min(at, alarm.wake_time(time))
             if alarm.failures >= REPORT_AFTER:
                 self._failing.setdefault(key, []).append(FailingAlarm(key, tag, alarm))
-            if alarm.period and (alarm.has_fired or alarm.failures):
-                self._has_fired.set()
         self._times[key] = at
         return at
+
+    def _keeps(self, key: str, alarms: Mapping[str, Alarm], time: float) -> bool:
+        if (first := notice_time(alarms)) is None:
+            return False
+        is_near = first <= time + HORIZON or any(alarm.is_too_far(time) for alarm in alarms.values())
+        return is_near or len(self._times) - (key in self._times) < FEW
 
     def failing(self) -> Iterator[FailingAlarm]:
         """List the alarms of this node's keys that keep failing, including those of stopped actors."""
         return (alarm for key, alarms in self._failing.items() if self._owners.is_mine(key) for alarm in alarms)
 
     def _cancel(self, key: str) -> None:
+        self._unsorted.discard(key)
         if (timer := self._timers.pop(key, None)) is not None:
             timer.cancel()
 
@@ -122,7 +130,7 @@ class AlarmClock:
     # -- waking
 
     def _arm(self, key: str, at: float, time: float) -> None:
-        delay = min(at - time + 0.001, _RECHECK)  # loops round to milliseconds
+        delay = min(at - time + 0.001, RECHECK)  # loops round to milliseconds
         self._timers[key] = asyncio.get_running_loop().call_later(delay, self._ring, key, at)
 
     def _ring(self, key: str, at: float) -> None:
@@ -168,75 +176,96 @@ class AlarmClock:
         while await self._has_work.wait():
             self._has_work.clear()
             for _ in range(_WAKE_BATCH):
-                if now() < self._sorted_at or (key := self._backlog.take(now())) is None:
+                if (key := self._backlog.take(now())) is None:
                     break
                 self._wake(key) if self._owners.is_mine(key) else self._forget(key)
             else:
                 self._check_backlog()
                 await asyncio.sleep(0)
 
-    async def watch_wall_clock(self) -> None:
-        """Read the alarms again when the clock is set back, because repeating ones may be too far away then."""
-        await self._has_fired.wait()
-        offset = wall_time() - now()
-        while True:
-            await asyncio.sleep(CLOCK_CHECK)
-            present = wall_time() - now()
-            if is_set_back := present < offset - CLOCK_CHECK / 2:
-                self.reload()
-            offset = present if is_set_back else max(offset, present)
-
     # -- reading the store
 
     def reload(self) -> None:
-        """Read all times from the store again."""
+        """Read the times from the store again, also those that are known."""
         self._outdated.set()
 
     async def run(self) -> None:
         """Keep the times in step with the store, until cancelled."""
         while True:
-            is_outdated = await wait_for_event(self._outdated, _RECHECK)
+            is_outdated = await wait_for_event(self._outdated, RECHECK)
             self._outdated.clear()
-            delays, failures, warn_at = None, 0, inf
-            while not await self._load(known_too=is_outdated, alone=failures % _ALONE_EVERY == _ALONE_EVERY - 1):
-                failures += self._store.is_used
-                if failures == 1:
-                    warn_at = now() + _WARN_AFTER
-                elif now() >= warn_at:
-                    logger.warning(
-                        "the alarms of %s cannot be read from the store, and may be late", self._owners.server
-                    )
-                    warn_at = inf
-                if failures and self._listing.is_shared:  # the holders must not all list alone at the same moment
-                    delays = delays or Backoff(2 * _RETRY, len(self._owners.holders) * _RETRY / 4, rng("alarms"))
-                await asyncio.sleep(_RETRY + (delays.next() if delays else 0.0))  # until there is a majority
+            await self._listing.keep_trying(partial(self._load, known_too=is_outdated))
 
     async def _load(self, *, known_too: bool, alone: bool) -> bool:
-        """Read the times of this node's keys, and return whether that succeeded."""
-        if not self._store.is_used or (keys := await self._listing.own_keys(alone=alone)) is None:
+        """Read the times of this node's keys that have a notice for the next minutes. Return whether that succeeded."""
+        until = wall_time() + HORIZON
+        if (notices := await self._listing.own_notices(until, alone=alone)) is None:
             return False
-        keys = [key for key in keys if known_too or key not in self._times]
-        if not self._backlog:
-            self._sorted_at = now() + _RECHECK
-        try:
-            for start in range(0, len(keys), _BATCH):
-                await asyncio.gather(*map(self._load_one, keys[start : start + _BATCH]))
-        finally:
-            self._sorted_at = -inf
-            self._check_backlog()
+
+        def is_expected(key: str) -> bool:
+            return self._times.get(key, inf) <= until and key not in self._unsorted
+
+        counts, time = Counter(due.key for due in notices), wall_time()
+        overdue = {due.key for due in notices if due.time <= time}
+        keys = [key for key in counts if known_too or not is_expected(key)]
+        await self.read([key for key in keys if key in overdue])
+        await self.read([key for key in keys if key not in overdue])
+        self._stale = [due for due in notices if not is_expected(due.key) or counts[due.key] > 1]
+        self._has_stale.set()
         return True
 
-    async def _load_one(self, key: str) -> None:
+    async def read(self, keys: Sequence[str], on_repeated: Callable[[], object] | None = None) -> list[Needed]:
+        """Read the alarms of some keys, wake them in time, and return the notices that they need.
+
+        ``on_repeated`` is called for each key with a repeating alarm that has fired.
+        """
+        needed: list[Needed] = []
+        sort_at = now() + RECHECK
+        try:
+            for start in range(0, len(keys), BATCH):
+                batch = keys[start : start + BATCH]
+                needed += filter(None, await asyncio.gather(*(self._read_one(key, on_repeated) for key in batch)))
+                if now() >= sort_at:  # waiting for the oldest must not hold up the others forever
+                    self._sort(keys)
+                    sort_at = now() + _RETRY
+        finally:
+            self._sort(keys)
+        return needed
+
+    def _sort(self, keys: Sequence[str]) -> None:
+        for key in self._unsorted.intersection(keys):  # the backlog puts them in order
+            self._queue(key, self._times[key])
+
+    async def _read_one(self, key: str, on_repeated: Callable[[], object] | None) -> Needed | None:
         try:
             snapshot, _ = await self._store.read(key)
-            alarms = snapshot.alarms if snapshot else {}
+            alarms, recorded = (snapshot.alarms, snapshot.types.get(RECORDED)) if snapshot else ({}, None)
         except (ClusterError, ValueError):
-            alarms = {"": Alarm(wall_time())}  # the actor tries to read it, and reports the error
+            # The actor tries to read it, and reports the error. The fixed `due` keeps its notices from piling up.
+            alarms, recorded = {"": Alarm(wall_time(), due=0.0)}, None
+        if (first := notice_time(alarms)) is None:
+            return None
+        if on_repeated is not None and any(alarm.has_repeated for alarm in alarms.values()):
+            on_repeated()
         time = wall_time()
-        if min((alarm.wake_time(time) for alarm in alarms.values()), default=inf) >= self._times.get(key, inf):
-            return  # never postpone it: the actor may have saved during the read
-        if (at := self._note(key, alarms, time)) is not None:
-            self._queue(key, at) if at <= time else self._arm(key, at, time)
+        # Never postpone it: the actor may have saved during the read.
+        is_earlier = min(alarm.wake_time(time) for alarm in alarms.values()) < self._times.get(key, inf)
+        if is_earlier and self._keeps(key, alarms, time) and (at := self._note(key, alarms, time)) is not None:
+            self._unsorted.add(key) if at <= time else self._arm(key, at, time)
+        return Needed(key, first, recorded)
+
+    async def tidy(self) -> None:
+        """Move or delete the notices that have turned out to be too early, until cancelled."""
+        while await self._has_stale.wait():
+            self._has_stale.clear()
+            while self._stale:
+                batch = self._stale[-BATCH:]
+                del self._stale[-BATCH:]
+                await asyncio.gather(*map(self._move, batch))
+
+    async def _move(self, due: Due) -> None:
+        with suppress(ClusterError, ValueError):  # the next listing finds it again
+            await self._store.move_notice(due.key, due.time)
 
     def close(self) -> None:
         """Cancel all wake-ups."""

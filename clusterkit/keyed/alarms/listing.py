@@ -1,77 +1,171 @@
-"""Finds those keys of this node that have alarms.
+"""Finds those keys of this node that have alarms, or notices that are due soon.
 
-A listing of the index asks every member. If all holders made their own after each change of the ring, the requests would
-grow with the square of its size. So in a large ring one holder lists for all that ask at about the same time, and gives each
-the keys at its positions. The listing begins after their requests have arrived, so it is as recent as their own would be.
-Any holder can do this, and the members need not agree on which.
+A listing of the index asks every member. If all holders made their own after each change of the ring, the requests
+would grow with the square of its size. So in a large ring one holder lists for all that ask at about the same time, and
+gives each the keys at its positions. The listing begins after their requests have arrived, so it is as recent as their
+own would be. Any holder can do this, and the members need not agree on which.
 """
 
 import asyncio
 import logging
 from collections import defaultdict
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
+from math import inf
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, MessageTooLarge, NoSuchMethod
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.placement.owners import ActorOwners
 from clusterkit.keyed.state.storage import SnapshotStore
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, now, rng
 from clusterkit.store.protocol.placement import scale_of
 
 logger = logging.getLogger("clusterkit.actors")
 
+T = TypeVar("T")
+
 _LISTER = "alarms"  # the owner of this key lists for the others
 _GATHER = 0.1  # seconds to wait for further requests
+_RETRY = 1.0  # seconds
+_WARN_AFTER = 60.0  # seconds for which the listing has failed
+_ALONE_EVERY = 3  # attempts, of which the last does without the holder that lists for all, which may be the obstacle
+
+
+class Due(NamedTuple):
+    """The key and the time of a notice."""
+
+    key: str
+    time: int
+
+
+class Attempt(Protocol):
+    """Work that needs a listing."""
+
+    async def __call__(self, *, alone: bool) -> bool:
+        """Return whether it has succeeded."""
+
+
+class _SharedListing(Generic[T]):
+    """Reads ``source`` once for all who ask at about the same time. ``place_of`` gives an entry's ring position."""
+
+    def __init__(self, source: Callable[[], AsyncIterator[T]], place_of: Callable[[T], str], tasks: Tasks) -> None:
+        self._source = source
+        self._place_of = place_of
+        self._tasks = tasks
+        self._turn = asyncio.Lock()
+        self._next: asyncio.Task[dict[str, list[T]] | None] | None = None  # a listing that has not begun
+
+    async def entries_at(self, places: list[str]) -> list[T] | None:
+        listing = self._next = self._next or self._tasks.spawn(self._list_by_place(), "alarm listing")
+        await asyncio.wait([listing])
+        if listing.cancelled() or (found := listing.result()) is None:
+            return None
+        return [entry for place in places for entry in found.get(place, ())]
+
+    async def _list_by_place(self) -> dict[str, list[T]] | None:
+        async with self._turn:
+            await asyncio.sleep(_GATHER)
+            self._next = None
+            found = defaultdict(list)
+            try:
+                async for entry in self._source():
+                    found[self._place_of(entry)].append(entry)
+            except ClusterError as error:
+                logger.debug("alarms cannot be listed for other members: %s", error)
+                return None
+            return found
 
 
 class AlarmListing:
-    """One holder's access to the index of its class. Its methods return None if the index cannot be read now."""
+    """One holder's access to the indexes of its class. A listing is None if its index cannot be read now."""
 
     def __init__(self, kernel: Kernel, store: SnapshotStore, owners: ActorOwners, tasks: Tasks) -> None:
         self._kernel = kernel
         self._store = store
         self._owners = owners
-        self._tasks = tasks
-        self._turn = asyncio.Lock()
-        self._next: asyncio.Task[dict[str, list[str]] | None] | None = None  # a listing that has not begun
+        self._keys = _SharedListing(self._all_keys, store.ring_key, tasks)
+        self._notices = _SharedListing(self._requested_notices, lambda due: store.ring_key(due.key), tasks)
+        self._until = 0.0  # the latest time for which notices have been requested since the last listing began
+        self._warnings = WarningLimit(interval=_WARN_AFTER)
 
     @property
     def is_shared(self) -> bool:
         """Whether there are so many holders that one should list for all. A database needs only a query from each."""
         return self._store.is_on_ring and scale_of(len(self._owners.holders)) > 1
 
+    @property
+    def is_lister(self) -> bool:
+        """Whether this holder does the work that one has to do for all."""
+        return self._owners.is_mine(_LISTER)
+
+    async def keep_trying(self, attempt: Attempt) -> None:
+        """Repeat an attempt until it succeeds, which takes a store that is in use and has a majority."""
+        delays, failures, warn_at = None, 0, inf
+        while not (self._store.is_used and await attempt(alone=failures % _ALONE_EVERY == _ALONE_EVERY - 1)):
+            failures += self._store.is_used
+            if failures == 1:
+                warn_at = now() + _WARN_AFTER
+            elif now() >= warn_at:
+                warn_at = inf
+                if self._warnings.allows(now=now()):
+                    text = "the alarms of %s cannot be read from the store, and may be late"
+                    logger.warning(text, self._owners.server)
+            if failures and self.is_shared:  # the holders must not all list alone at the same moment
+                delays = delays or Backoff(2 * _RETRY, len(self._owners.holders) * _RETRY / 4, rng("alarms"))
+            await asyncio.sleep(_RETRY + (delays.next() if delays else 0.0))
+
     async def own_keys(self, *, alone: bool) -> list[str] | None:
         """Return this node's keys that have alarms. With ``alone``, it does not ask another holder."""
         try:
-            if not alone and self.is_shared and (lister := self._owners.find(_LISTER)) is not None:
-                timeout = self._kernel.config.call_timeout * scale_of(len(self._owners.holders))
+            if not alone and self.is_shared:
                 with suppress(NoSuchMethod, MessageTooLarge):  # the first comes from an earlier release
-                    keys: list[str] | None = await self._kernel.call(
-                        self._owners.address(lister), "keys_with_alarms", (self._owners.own_places(),), {}, timeout
-                    )
-                    return keys
+                    return await self._ask_lister("keys_with_alarms", self._owners.own_places())
             return [key async for key in self._store.keys_with_alarms() if self._owners.is_mine(key)]
         except ClusterError as error:
             logger.debug("the alarms of %s cannot be listed: %s", self._owners.server, error)
             return None
 
+    async def own_notices(self, until: float, *, alone: bool) -> list[Due] | None:
+        """Return the notices of this node's keys up to a Unix time, or a little beyond it."""
+        try:
+            if not alone and self.is_shared:
+                with suppress(NoSuchMethod, MessageTooLarge):
+                    found = await self._ask_lister("notices_until", [until, self._owners.own_places()])
+                    return None if found is None else [Due(*due) for due in found]
+            return [due async for due in self._notices_until(until) if self._owners.is_mine(due.key)]
+        except ClusterError as error:
+            logger.debug("the next alarms of %s cannot be listed: %s", self._owners.server, error)
+            return None
+
+    async def _ask_lister(self, handler: str, argument: list[Any]) -> list[Any] | None:
+        lister = self._owners.find(_LISTER)
+        assert lister is not None  # there are many holders
+        timeout = self._kernel.config.call_timeout * scale_of(len(self._owners.holders))
+        found: list[Any] | None = await self._kernel.call(
+            self._owners.address(lister), handler, (argument,), {}, timeout
+        )
+        return found
+
     async def keys_at(self, places: list[str]) -> list[str] | None:
         """Return the keys that have alarms at some positions on the hash ring, from a listing that others may share."""
-        listing = self._next = self._next or self._tasks.spawn(self._list_by_place(), "alarm listing")
-        await asyncio.wait([listing])
-        if listing.cancelled() or (found := listing.result()) is None:
-            return None
-        return [key for place in places for key in found.get(place, ())]
+        return await self._keys.entries_at(places)
 
-    async def _list_by_place(self) -> dict[str, list[str]] | None:
-        async with self._turn:
-            await asyncio.sleep(_GATHER)
-            self._next = None
-            found = defaultdict(list)
-            try:
-                async for key in self._store.keys_with_alarms():
-                    found[self._store.ring_key(key)].append(key)
-            except ClusterError as error:
-                logger.debug("the alarms of %s cannot be listed for other members: %s", self._owners.server, error)
-                return None
-            return found
+    async def notices_at(self, until: float, places: list[str]) -> list[list[Any]] | None:
+        """Do the same for the notices up to a Unix time."""
+        self._until = max(self._until, until)
+        found = await self._notices.entries_at(places)
+        return None if found is None else [[*due] for due in found]
+
+    def _all_keys(self) -> AsyncIterator[str]:
+        return self._store.keys_with_alarms()
+
+    def _requested_notices(self) -> AsyncIterator[Due]:
+        until, self._until = self._until, 0.0
+        return self._notices_until(until)
+
+    async def _notices_until(self, until: float) -> AsyncIterator[Due]:
+        async for notice in self._store.notices.until(until):
+            yield Due(notice.key, notice.time)

@@ -36,7 +36,7 @@ class Phase(IntEnum):
 
 
 class Postponed(Enum):
-    """What has become of the changes of finished handlers, with ``save="after"``."""
+    """The condition of the changes of finished handlers, with ``save="after"``."""
 
     CAPTURED = auto()
     """They are captured or written."""
@@ -78,7 +78,7 @@ class Effect(Enum):
 
 
 class Reply(Enum):
-    """What happens to a reply during an alarm, or when the state is spoiled."""
+    """The decision about a reply during an alarm, or when the state is spoiled."""
 
     SEND = auto()
     REFUSE = auto()

@@ -7,13 +7,15 @@ handler's changes are one atomic write.
 ``types`` may have more entries. No field name begins with ``_``, so a release that does not know these entries
 ignores them, and omits them when it saves:
 
-- ``_zones``: ``[key, offset, fold, positions]`` for each time zone (`clusterkit.keyed.fields.saved_values.DetailedFields`);
+- ``_zones``: ``[key, offset, fold, positions]`` for each time zone
+  (`clusterkit.keyed.fields.saved_values.DetailedFields`);
 - ``_shapes``: the checksums of the fields of nested classes;
-- ``_forms``: by field, the types that its annotation does not restore (`clusterkit.keyed.fields.forms`), and the names of
-  the fields of its named tuples (`clusterkit.keyed.fields.tuple_order`);
+- ``_forms``: by field, the types that its annotation does not restore (`clusterkit.keyed.fields.forms`), and the names
+  of the fields of its named tuples (`clusterkit.keyed.fields.tuple_order`);
 - ``_defined:FIELD`` and ``_module:MODULE``: more about the annotations (`clusterkit.keyed.fields.restoring`);
 - ``_retries``: ``[failures, due]`` by the tag of each alarm whose handler has failed;
-- ``_fired``: the tags of the repeating alarms that have fired at least once.
+- ``_fired``: the tags of the repeating alarms that have fired at least once;
+- ``_notice``: the time of the key's entry in the index by time (`clusterkit.keyed.model.notices`).
 
 A job from ``enqueue_after_save`` is an alarm that is due immediately. It is stored as an alarm for the year 9999, with
 the job in its tag. So a release that does not know such jobs keeps it and never fires it.
@@ -53,6 +55,11 @@ class Alarm(NamedTuple):
     """A packed job, which is enqueued instead of calling a handler."""
     has_fired: bool = False
     """Whether ``at`` follows from an earlier occurrence, and not from the program's ``delay`` or ``at``."""
+
+    @property
+    def has_repeated(self) -> bool:
+        """Whether it repeats and has run before, so that its time depends on the clock of that run."""
+        return self.period is not None and (self.has_fired or self.failures > 0)
 
     def retried(self, now: float, backoff: float) -> "Alarm":
         """Return the next attempt after a failure. The delay doubles each time, from ``backoff`` seconds.

@@ -1,8 +1,11 @@
 """The register in which the holders of one class tell each other, through their database, who owns which keys. Pure.
 
 A *view* is a digest of the holders that a member knows. Members with the same view never own the same key. So if all
-entries have one view, the holders *agree*, and each is the only process that changes its keys. Members that cannot reach
-each other have different views, whatever their names and rings.
+entries have one view, the holders *agree*, and each is the only process that changes its keys. Members that cannot
+reach each other have different views, whatever their names and rings.
+
+The start of the generation is the *era*. This release keeps it, also while there are no entries, whereas an earlier
+one replaces the whole generation when it joins. So the same era proves that no earlier release has joined since.
 
 Format 1 is ``[1, generation, barrier, entries]`` in msgpack. `clusterkit.keyed.state.cache_lease` has the timing.
 """
@@ -19,6 +22,7 @@ from clusterkit.errors import StoreError
 UNSETTLED = ""
 """The view of a holder that still runs keys which it no longer owns. It agrees with no view."""
 _FORMAT = 1
+_ERA = 12  # bytes, which is the whole generation of an earlier release
 
 
 def view_of(holders: Iterable[tuple[NodeId, int]]) -> str:
@@ -55,9 +59,15 @@ class Views(NamedTuple):
                 return cls(generation, barrier, {label: ViewEntry(*entry) for label, entry in entries.items()})
         raise StoreError("a later release runs this class of actors: upgrade clusterkit", reason="format")
 
-    def pack(self) -> bytes | None:
-        """Return the value of the register, which is free without entries."""
-        return msgpack.packb((_FORMAT, *self)) if self.entries else None
+    def pack(self) -> bytes:
+        """Return the value of the register."""
+        packed: bytes = msgpack.packb((_FORMAT, *self))
+        return packed
+
+    @property
+    def era(self) -> bytes:
+        """Changes whenever a holder of an earlier release changes the entries."""
+        return self.generation[:_ERA]
 
     @property
     def is_agreed(self) -> bool:
@@ -74,4 +84,4 @@ class Views(NamedTuple):
         own = self.entries.get(me)
         if not gone and (own and own.view) == (entry and entry.view):
             return self._replace(entries=entries)
-        return type(self)(fresh, fresh if must_wait else self.barrier, entries)
+        return type(self)(self.era + fresh, fresh if must_wait else self.barrier, entries)

@@ -1,9 +1,10 @@
 """Makes the new owner of a key wait until the previous owner has saved the key and stopped its actor.
 
-Two members that know each other's weights as holders never both own a key, whatever they know of the others. So a member is
-*settled* once it has confirmed both weights, and runs only its own keys. It becomes *unsettled* again when it changes as a
-holder, and all members do when this node changes or was considered down. One member's restart therefore costs each of the
-others one request. Before an actor starts or continues here, each unsettled member is asked whether it has released that key.
+Two members that know each other's weights as holders never both own a key, whatever they know of the others. So a
+member is *settled* once it has confirmed both weights, and runs only its own keys. It becomes *unsettled* again when it
+changes as a holder, and all members do when this node changes or was considered down. One member's restart therefore
+costs each of the others one request. Before an actor starts or continues here, each unsettled member is asked whether
+it has released that key.
 
 The requests are about single keys, so that a handler that is finishing on the previous owner can call another actor
 that is moving with it. An unreachable member is not waited for. Safety rests on the versions in

@@ -4,8 +4,8 @@ A key has the same position on the hash ring as its partition of the store. Its 
 leader of that partition, and a save takes one round trip to the other replicas. Members announce the classes that they
 hold in their ring entries.
 
-A holder that cannot use its database says so in its entry. It gives up its keys while another holder can use the database.
-If none can, each keeps its keys, so that callers get the database's error and nothing moves.
+A holder that cannot use its database says so in its entry. It gives up its keys while another holder can use the
+database. If none can, each keeps its keys, so that callers get the database's error and nothing moves.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,8 @@ from clusterkit.runtime import now
 from clusterkit.store.protocol.placement import PARTITIONS, ring_key_of
 
 SERVER_PREFIX = "clusterkit.actors."
-_NO_DATABASE = 2  # in place of True in a holder's entry; earlier releases look only at the key
+# The values of a holder's entry. Releases up to 0.4.0 have True in place of the first.
+_WRITES_NOTICES, _NO_DATABASE = 3, 2
 _GRACE = (
     3.0  # seconds for the other holders to notice an outage that affects them too, or for this one to notice its end
 )
@@ -42,7 +43,7 @@ class ActorOwners:
         self._ring_key = ring_key
         self._owners: dict[str, NodeId | None] = {}  # by ring position
         self._wants_keys = False
-        self._entry: int | None = True  # what this node announces while it wants keys
+        self._entry: int | None = _WRITES_NOTICES  # what this node announces while it wants keys
         self._give_up_at = inf
         self._ring.presence.follow(self._look)
         for member in self._ring.members:
@@ -56,13 +57,26 @@ class ActorOwners:
 
     def note_database(self, *, is_usable: bool) -> None:
         """Give up this node's keys or take them back, depending on its database. Call it periodically."""
-        others = (self._ring.member(name) for name in self.holders if name != self._kernel.id.name)
-        should_move = not is_usable and any(other and other.meta.get(self.server) != _NO_DATABASE for other in others)
+        should_move = not is_usable and any(entry != _NO_DATABASE for entry in self._other_entries())
         self._give_up_at = min(self._give_up_at, now() + _GRACE) if should_move else inf
-        entry = True if is_usable else _NO_DATABASE if now() < self._give_up_at else None
+        entry = _WRITES_NOTICES if is_usable else _NO_DATABASE if now() < self._give_up_at else None
         if entry != self._entry:
             self._entry = entry
             self.announce(holds=self._wants_keys)
+
+    def _other_entries(self) -> list[object]:
+        others = (self._ring.member(name) for name in self.holders if name != self._kernel.id.name)
+        return [other.meta.get(self.server) for other in others if other is not None]
+
+    @property
+    def has_earlier_release(self) -> bool:
+        """Whether some holder is known to save alarms without notices (`clusterkit.keyed.model.notices`)."""
+        return any(entry is True for entry in self._other_entries())
+
+    @property
+    def are_all_current(self) -> bool:
+        """Whether all holders are known to write notices. The entry of one without its database does not say."""
+        return all(entry == _WRITES_NOTICES for entry in self._other_entries())
 
     def _look(self, name: str) -> None:
         member = self._ring.member(name)

@@ -1,8 +1,8 @@
 """The activation of a key whose state is in a database, where members that cannot reach each other may all run it.
 
-While the holders agree (`clusterkit.keyed.state.cache_lease`), it handles calls like any other activation. Otherwise they take
-turns: for each message it holds the key's lock in the database, and compares its state with the stored one. If that has
-changed, it stops as if the key had moved, and the next activation loads the new state and gets the message.
+While the holders agree (`clusterkit.keyed.state.cache_lease`), it handles calls like any other activation. Otherwise
+they take turns: for each message it holds the key's lock in the database, and compares its state with the stored one.
+If that has changed, it stops as if the key had moved, and the next activation loads the new state and gets the message.
 
 An alarm always takes the lock, because a network split may begin while its handler runs. The lock keeps handlers from
 running twice or in vain. Safety rests on the versions in `clusterkit.keyed.state.actor_state`.

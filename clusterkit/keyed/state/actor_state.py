@@ -19,9 +19,10 @@ from clusterkit.core.text import one_line
 from clusterkit.errors import NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
 from clusterkit.keyed.fields.saved_values import is_same
 from clusterkit.keyed.fields.schema import Schema
+from clusterkit.keyed.model.notices import NO_NOTICES, RECORDED, plan_notices
 from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.state.storage import SnapshotStore
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, wall_time
 from clusterkit.store.client.pending import report_to
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, Outcome
@@ -68,6 +69,9 @@ class ActorState:
         self._key = key
         self._written = written
         self._version = ""
+        self._notice: int | None = (
+            None  # the entry `RECORDED` of the last snapshot that was read or passed to the store
+        )
         self._is_new = False  # whether the store was found to have no snapshot, and none has been submitted since
         self._attributes = 0  # how many attributes the actor had at the last save
         self._unknown: Mapping[str, Any] = {}
@@ -101,7 +105,7 @@ class ActorState:
         except Exception as error:
             raise self._unreadable(error) from error
         self.saved = self._latest = snapshot._replace(fields=fields)
-        self.alarms = dict(snapshot.alarms)
+        self.alarms, self._notice = dict(snapshot.alarms), snapshot.types.get(RECORDED)
 
     def _unreadable(self, error: Exception) -> StateUnreadable:
         why = text_of(error) if isinstance(error, ValueError) else f"{name_of(error)}: {text_of(error)}"
@@ -262,9 +266,15 @@ class ActorState:
         snapshot = self._writing = self._latest
         store, had_alarms = self._persistence.store, bool(self.saved.alarms)
         wrote = self._wrote if store.gate is None else partial(store.gate, self._wrote)
-        if self._deletes or bool(snapshot.alarms) != had_alarms:
+        plan = NO_NOTICES
+        if snapshot.alarms or had_alarms:
+            plan = plan_notices(self.saved.alarms, self._notice, snapshot.alarms, wall_time())
+            self._notice = plan.recorded
+            if plan.recorded is not None:
+                snapshot = snapshot._replace(types={**snapshot.types, RECORDED: plan.recorded})
+        if self._deletes or plan.add is not None or bool(snapshot.alarms) != had_alarms:
             kept = None if self._deletes else snapshot
-            steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms)
+            steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms, plan=plan)
             report_to(wrote, self._persistence.writers.spawn(steps, self.shown))
             return
         try:

@@ -1,15 +1,16 @@
 """Decides when the actors of one class may trust their states in memory, if these are kept in a database.
 
-Gossip cannot decide that: a process that has just started, or is behind a firewall, changes the same rows. So each holder
-has an entry in one register (`clusterkit.keyed.model.views`), and reading the register gives it a lease of `LEASE` seconds.
+Gossip cannot decide that: a process that has just started, or is behind a firewall, changes the same rows. So each
+holder has an entry in one register (`clusterkit.keyed.model.views`), and reading the register gives it a lease of
+`LEASE` seconds.
 
 Rules:
 
 - A holder starts a handler, and acknowledges a write, only if it has found its own entry in a read whose lease had not
   ended when the message arrived or the write finished. A lease counts from the start of its read, so with a distant
   database that may be a read which is still under way.
-- While the holders agree, an actor compares its state with the database once in each generation. Otherwise it does so for
-  each message (`clusterkit.keyed.running.shared`).
+- While the holders agree, an actor compares its state with the database once in each generation. Otherwise it does so
+  for each message (`clusterkit.keyed.running.shared`).
 - A holder that sees a new barrier first waits until all earlier leases have expired. So removing the entry of a silent
   holder is safe even if that holder is alive: it adds its entry again before it does anything else.
 
@@ -64,6 +65,8 @@ class CacheLease:
     ) -> None:
         self.is_agreed = False
         """Whether all holders had this holder's view at the last read."""
+        self.era: bytes | None = None
+        """The `Views.era` of the last lease."""
         self._database = database
         self._registers = DatabaseRegisters(database)
         self._name = name
@@ -169,7 +172,7 @@ class CacheLease:
         if self._leased != views.generation:  # a comparison that was made before the barrier had passed does not count
             self._leased = views.generation
             self._on_change(False)
-        self.is_agreed, self._is_listed = views.is_agreed, view is not None
+        self.is_agreed, self._is_listed, self.era = views.is_agreed, view is not None, views.era
         self._listed_until = sent + LEASE
         self._valid_until = sent + LEASE if is_busy and view is not None else -inf
         return True

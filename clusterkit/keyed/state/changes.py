@@ -1,15 +1,16 @@
 """Tells the changes of an unfinished turn from the changes of tasks and concurrent handlers.
 
-An actor has one set of fields, so a save cannot leave out one handler's part. But coroutines run in steps, one at a time.
-Comparing the packed state before and after a step shows who has changed it. The state is then in one of three conditions:
+An actor has one set of fields, so a save cannot leave out one handler's part. But coroutines run in steps, one at a
+time. Comparing the packed state before and after a step shows who has changed it. The state is then in one of three
+conditions:
 
 - `CLEAN`: the turn has changed nothing. The changes of others are kept for the next write.
 - `TURN`: only the turn has changes that are not kept. Nothing may be saved, but a reply has nothing to wait for.
 - `MIXED`: others have changed the state after the turn did. Their replies must wait until the turn has finished.
 
-A change outside all known steps may come from a thread or from a task that ``gather`` has started. It counts as the turn's,
-and also as the others' if there are any. A wrong guess therefore delays a save or a reply, and never loses a change.
-An actor that runs nothing alongside its turns pays nothing for this.
+A change outside all known steps may come from a thread or from a task that ``gather`` has started. It counts as the
+turn's, and also as the others' if there are any. A wrong guess therefore delays a save or a reply, and never loses a
+change. An actor that runs nothing alongside its turns pays nothing for this.
 """
 
 import asyncio

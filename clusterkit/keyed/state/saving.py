@@ -231,7 +231,7 @@ class Saver:
             self.changes.end_alarm()
 
     def barrier_for(self, request: Request, *, is_error: bool) -> Barrier | None:
-        """Save what may be saved for a reply while `SavingMachine.is_guarded`. Return what the reply has to wait for."""
+        """Save what may be saved for a reply while `SavingMachine.is_guarded`. Return what it has to wait for."""
         match self._decide(request, is_error=is_error):
             case Reply.SEND:
                 return None

@@ -1,20 +1,26 @@
-"""The snapshots of one class in the store, and the index of the keys that have alarms.
+"""The snapshots of one class in the store, and the two indexes of their alarms.
 
-A key whose snapshot has an alarm is always in the index. It is added before that snapshot is written, and removed after
-a snapshot without alarms has been written. The removal is conditional on the index entry's version from before that
-write, so it cannot undo an addition by a later activation.
+A key whose snapshot has an alarm is always in the first index. It is added before that snapshot is written, and removed
+after a snapshot without alarms has been written. The removal is conditional on the index entry's version from before
+that write, so it cannot undo an addition by a later activation.
+
+That index is all that releases up to 0.4.0 know. The second is ordered by time (`clusterkit.keyed.model.notices`).
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
+from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import ClusterError, Conflict, NoQuorum, UsageError
 from clusterkit.kernel.address import Address
+from clusterkit.keyed.model.notices import NO_NOTICES, Notice, NoticePlan, notice_time
 from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 from clusterkit.keyed.placement.owners import SERVER_PREFIX
+from clusterkit.keyed.state.notices import NoticeStore
+from clusterkit.runtime import gather_all, wall_time
 from clusterkit.store.backup.archive import Value
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.client.places import key_places
@@ -30,7 +36,7 @@ from clusterkit.store.store import item_of
 from clusterkit.store.stores import StoreFactory
 from clusterkit.values.payload import decode_plain
 
-STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
+STATES, ALARMS, DUE = "clusterkit.actors.", "clusterkit.alarms.", "clusterkit.due."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
 _RECENT_KEYS = 256  # whose partitions are remembered, because each save needs it again
 SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
@@ -44,6 +50,7 @@ class SnapshotStore:
         self._timeout = SHARE * call_timeout
         self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)
         self._index = stores.find(ALARMS + name, USUAL_COPIES, self._timeout)
+        self.notices = NoticeStore(stores.find(DUE + name, USUAL_COPIES, self._timeout))
         self._place = lru_cache(_RECENT_KEYS)(key_places(STATES + name, USUAL_COPIES))
         self._is_checked = False  # whether a read has passed the checks of a store's first operation
         self.ring_key = self._states.ring_key
@@ -104,22 +111,48 @@ class SnapshotStore:
         return outcome_of(entry, 0.0)
 
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
-        """Start replacing one version of a snapshot, when the index needs no change. Raises `MessageTooLarge`."""
+        """Start replacing one version of a snapshot, when the indexes need no change. Raises `MessageTooLarge`."""
         self._stores.backend.submit(self._operation(key, snapshot, version), self._timeout, callback)
 
     async def write_in_steps(
-        self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool
+        self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool, plan: NoticePlan = NO_NOTICES
     ) -> Outcome:
-        """Replace one version of a snapshot, or delete it if ``snapshot`` is None, and update the index."""
+        """Replace one version of a snapshot, or delete it if ``snapshot`` is None, and update the indexes."""
         has_alarms = snapshot is not None and bool(snapshot.alarms)
-        if has_alarms and not had_alarms:
-            await self._index.put(key, None)
-        entry = await self._index.item(key) if had_alarms and not has_alarms else None
+        removals: list[Callable[[], Awaitable[None]]] = []
+
+        async def read_entry() -> None:
+            removals.append(partial(self._remove_entry, key, (await self._index.item(key)).version))
+
+        async def read_notice(time: int) -> None:
+            removals.append(partial(self.notices.remove, await self.notices.read(key, time)))
+
+        before: list[Awaitable[Any]] = [read_notice(time) for time in sorted(plan.remove)]
+        if plan.add is not None:
+            before.append(self.notices.add(key, plan.add, version))
+        if has_alarms != had_alarms:
+            before.append(self._index.put(key, None) if has_alarms else read_entry())
+        await gather_all(before)
         outcome = await self._stores.backend.do(self._operation(key, snapshot, version), self._timeout)
-        if entry is not None and outcome.code == OK:
-            with suppress(Conflict, NoQuorum):  # a leftover entry costs only a read
-                await self._index.delete(key, version=entry.version)
+        if outcome.code == OK:
+            await gather_all(remove() for remove in removals)
         return outcome
+
+    async def _remove_entry(self, key: str, version: str) -> None:
+        with suppress(Conflict, NoQuorum):  # a leftover entry costs only a read
+            await self._index.delete(key, version=version)
+
+    async def move_notice(self, key: str, time: int) -> None:
+        """Move a notice to the time of its key's alarms, or delete it if there are none. Raises `ValueError`."""
+        if (stored := await self.notices.read(key, time)) is None:
+            return
+        snapshot, version = await self.read(key)
+        wanted = None if snapshot is None else notice_time(snapshot.alarms)
+        if wanted == time or stored.notice.is_pending(version, wall_time()):
+            return
+        if wanted is not None:
+            await self.notices.add(key, wanted, None)
+        await self.notices.remove(stored)
 
     def _operation(self, key: str, snapshot: ActorSnapshot | None, version: str) -> KeyOperation:
         """Return the operation that replaces this version of a snapshot, or deletes it if ``snapshot`` is None."""
@@ -139,9 +172,13 @@ class SnapshotStore:
         async for key, _ in self._states.items(prefix, after=after):
             yield key
 
-    async def keys_with_alarms(self) -> AsyncIterator[str]:
-        """Iterate over the index."""
-        async for key, _ in self._index.items():  # noqa: PERF102 - a store is no dict
+    def keys_with_alarms(self) -> AsyncIterator[str]:
+        """Iterate over all keys that have alarms, in order."""
+        return self.keys_with_alarms_after("")
+
+    async def keys_with_alarms_after(self, after: str) -> AsyncGenerator[str, None]:
+        """Continue such an iteration after a key."""
+        async for key, _ in self._index.items(after=after):  # noqa: PERF102 - a store is no dict
             yield key
 
 
@@ -151,12 +188,16 @@ class ActorImports:
     def __init__(self, node: Host) -> None:
         self._node = node
 
+    def is_derived(self, store: str) -> bool:
+        """Return whether an archive leaves a store out. That is so for the notices, which `prepare` writes again."""
+        return store.startswith(DUE)
+
     def prepare(self, value: Value) -> Sequence[Value]:
         """Return the values to write for one value of an archive, in order.
 
-        If there are several snapshots, the one with the longest history wins. A snapshot with alarms gets its index
-        entry first. The archive may lack that entry, because the export read the index and the snapshot at different
-        times.
+        If there are several snapshots, the one with the longest history wins. A snapshot with alarms gets its entries
+        in the indexes first. The archive has no notices, and may lack the other entry, because the export read
+        that index and the snapshot at different times.
         """
         if not value.store.startswith(STATES):
             return [value]
@@ -165,8 +206,14 @@ class ActorImports:
         except (UsageError, ValueError):  # its actor reports the error
             return [value]
         packed = max(snapshots, key=lambda packed: snapshots[packed].saves)
-        entry = value._replace(store=ALARMS + value.store.removeprefix(STATES), packed=[pack(None)])
-        return [*([entry] if snapshots[packed].alarms else []), value._replace(packed=[packed])]
+        if (time := notice_time(snapshots[packed].alarms)) is None:
+            return [value._replace(packed=[packed])]
+        name, notice = value.store.removeprefix(STATES), Notice(value.key, time, None, wall_time())
+        return [
+            value._replace(store=ALARMS + name, packed=[pack(None)]),
+            value._replace(store=DUE + name, key=notice.name, packed=[pack(notice.pack())]),
+            value._replace(packed=[packed]),
+        ]
 
     async def announce(self, stores: Iterable[str]) -> None:
         """Make the holders of the imported classes reload their alarms and the state of their running actors."""

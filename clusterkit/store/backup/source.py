@@ -47,6 +47,9 @@ class LockHistory(Protocol):
 class ActorImports(Protocol):
     """The rules of the stores in which actors by key keep their state."""
 
+    def is_derived(self, store: str) -> bool:
+        """Return whether an archive leaves a store out, because `prepare` writes it again."""
+
     def prepare(self, value: Value) -> Sequence[Value]:
         """Return what to write for a value of an archive, in order. The value itself comes last."""
 
@@ -139,7 +142,7 @@ class Source:
         after = _FIRST
         while after:
             page = await self._backend.page(Scope(copies, ""), after)
-            updates = [update for update in page.updates if not update.key.startswith(f"{TURNS}\0")]
+            updates = [update for update in page.updates if self._is_exported(update.key.partition("\0")[0])]
             for start in range(0, len(updates), _MAX_ROWS):
                 values = await asyncio.gather(
                     *(self._value(copies, update) for update in updates[start : start + _MAX_ROWS])
@@ -147,6 +150,9 @@ class Source:
                 for rows in split(filter(None, values), _MAX_ROWS, block_size(self._node)):
                     yield Block("values", rows)
             after = page.last
+
+    def _is_exported(self, store: str) -> bool:
+        return store != TURNS and not self._node.actors.imports.is_derived(store)
 
     async def _value(self, copies: int, update: KeyUpdate) -> Value | None:
         """Read a key again, because a page has no TTLs. Return None if it is gone by now."""

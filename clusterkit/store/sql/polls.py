@@ -1,7 +1,7 @@
 """Polls: each reads one register, and finds out who has changed the keys with a prefix since the last time.
 
-They renew the leases of actors by key (`clusterkit.keyed.state.cache_lease`), which are short. So all polls of a node share one
-statement, and a lane in which they do not wait for other reads.
+They renew the leases of actors by key (`clusterkit.keyed.state.cache_lease`), which are short. So all polls of a node
+share one statement, and a lane in which they do not wait for other reads.
 """
 
 from collections.abc import Sequence

@@ -19,7 +19,16 @@ def views(**by_label):
 def test_format_1_is_read_and_written():
     stored = views(**{"a/7": "x"})
     assert (Views.unpack(FORMAT_1), stored.pack()) == (stored, FORMAT_1)
-    assert (Views.unpack(None), Views().pack()) == (Views(), None)
+    assert Views.unpack(None) == Views()
+
+
+def test_the_era_lasts_until_an_earlier_release_replaces_the_generation():
+    first = Views().changed("a", entry("x"), [], b"first change")
+    empty = Views.unpack(first.changed("a", None, [], b"other change").pack())
+    later = empty.changed("b", entry("y"), [], b"third change")
+    assert (first.era, empty.era, later.era) == (b"first change",) * 3
+    assert len({first.generation, empty.generation, later.generation}) == 3
+    assert later._replace(generation=b"earlier code").changed("b", None, [], b"final change").era == b"earlier code"
 
 
 def test_a_later_format_is_refused():
@@ -54,5 +63,5 @@ def test_holders_agree_only_on_one_settled_view():
 )
 def test_a_barrier_is_set_whenever_another_holder_may_rely_on_its_lease(before, own, gone, expected):
     after = before.changed("a", own, gone, b"new")
-    assert (after.generation, after.barrier) == expected
+    assert (after.generation[-len(expected[0]) :], after.barrier) == expected
     assert (after.entries.get("a"), "b" in after.entries) == (own, "b" in before.entries and not gone)

@@ -1,0 +1,91 @@
+"""The notices of one class in the store. `clusterkit.keyed.model.notices` has their rules and their format."""
+
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from clusterkit.errors import Conflict, NoQuorum
+from clusterkit.keyed.model.notices import COVERAGE, NOTICES, Coverage, Notice, notice_name
+from clusterkit.runtime import wall_time
+from clusterkit.store.store import Store
+
+
+class Needed(NamedTuple):
+    """A key that needs a notice by ``time``, with the time of the one that its snapshot has recorded."""
+
+    key: str
+    time: int
+    recorded: int | None
+
+
+class StoredNotice(NamedTuple):
+    """A notice with its version."""
+
+    notice: Notice
+    version: str
+
+
+class NoticeStore:
+    """Reads and writes notices and their `Coverage`. Any method but `remove` may raise `NoQuorum`."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def add(self, key: str, time: int, base: str | None) -> None:
+        """Write a notice. It gets a new version even if it exists, which defeats a removal that is under way."""
+        notice = Notice(key, time, base, wall_time())
+        await self._store.put(notice.name, notice.pack())
+
+    async def add_missing(self, needed: Sequence[Needed]) -> None:
+        """Write a notice for each of these keys, unless it has one at either of its times."""
+        names = {need: {notice_name(need.key, time) for time in _times_of(need)} for need in needed}
+        found = await self._store.get_many([name for either in names.values() for name in either])
+        missing = [Notice(need.key, need.time, None, wall_time()) for need in needed if names[need].isdisjoint(found)]
+        await self._store.put_many({notice.name: notice.pack() for notice in missing})
+
+    async def read(self, key: str, time: int) -> StoredNotice | None:
+        """Return a notice, if it exists."""
+        item = await self._store.item(name := notice_name(key, time))
+        notice = Notice.unpack(name, item.value)
+        return None if notice is None else StoredNotice(notice, item.version)
+
+    async def remove(self, stored: StoredNotice | None) -> None:
+        """Delete a notice, unless it has been written again since it was read."""
+        if stored is not None:
+            with suppress(Conflict, NoQuorum):  # a leftover notice costs only a read
+                await self._store.delete(stored.notice.name, version=stored.version)
+
+    async def until(self, time: float) -> AsyncIterator[Notice]:
+        """Iterate over the notices up to a Unix time, in order. The cost does not depend on the later ones."""
+        async for name, value in self._store.items(NOTICES):
+            if (notice := Notice.unpack(name, value)) is not None:
+                if notice.time > time:
+                    return
+                yield notice
+
+    async def coverage(self) -> Coverage | None:
+        """Return the coverage, if any has been recorded."""
+        return Coverage.unpack(await self._store.get(COVERAGE))
+
+    async def begin_round(self, coverage: Coverage, former: Coverage | None) -> Coverage:
+        """Replace the coverage, unless another member has begun a round since ``former``. Return the stored one."""
+
+        def replace(value: Any) -> Any:
+            stored = Coverage.unpack(value)
+            is_newer = stored is not None and (former is None or stored.round != former.round)
+            return value if is_newer else coverage.pack()
+
+        return Coverage.unpack(await self._store.update(COVERAGE, replace)) or coverage
+
+    async def extend(self, coverage: Coverage) -> Coverage | None:
+        """Add to the coverage, unless another round has begun. Return the stored one."""
+
+        def merge(value: Any) -> Any:
+            stored = Coverage.unpack(value)
+            return value if stored is None else stored.merged(coverage).pack()
+
+        return Coverage.unpack(await self._store.update(COVERAGE, merge))
+
+
+def _times_of(need: Needed) -> Iterable[int]:
+    return (need.time,) if need.recorded is None else (need.time, min(need.time, need.recorded))
