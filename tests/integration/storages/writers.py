@@ -8,7 +8,7 @@ import asyncpg
 from clusterkit import Node
 from clusterkit.store.sql.postgres import _LONE
 from clusterkit.store.sql.postgres_functions import WRITE_LOCK
-from tests.support.nodes import QUICK, eventually
+from tests.support.nodes import QUICK
 from tests.support.postgres import TIMEOUT, database_name
 
 SEATS = 2
@@ -28,11 +28,6 @@ _BLOCKED = """
     SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted AND classid {} 0
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _IN_LINE, _AT_GATE = _BLOCKED.format("<>"), _BLOCKED.format("=")
-
-
-def _is_writing(node):
-    """After an unknown outcome, the node's background work may commit too."""
-    return node.database._writes._is_running or node.database._locks._is_running
 
 
 class Writers:
@@ -58,7 +53,6 @@ class Writers:
     @asynccontextmanager
     async def line(self, *writes):
         """Hold the write lock, and yield the tasks of some writes once they wait for it in that order."""
-        await eventually(lambda: not any(map(_is_writing, self.nodes)))
         await self.admin.execute(f"SELECT pg_advisory_lock({WRITE_LOCK})")
         try:
             await asyncio.sleep(_LONE)  # nobody expects it to be free any more
@@ -109,6 +103,8 @@ async def writers(server, urls, *, trigger="", config=QUICK):
     """Open a node for each URL. Lock timeouts are off, so that a line can wait for a busy machine."""
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(Node("shop", database=url, config=config)) for url in urls]
+        for node in nodes:
+            node.database.write_check.is_active = False  # its test writes would get into the line
         place = {"host": str(server.folder), "port": server.port, "database": database_name(urls[0])}
         admin = await asyncpg.connect(user="admin", server_settings={"synchronous_commit": "local"}, **place)
         stack.callback(admin.terminate)
