@@ -131,7 +131,7 @@ BEGIN
 END $$;
 """
 
-# The caller has the write lock. `own_ticket` is that of its own plan, if it has left one.
+# The caller has the write lock. `own_ticket` belongs to its own plan, if it has left one.
 _LEAD_DEFINITION = f"""clusterkit_lead(own_terms text, own_ticket bigint) RETURNS void {SETTINGS} AS $$
 #variable_conflict use_variable
 DECLARE
@@ -140,6 +140,7 @@ DECLARE
     answers bytea[];
     outcome text;
     applied integer := 0;
+    has_timed_out boolean := false;
 BEGIN
     -- A row is locked before its ticket is checked, so that a follower cannot delete a plan that is being applied.
     FOR plan IN
@@ -163,14 +164,14 @@ BEGIN
                 outcome := '{ALONE}';
                 answers := NULL;
             END IF;
-        EXCEPTION WHEN lock_not_available THEN
-            RETURN;  -- each further plan could take as long
-        WHEN OTHERS OR assert_failure THEN
+        EXCEPTION WHEN OTHERS OR assert_failure THEN
+            has_timed_out := SQLSTATE = '55P03';
             outcome := '{ALONE}';
             answers := NULL;
         END;
         UPDATE {_TABLE} AS waiting SET outcome = outcome, answers = answers
         WHERE waiting.since = plan.since AND waiting.ticket = plan.ticket;
+        EXIT WHEN has_timed_out;  -- at a foreign lock, for which each further plan might wait as long
     END LOOP;
 END $$;
 """

@@ -292,7 +292,7 @@ class Tables:
         if not self.can_share and self._may_add_sharing:
             self._may_add_sharing = False
             logger.warning(
-                "this node's writes to %s cannot share a sync with those of other processes, so they are slower when"
+                "this node's writes to %s cannot share a sync with other processes, so they are slower when"
                 " many write (%s). Let the owner of the tables run what `clusterkit store ddl --schema %s --grant"
                 " <role>` prints; it keeps the data",
                 *(self._url, self._url.without_secrets(str(error or "a privilege is missing")), meta["schema"]),

@@ -107,6 +107,17 @@ async def test_a_bad_write_fails_only_its_writer(postgres, url, trigger):
         assert (await group.stored(), await group.plans()) == ({"n": 3}, 0)
 
 
+async def test_a_write_that_meets_a_foreign_lock_is_handed_back(five):
+    await five.admin.execute("ALTER FUNCTION note SET lock_timeout = '10ms'; SELECT pg_advisory_lock(1)")
+    async with five.line(*five.seated(), five.stores[2].put("gate", 1), five.stores[3].put("other", 1)) as tasks:
+        blocked = tasks.pop(2)
+    await asyncio.gather(*tasks)
+    assert (await five.stored(), blocked.done()) == ({"other": 1}, False)
+    await five.admin.execute("SELECT pg_advisory_unlock(1)")
+    await blocked
+    assert await five.stored() == {"gate": 1, "other": 1}
+
+
 async def test_a_writer_that_expected_a_free_lock_shares_again_after_one_commit(five, monkeypatch):
     monkeypatch.setattr("clusterkit.store.sql.postgres._LONE", 600)
     await five.stores[2].put("key", 0)
