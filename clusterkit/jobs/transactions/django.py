@@ -18,6 +18,7 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.introspection.libraries import delete_without_signals, is_added_by_test_case
 from clusterkit.jobs.model.outbox import Row
 from clusterkit.jobs.model.records import JobRecord, job_in
+from clusterkit.jobs.transactions.django_schemas import model_in, schema_of_workers, without_tenant
 from clusterkit.runtime import Threads
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -32,7 +33,8 @@ _TIMEOUT = 60.0  # seconds after which a query is left to its thread
 _IDLE = 3_600.0  # seconds for which the thread keeps its connection
 
 _warned: set[str] = set()
-_with_table: set[tuple[str, str]] = set()  # the alias and the name of each database in which the table was found
+_with_table: dict[tuple[str, str], Any] = {}  # the model, by the alias and name of each database that has the table
+_accepted: tuple[object, list[str]] = None, []  # the routers, and the aliases that they have accepted
 
 
 def handler() -> Any:
@@ -166,8 +168,17 @@ def _model() -> Any:
 
 def aliases() -> list[str]:
     """Return the databases in which ``migrate`` may create the table, without the replicas that the settings declare."""
+    global _accepted  # noqa: PLW0603 - each enqueue asks
     if (model := _model()) is None:
         return []
+    if not (routers := sys.modules["django.db"].router.routers):
+        return _ask_routers(model)
+    if _accepted[0] is not routers:
+        _accepted = routers, without_tenant(partial(_ask_routers, model))
+    return _accepted[1]
+
+
+def _ask_routers(model: Any) -> list[str]:
     database = sys.modules["django.db"]
     return [
         alias
@@ -187,7 +198,7 @@ def problem_with(option: bool | str) -> str:
         return f"enqueue_in_transaction is {option!r:.80}: it must be True, or an alias of DATABASES"
     return (
         f"the database {option!r} has no outbox: let the routers' allow_migrate accept the application {LABEL!r} there,"
-        f" and run migrate --database {option}"
+        f" and run migrate --database {option}. With a schema for each tenant, it is a shared application"
     )
 
 
@@ -202,19 +213,36 @@ def check_installed(connection: Any) -> None:
 
 def check_table(connection: Any) -> None:
     """Raise `ConfigError` if the table is missing. Django would hide the error of an insert in a migration."""
-    database = connection.alias, str(connection.settings_dict["NAME"])
-    if database in _with_table:
-        return
-    connection.validate_no_broken_transaction()
-    connection.ensure_connection()
-    with connection.wrap_database_errors, closing(connection.create_cursor()) as cursor:  # `assertNumQueries` misses it
-        tables = connection.introspection.table_names(cursor, include_views=True)
-    if _model()._meta.db_table not in tables:  # noqa: SLF001 - public in Django
+    if _key_of(connection) not in _with_table and not _has_table(connection.alias):
         raise ConfigError(
             f"the outbox has no table in the database {connection.alias!r} yet: run migrate. A migration that enqueues"
             f" must depend on the one that creates it: add ({LABEL!r}, {_MIGRATION!r}) to its dependencies"
         )
-    _with_table.add(database)
+
+
+def _key_of(connection: Any) -> tuple[str, str]:
+    return connection.alias, str(connection.settings_dict["NAME"])
+
+
+def _has_table(alias: str) -> bool:
+    """Look for the table that workers read, and note how to reach it."""
+    connection, model = handler()[alias], _model()
+    table = model._meta.db_table  # noqa: SLF001 - public in Django
+    connection.validate_no_broken_transaction()
+    connection.ensure_connection()
+    with connection.wrap_database_errors, closing(connection.create_cursor()) as cursor:  # `assertNumQueries` misses it
+        if connection.vendor == "postgresql":
+            schema = schema_of_workers(table, alias, cursor)
+            model = None if schema is None else model_in(schema, model)
+        elif table not in connection.introspection.table_names(cursor, include_views=True):
+            model = None
+    if model is not None:
+        _with_table[_key_of(connection)] = model
+    return model is not None
+
+
+def _entries(alias: str) -> Any:
+    return _with_table.get(_key_of(handler()[alias]), _model()).objects.using(alias)
 
 
 def forget_tables(**_: object) -> None:
@@ -224,21 +252,17 @@ def forget_tables(**_: object) -> None:
 
 def insert(alias: str, group: str, rows: Iterable[Row]) -> None:
     """Insert rows in this thread's transaction."""
-    model = _model()
-    model.objects.using(alias).bulk_create([model(group=group, **row._asdict()) for row in rows])
+    entries = _entries(alias)
+    entries.bulk_create([entries.model(group=group, **row._asdict()) for row in rows])
 
 
 def find(job_id: str) -> JobRecord | None:
     """Return a job that is in one of the outboxes, as this thread sees them."""
     for alias in aliases() if job_id.isalnum() else ():  # a database may refuse other characters
         if _has_table(alias):
-            for record in _model().objects.using(alias).filter(job_id=job_id).values_list("record", flat=True)[:1]:
+            for record in _entries(alias).filter(job_id=job_id).values_list("record", flat=True)[:1]:
                 return job_in(bytes(record))
     return None
-
-
-def _has_table(alias: str) -> bool:
-    return _model()._meta.db_table in handler()[alias].introspection.table_names()  # noqa: SLF001 - public in Django
 
 
 def _fetch(rows: Any) -> list[Row]:
@@ -295,12 +319,12 @@ class DjangoOutbox:
             handler()[self._alias].close()
 
     def _rows(self) -> Any:
-        rows = _model().objects.using(self._alias)
+        rows = _entries(self._alias)
         return rows.all() if self._group is None else rows.filter(group__in=["", self._group()])
 
     def _by_id(self, ids: list[str]) -> list[Any]:
         """Select rows to change. MySQL may scan the table for a list of ids, and would wait for uncommitted rows."""
-        rows = _model().objects.using(self._alias)
+        rows = _entries(self._alias)
         is_mysql = handler()[self._alias].vendor == "mysql"
         return [rows.filter(id=one) for one in ids] if is_mysql else [rows.filter(id__in=ids)]
 
@@ -336,7 +360,7 @@ class DjangoOutbox:
         def decide() -> dict[str, str]:
             if sum(rows.filter(mark="").update(mark=mark) for rows in self._by_id(ids)) == len(ids):
                 return dict.fromkeys(ids, mark)
-            return dict(_model().objects.using(self._alias).filter(id__in=ids).values_list("id", "mark"))
+            return dict(_entries(self._alias).filter(id__in=ids).values_list("id", "mark"))
 
         return await self._run(decide)
 
