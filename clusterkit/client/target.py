@@ -104,6 +104,8 @@ class Target:
             if not self._seeds:
                 raise ConfigError("connect got an empty list: give at least one address, such as '10.0.0.1:7022'")
         self._discovers = is_group and self.config.discovery == "database"
+        if is_group and isinstance(self.database, SqliteUrl) and self.database.is_for_tests:
+            self._seeds, self._discovers = (), False  # they would lead to the real members
         if self._discovers and self.database is None:
             raise ConfigError("discovery='database' needs a database: give database=, or set CLUSTERKIT_DATABASE")
         self._cookie = cookie

@@ -24,7 +24,7 @@ from clusterkit.gossip.discovery import Seeds, check_member_name, parse_seed
 from clusterkit.gossip.group import FORGET_AFTER, with_port
 from clusterkit.settings.fields import read_config, variables_of
 from clusterkit.settings.variables import Variables, report_unknown, warn_once
-from clusterkit.store.sql.url import DatabaseUrl, find_url, parse_url
+from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl, find_url, parse_url
 from clusterkit.transport.base import Network
 from clusterkit.transport.secret_files import NO_COOKIE, FileVersions, read_private_cookie
 from clusterkit.transport.tcp import TcpNetwork
@@ -132,6 +132,9 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     settings = NodeSettings(
         address, is_group, listen, advertise, ring, seeds, state_dir, url, cookies, cookie_files, network, config
     )
+    if is_group and isinstance(url, SqliteUrl) and url.is_for_tests:  # these would lead to the real members
+        config = replace(config, discovery="", expected_machines=None)
+        settings = replace(settings, listen=None, advertise=None, seeds=(), state_dir=None, config=config)
     return replace(settings, ready=ready)
 
 

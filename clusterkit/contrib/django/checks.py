@@ -1,4 +1,4 @@
-"""The system checks: sessions that may be lost, caches without a limit, relative paths, and ``CLUSTERKIT``."""
+"""The system checks: sessions that may be lost, caches without a limit, relative paths, aliases, and ``CLUSTERKIT``."""
 
 import logging
 import os
@@ -11,7 +11,10 @@ from django.conf import settings
 from django.core import checks
 
 from clusterkit.contrib.django.project import EXAMPLE
+from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.queues import is_queue_name
+from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
+from clusterkit.store.sql.url import parse_url
 from clusterkit.sync.django_settings import configured_backends, project_settings
 from clusterkit.sync.groups import Settings
 
@@ -106,6 +109,24 @@ def check_setting(**_: Any) -> list[Any]:
     return [checks.Warning(f"{problem}.", id="clusterkit.W003") for problem in problems_of_setting()]
 
 
+def _aliases() -> set[str]:
+    given = [backend.options.get("database") for backend in configured_backends()]
+    return {str(value).strip() for value in (*given, os.environ.get("CLUSTERKIT_DATABASE")) if is_alias(value)}
+
+
+def check_aliases(**_: Any) -> list[Any]:
+    """Warn about a ``database`` that names an alias which clusterkit cannot use."""
+    found = []
+    for alias in sorted(_aliases()):
+        try:
+            parse_url(alias)
+        except ConfigError as error:
+            found.append(checks.Warning(f"clusterkit cannot use its database: {error}.", id="clusterkit.W005"))
+    return found
+
+
+if _aliases():
+    folder_of_tests()  # now, so that all processes which a test run starts inherit it
 checks.register(check_sessions, checks.Tags.caches)
 checks.register(check_limits, checks.Tags.caches)
 if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one
@@ -115,3 +136,4 @@ if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its
 else:
     checks.register(check_paths)
     checks.register(check_setting)
+    checks.register(check_aliases)

@@ -28,6 +28,7 @@ from clusterkit.jobs.transactions.draining import UNREADABLE, Drain, Outbox
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import Tasks, wait_for_event, wall_time
 from clusterkit.store.sql.database import database_of
+from clusterkit.store.sql.url import SqliteUrl
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -79,7 +80,7 @@ class Drainer:
         """Begin to drain the outboxes of Django, if there are any. A worker calls this."""
         if isolation.current is not None:  # it would not use the test's connection
             return
-        if django.is_starting() or django.aliases():
+        if django.is_starting() or self._aliases():
             self._tasks.spawn(self._start(), "start")
 
     async def _start(self) -> None:
@@ -92,8 +93,13 @@ class Drainer:
                 self._node.spawn(OutboxServer(self), SERVER)
                 self._node.ring.presence.put(SERVER, value=True)
 
+    def _aliases(self) -> list[str]:
+        """Return the databases to drain. In tests, Django's connections may still lead to the real ones."""
+        url = getattr(database_of(self._node), "url", None)
+        return [] if isinstance(url, SqliteUrl) and url.is_for_tests else django.aliases()
+
     def _of_django(self) -> list[Outbox]:
-        return [django.DjangoOutbox(alias, lambda: self._node.ring.id) for alias in django.aliases()]
+        return [django.DjangoOutbox(alias, lambda: self._node.ring.id) for alias in self._aliases()]
 
     def _of_database(self) -> list[Outbox]:
         database = database_of(self._node)
@@ -177,7 +183,7 @@ class Drainer:
         names = [key.removeprefix(OUTBOX) async for key, _ in self._table.store.items(OUTBOX)]
         outboxes = self._of_database() if postgres.NAME in names else []
         found = [report for outbox in outboxes for report in await _report(outbox, has_worker=bool(self._ranked()))]
-        if django.aliases():
+        if self._aliases():
             return found + await self.django_reports()
         failure = ""
         if (worker := self._django_worker()) is not None:

@@ -18,11 +18,13 @@ through the driver's frames, which hold the password while it connects, so their
 """
 
 import asyncio
+import logging
 import re
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from traceback import walk_tb
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -33,8 +35,12 @@ from clusterkit.core.redaction import Hidden, clear_variables
 from clusterkit.core.trackers import untraced
 from clusterkit.errors import ClusterError, StoreError
 from clusterkit.runtime import Tasks, waking_time
+from clusterkit.store.sql.closed_home import connect_without_home, is_home_closed
 from clusterkit.store.sql.dialect import Unavailable
 from clusterkit.store.sql.url import PostgresUrl
+from clusterkit.system.logs import warn_once
+
+logger = logging.getLogger("clusterkit.store")
 
 T = TypeVar("T")
 
@@ -47,6 +53,7 @@ _GREETING = """
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
 _WARNING = "01000"
 _PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
+_NOT_ACCEPTING = "55000"  # while connecting: the database has ALLOW_CONNECTIONS false
 
 
 class Connection:
@@ -116,6 +123,8 @@ class Connections:
         self._places = asyncio.Semaphore(_CONNECTIONS)
         self._closing = Tasks("connections")
         self._is_closed = False
+        for warning in url.warnings:
+            warn_once(logger, "%s: %s", url.shown, warning)
 
     async def use(self, work: Callable[[Connection], Awaitable[T]]) -> T:
         """Do something with a connection. After an error or a cancellation, continue with new connections.
@@ -202,7 +211,8 @@ class Connections:
                     self._first = (index + 1) % hosts
                 if not isinstance(error, Exception):
                     raise
-                failures.append(self._explain(error, f"host {index + 1}: " if hosts > 1 else ""))
+                cause = Unavailable(str(error)) if state_of(error) == _NOT_ACCEPTING else error
+                failures.append(self._explain(cause, f"host {index + 1}: " if hosts > 1 else ""))
             else:
                 self._first = index
                 return connection
@@ -267,10 +277,19 @@ class Connections:
 
 
 async def _open(dsn: Hidden[str]) -> Any:
+    try:
+        return await _open_with(dsn)
+    except PermissionError:
+        if not is_home_closed():
+            raise
+    return await connect_without_home(dsn, partial(_open_with, dsn))
+
+
+async def _open_with(dsn: Hidden[str], **tls: Any) -> Any:
     settings = {} if re.search("[?&]application_name=", dsn.value) else {"application_name": "clusterkit"}
     handled = sys.exception()
     try:
-        return await asyncpg.connect(dsn.value, timeout=None, statement_cache_size=0, server_settings=settings)
+        return await asyncpg.connect(dsn.value, timeout=None, statement_cache_size=0, server_settings=settings, **tls)
     except BaseException as error:
         # If the socket has only just connected, asyncpg forgets the future for the server's answer about TLS, and
         # asyncio would log "Future exception was never retrieved". Only the traceback still leads to that future.

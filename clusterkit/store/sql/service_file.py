@@ -14,7 +14,7 @@ _SYSTEM_FOLDERS = (
 )  # as libpq is built
 _KNOWN = {"host", "port", "dbname", "user", "password", "passfile", "target_session_attrs", "krbsrvname", "gsslib"}
 _KNOWN |= {"sslmode", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslpassword", "sslnegotiation"}
-_KNOWN |= {"ssl_min_protocol_version", "ssl_max_protocol_version"}
+_KNOWN |= {"ssl_min_protocol_version", "ssl_max_protocol_version", "options"}
 
 
 def service_files(environ: Mapping[str, str]) -> list[Path]:

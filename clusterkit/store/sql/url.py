@@ -2,7 +2,9 @@
 
 asyncpg knows some of libpq's parameters, and sends the others to the server as settings. So each of the others is
 translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks.
-As in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables.
+As in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables. The
+exceptions are ``options`` and PGHOSTADDR, which would lead existing deployments away from their tables. They give a
+warning, and apply only to an alias of Django.
 See https://www.postgresql.org/docs/current/libpq-connect.html.
 
 No message of this module quotes a URL: one that cannot be parsed may have its password anywhere.
@@ -20,6 +22,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError
+from clusterkit.store.sql.django_alias import PREFIX, check_alias, folder_of_tests, parameters_of
 from clusterkit.store.sql.service_file import read_service, service_files
 from clusterkit.transport.https import system_certificates
 
@@ -30,6 +33,8 @@ _SCHEME = re.compile(r"([A-Za-z0-9]{1,20})(?:\+\w+)?://(.*)", re.DOTALL)
 _POSTGRES = ("postgresql", "postgres", "pgsql", "postgis")
 _QUERY = re.compile(r"\?(?=\w+=)")
 _HOST = re.compile(r"(/.*?|\[[\w:.%]+\]|[\da-fA-F]*:[\da-fA-F]*:[\w:.%]*|[\w.-]*)(?::(\d*))?")
+_SECONDS = re.compile(r"-?\d{1,9}(\.\d+)?")
+_SEARCH_PATH = re.compile("search[_-]path", re.IGNORECASE)
 _SECRETS = ("password", "sslpassword")
 _ALIASES = {"unix_sock": "host", "currentSchema": "schema", "timeout": "connect_timeout", "requiressl": "ssl"}
 _IGNORED = re.compile(
@@ -57,6 +62,8 @@ class SqliteUrl:
     """The absolute path of a SQLite database, without symbolic links."""
 
     path: Path
+    is_for_tests: bool = False
+    """Whether it stands in for an alias of Django. A group with such a database stays among the tests."""
 
     def __str__(self) -> str:
         return f"sqlite:///{self.path}"
@@ -75,6 +82,8 @@ class PostgresUrl:
     connect_timeout: float | None = None
     former: "PostgresUrl | None" = None
     """Where releases up to 0.3 connected, if that differs. They ignored PGDATABASE, PGSERVICE and a service's dbname."""
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    """About what libpq would take from the environment, and this URL does not."""
 
     def __str__(self) -> str:
         return self.shown
@@ -111,6 +120,8 @@ def parse_url(text: str) -> DatabaseUrl:
     >>> print(parse_url("postgres://app:s3cret@db.internal/shop?sslmode=require"))
     postgresql://app@db.internal/shop
     """
+    if text.startswith(PREFIX):
+        return _parse_alias(text.removeprefix(PREFIX), os.environ)
     if (match := _SCHEME.fullmatch(text)) is None or not text.isprintable() or "%00" in text:
         raise ConfigError(f"this is not a database URL: {_EXAMPLES}")
     scheme, rest = match[1].lower(), match[2]
@@ -124,6 +135,24 @@ def parse_url(text: str) -> DatabaseUrl:
                 return replace(url, former=former)
         return url
     raise ConfigError(f"{scheme}:// is not supported: {_EXAMPLES}")
+
+
+def _parse_alias(rest: str, environ: Mapping[str, str]) -> DatabaseUrl:
+    """Return the database that Django connects to. The parameters after the alias override its settings."""
+    alias, _, query = rest.partition("?")
+    if (folder := folder_of_tests()) is not None:
+        check_alias(alias)
+        return SqliteUrl(folder.resolve() / f"{quote(alias, safe='')}.db", is_for_tests=True)
+    given = parameters_of(alias)
+    for key, variable in (("service", "PGSERVICE"), ("hostaddr", "PGHOSTADDR")):
+        if environ.get(variable):
+            given.setdefault(key, environ[variable])
+    service = read_service(given["service"], service_files(environ)) if "service" in given else None
+    given.setdefault("options", (service or {}).get("options") or environ.get("PGOPTIONS", ""))
+    if not all("=" in part for part in query.split("&") if part):
+        raise ConfigError(f"each parameter needs a value, as in {PREFIX}default?schema=jobs")
+    given |= parse_qsl(query, keep_blank_values=True)
+    return _parse_postgres(f"?{urlencode(given, quote_via=quote)}", environ, is_sqlalchemy=False)
 
 
 def _parse_sqlite(rest: str) -> SqliteUrl:
@@ -154,6 +183,9 @@ def _parse_postgres(
         options.setdefault("password", password)
     service = _find_service(hosts, name, options, environ, is_former=is_former)
     named, user = service.pop("dbname", ""), options.pop("user", user) or service.get("user", "")
+    warnings = _unused_path(options, service.pop("options", ""), environ)
+    if environ.get("PGHOSTADDR") and "hostaddr" not in options:
+        warnings += ("PGHOSTADDR is not used: name the server in the URL, as its host or with ?hostaddr=",)
     if not is_former:
         name = name or named or environ.get("PGDATABASE", "")
     login, path = f"{quote(user, safe='')}@" if user else "", quote(name, safe="")
@@ -166,8 +198,10 @@ def _parse_postgres(
     fallback = options.pop("fallback_application_name", "")
     if application := environ.get("PGAPPNAME") or fallback:
         options.setdefault("application_name", application)
+    if _SECONDS.fullmatch(environ.get("PGCONNECT_TIMEOUT", "")):
+        options.setdefault("connect_timeout", environ["PGCONNECT_TIMEOUT"])
     timeout, schema = options.pop("connect_timeout", "0"), options.pop("schema", "")
-    if not re.fullmatch(r"-?\d{1,9}(\.\d+)?", timeout):
+    if not _SECONDS.fullmatch(timeout):
         raise ConfigError("connect_timeout must be a number of seconds")
     return PostgresUrl(
         shown=f"postgresql://{login}{'' if listed else hosts}/{path}{listed}",
@@ -175,7 +209,22 @@ def _parse_postgres(
         dsns=tuple(f"postgresql://{login}/{path}?{urlencode(server | options)}" for server in servers),
         schema=schema,
         connect_timeout=float(timeout) if float(timeout) > 0 else None,
+        warnings=warnings,
     )
+
+
+def _unused_path(options: Mapping[str, str], of_service: str, environ: Mapping[str, str]) -> tuple[str, ...]:
+    """Return a warning if the environment has a search path, and the URL chooses no schema."""
+    if options.keys() & {"schema", "search_path"} or _SEARCH_PATH.search(options.get("options", "")):
+        return ()
+    if not _SEARCH_PATH.search(of_service or environ.get("PGOPTIONS", "")):
+        return ()
+    warning = (
+        f"the search_path in {'the options of the service' if of_service else 'PGOPTIONS'} is not used, so deployments"
+        " that differ only in it share clusterkit's tables. Add schema=NAME to the parameters of the URL: the schema"
+        " that has the tables now, usually public, to keep the data, or another one to start empty"
+    )
+    return (warning,)
 
 
 def _read_parameters(fields: list[str], *, is_sqlalchemy: bool) -> dict[str, str]:
