@@ -14,6 +14,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import print_failure, print_json_failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.options import PortOption, apply_output_options
+from clusterkit.cli.suggestions import NoCommand
 from clusterkit.cli.table import LazyGroup, load
 
 __all__ = ["Settings", "cli", "run", "run_line", "run_with"]
@@ -45,8 +46,8 @@ def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
     except Failure as failure:
         _report(failure, settings)
         return failure.exit_code, failure.exit_code is ExitCode.TIMEOUT
-    except click.exceptions.NoArgsIsHelpError as no_command:
-        no_command.show()
+    except NoCommand as no_command:
+        click.echo(no_command.message, err=True)
         return ExitCode.USAGE, False
     except click.ClickException as error:
         _report(Failure(ExitCode.USAGE, "usage", error.format_message(), _help_of(error)), settings)
@@ -213,7 +214,7 @@ def cli(context: click.Context, /, **options: Any) -> int | None:
     if context.invoked_subcommand is not None or settings.in_session:
         return None
     if settings.node_alias is None and not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise click.exceptions.NoArgsIsHelpError(context)
+        raise NoCommand(context)
     shell = load("shell")
     with shell.make_context("shell", [], parent=context) as entered:
         outcome: int | None = shell.invoke(entered)

@@ -2,9 +2,10 @@
 
 Generate portal_pb2.py again after a change of portal.proto::
 
-    python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. clusterkit/portal/portal.proto
+    python -m grpc_tools.protoc -I. --python_out=. clusterkit/portal/portal.proto
 
-Use grpcio-tools 1.76: its output runs with all versions of protobuf that pyproject.toml allows.
+Use grpcio-tools 1.59: its output runs with all versions of protobuf that pyproject.toml allows. Generate the stubs
+with ``--pyi_out=.`` and the version of the extra ``dev``.
 """
 
 from collections.abc import Mapping

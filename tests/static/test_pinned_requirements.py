@@ -1,12 +1,11 @@
 """The lock file has one version of each tool for each Python that is supported, within the range in pyproject.toml."""
 
-import re
+import runpy
 import tomllib
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
-from packaging.version import Version
 
 ROOT = Path(__file__).parents[2]
 LINES = (ROOT / "tests" / "requirements.txt").read_text().splitlines()
@@ -45,9 +44,9 @@ def test_the_lock_file_names_no_registry() -> None:
     assert not [line for line in LINES if "://" in line or line.startswith("-")]
 
 
-def test_the_lowest_protobuf_loads_the_generated_module() -> None:
-    """protobuf refuses a runtime that is older than the generator."""
-    generator = re.search(r"Protobuf Python Version: (\S+)", (ROOT / "clusterkit/portal/portal_pb2.py").read_text())[1]
-    [protobuf] = [requirement for requirement in asked() if requirement.name == "protobuf"]
-    [lowest] = [bound.version for bound in protobuf.specifier if bound.operator == ">="]
-    assert Version(lowest) >= Version(generator)
+def test_the_lowest_step_has_tests_for_each_dependency() -> None:
+    lowest = runpy.run_path(str(ROOT / ".ci/lowest.py"))
+    assert {Requirement(line).name for line in lowest["dependencies"]()} == lowest["TESTS"].keys()
+    for paths in lowest["TESTS"].values():
+        assert paths
+        assert [path for path in paths if not (ROOT / "tests" / path.partition("::")[0]).exists()] == []

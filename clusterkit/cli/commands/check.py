@@ -14,6 +14,7 @@ from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import percent, some_of, table
 from clusterkit.cli.commands.ring import Node, addressed
+from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
@@ -125,7 +126,7 @@ def _show_faults(sees: Mapping[str, Mapping[str, str]], silent: Sequence[str]) -
 # -- the ring group
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def ring() -> None:
     """Find the owners of a key, and compare key shares and views of the ring."""
 

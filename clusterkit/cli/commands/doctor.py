@@ -41,16 +41,16 @@ State = Literal["ok", "warn", "fail"]
 
 # The minimum version of each package, and the extra that installs it; "" for the required ones.
 PACKAGES: Mapping[str, tuple[str, str]] = {
-    "msgpack": ("1.2.3", ""),
+    "msgpack": ("1.1", ""),
     "sortedcontainers": ("2.4", ""),
-    "click": ("8.4", "cli"),
-    "rich": ("14", "cli"),
-    "prompt-toolkit": ("3.0.50", "cli"),
-    "starlette": ("1.0", "web"),
-    "uvicorn": ("0.40", "web"),
-    "protobuf": ("6.31.1", "portal"),
-    "psutil": ("6", "portal"),
-    "uvloop": ("0.21", "uvloop"),
+    "click": ("8.1.7", "cli"),
+    "rich": ("13", "cli"),
+    "prompt-toolkit": ("3.0.36", "cli"),
+    "starlette": ("0.35.1", "web"),
+    "uvicorn": ("0.29", "web"),
+    "protobuf": ("4.25", "portal"),
+    "psutil": ("5.9.4", "portal"),
+    "uvloop": ("0.17", "uvloop"),
 }
 _FEW_DESCRIPTORS = 1024
 _MAX_APART = 2.0  # seconds of clock skew; clocks order concurrent updates of the same entry

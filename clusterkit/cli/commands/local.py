@@ -107,7 +107,7 @@ def context(settings: Settings) -> None:
     settings.speaks_json = wants_json(settings.output)
 
 
-class _ContextName(click.ParamType[str]):
+class _ContextName(click.types.StringParamType):
     """The name of a context, with completion."""
 
     name = "name"

@@ -34,6 +34,9 @@ class ChannelLayer(BaseChannelLayer):
     extensions = ["groups", "flush"]  # noqa: RUF012 - the specification asks for a list
     ChannelFull = exceptions.ChannelFull
     MessageTooLarge = exceptions.MessageTooLarge
+    if not hasattr(BaseChannelLayer, "require_valid_channel_name"):  # before Channels 4.2.2
+        require_valid_channel_name = BaseChannelLayer.valid_channel_name
+        require_valid_group_name = BaseChannelLayer.valid_group_name
 
     @hides_variables
     def __init__(

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
-from grpc_tools import protoc
 
 from clusterkit.portal.messages import KINDS, pack, proto, text_field, unpack
 
@@ -49,6 +48,7 @@ def test_unknown_or_malformed_message_raises_value_error() -> None:
 
 
 def test_generated_file_matches_the_proto_file(tmp_path: Path) -> None:
+    protoc = importlib.import_module("grpc_tools.protoc")  # here, because it does not run with the lowest protobuf
     described = tmp_path / "described"
     assert protoc.main(["", f"-I{ROOT}", f"--descriptor_set_out={described}", "clusterkit/portal/portal.proto"]) == 0
     [written] = FileDescriptorSet.FromString(described.read_bytes()).file
