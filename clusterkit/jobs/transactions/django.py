@@ -366,7 +366,12 @@ class DjangoOutbox:
 
     async def delete(self, ids: list[str]) -> None:
         """Delete rows. ``delete()`` would tell the project's receivers of ``post_delete``, which may enqueue more."""
-        await self._run(lambda: [delete_without_signals(rows, self._alias) for rows in self._by_id(ids)])
+
+        def delete() -> None:
+            for rows in self._by_id(ids):
+                delete_without_signals(rows, self._alias)
+
+        await self._run(delete)
 
     def close(self) -> None:
         """Close the connection, and end the thread."""
