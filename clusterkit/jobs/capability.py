@@ -30,7 +30,7 @@ class LazyJobs:
         if (database := database_of(node)) is not None:
             database.before_trim = partial(self._keep_index, database)
 
-    async def _keep_index(self, database: Database) -> None:
+    async def _keep_index(self, database: Database, will_trim: bool) -> None:
         """Keep the index of jobs up to date, if there are any. Their producer may be a client or an earlier release."""
         if self._index is None:
             if not await database.query(_ANY_JOB, *key_range(f"{STORE}\0job/")):
@@ -38,7 +38,7 @@ class LazyJobs:
             from clusterkit.jobs.storage.index import DatabaseIndex  # noqa: PLC0415 - a node without jobs does not import them
 
             self._index = DatabaseIndex(database)
-        await self._index.keep_up()
+        await self._index.keep_up(will_trim=will_trim)
 
     @staticmethod
     def of(node: Host) -> "LazyJobs":

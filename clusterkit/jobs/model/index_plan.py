@@ -23,6 +23,7 @@ from clusterkit.jobs.model.records import PROPOSED, RUNNING, WAITING, JobRecord,
 from clusterkit.store.sql.mark import Mark
 
 _FORMAT = 1
+_MAX_UNMARKED = 100  # changes of other keys that an update may have to pass over again
 
 Group = tuple[str, str, str]
 """The state, the name and the lane by which jobs are counted."""
@@ -103,6 +104,15 @@ class Changes(NamedTuple):
     has_more: bool = False
     """Whether the log has further changes."""
 
+    def moves_mark(self, stored: Mark | None, *, will_trim: bool) -> bool:
+        """Return whether the mark is worth a write, even if no job has changed.
+
+        The leases of idle workers keep moving it. But it has to be stored only before the log is trimmed behind it.
+        """
+        if will_trim or self.mark is None or stored is None:
+            return self.mark != stored
+        return self.mark.stamp - stored.stamp > _MAX_UNMARKED
+
 
 class Plan(NamedTuple):
     """One atomic write, and the jobs that it makes ready."""
@@ -166,7 +176,13 @@ def offer_in(row: Row, whole: Offer | None) -> Offer:
 
 
 def plan_step(
-    summary: Summary, changes: Changes, former_rows: Iterable[Row], due_rows: Iterable[Row], wall: float
+    summary: Summary,
+    changes: Changes,
+    former_rows: Iterable[Row],
+    due_rows: Iterable[Row],
+    wall: float,
+    *,
+    will_trim: bool = True,
 ) -> Plan | None:
     """Decide one step; None if there is nothing to write.
 
@@ -185,7 +201,7 @@ def plan_step(
             replaced.append(row)
             rows.append(ready := _made_ready(row))
             became_due.append(ready)
-    if not (rows or removed or changes.has_scanned or changes.mark != summary.mark):
+    if not (rows or removed or changes.has_scanned or changes.moves_mark(summary.mark, will_trim=will_trim)):
         return None
     counts = summary.counts + Counter(row.group for row in rows) - Counter(row.group for row in replaced)
     surprises = summary.surprises + changes.has_scanned + bool(became_due)

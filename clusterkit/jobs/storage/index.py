@@ -107,18 +107,18 @@ class JobIndex(ABC):
         self.summary = summary
         return bytes(revision)
 
-    async def update(self, *, takes_due: bool = False) -> list[Offer]:
+    async def update(self, *, takes_due: bool = False, will_trim: bool = False) -> list[Offer]:
         """Take in all changes that were made before the call. With ``takes_due``, return the jobs that became ready."""
         due: list[Row] = []
         async with self._updating:
             self._begin_update()
-            while await self._step(due):
+            while await self._step(due, will_trim=will_trim):
                 if len(due) > MAX_STEP:
                     due, self.needs_reload = [], True
         self.needs_reload |= bool(due) and not takes_due
         return await self._offers(due) if takes_due else []
 
-    async def _step(self, became_due: list[Row]) -> bool:
+    async def _step(self, became_due: list[Row], *, will_trim: bool) -> bool:
         """Apply some changes, and return whether there are more."""
         revision, wall = await self._read_summary(), wall_time()
         changes = await self._changes(summary := self.summary)
@@ -126,7 +126,7 @@ class JobIndex(ABC):
         former = await self._query(sql.GROUPS_OF, [key.encode() for key in changes.jobs]) if changes.jobs else ()
         self.is_behind = len(due) == MAX_STEP or changes.scanned is not None
         self.needs_reload |= changes.has_scanned
-        if (plan := plan_step(summary, changes, starmap(Row, former), due, wall)) is not None:
+        if (plan := plan_step(summary, changes, starmap(Row, former), due, wall, will_trim=will_trim)) is not None:
             if not await self._write(Write(revision, entropy(8), plan.summary.dump(), plan.removed, plan.rows)):
                 return True
             self.summary = plan.summary
@@ -223,21 +223,21 @@ class DatabaseIndex(JobIndex):
                     )
         return self._is_usable
 
-    async def complete(self, deadline: float = inf) -> None:
+    async def complete(self, deadline: float = inf, *, will_trim: bool = False) -> None:
         """Update the index, and go through the records that it lacks until a deadline."""
-        await self.update()
+        await self.update(will_trim=will_trim)
         while self.summary.scanned is not None and now() < deadline:
             await self.update()
 
-    async def keep_up(self) -> None:
+    async def keep_up(self, *, will_trim: bool = True) -> None:
         """Follow the log unless another member does so, and do a part of what is left. For the database's upkeep."""
         with suppress(StoreError):  # the log is trimmed all the same, and the index is rebuilt when it works again
             if await self.is_usable():
                 await self._read_summary()
                 if not 0 <= wall_time() - self.summary.caught_up_at < _FRESH:
-                    await self.complete(now() + _UPKEEP)
+                    await self.complete(now() + _UPKEEP, will_trim=will_trim)
                 if (jobs := self.summary.counts.total()) > _FEW:
-                    await self._times.keep_up(now() + _UPKEEP, creates=jobs > _VERY_MANY)
+                    await self._times.keep_up(now() + _UPKEEP, creates=jobs > _VERY_MANY, will_trim=will_trim)
 
     async def answer(self, query: str, arguments: Sequence[Any]) -> Any:
         """Update the index, and answer "tally", "newest", "find" or "find all"; None if the records have to be read."""

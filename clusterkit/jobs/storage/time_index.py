@@ -83,21 +83,21 @@ class TimeIndex:
             self._try_at = now() + TRY_AGAIN
         return self._is_usable
 
-    async def keep_up(self, deadline: float, *, creates: bool) -> None:
+    async def keep_up(self, deadline: float, *, creates: bool, will_trim: bool) -> None:
         """Follow the log before it is trimmed, unless another member has just done so."""
         if await self.is_usable(creates=creates):
             _, summary = await self._read_summary()
             if summary.scanned is not None or not 0 <= wall_time() - summary.caught_up_at < _FRESH:
-                await self.complete(deadline)
+                await self.complete(deadline, will_trim=will_trim)
 
-    async def complete(self, deadline: float) -> bool:
+    async def complete(self, deadline: float, *, will_trim: bool = False) -> bool:
         """Take in the changes that were made before the call. Return False if records are left at the deadline."""
         async with self._updating:
             self._log.begin_update()
             while True:
                 revision, summary = await self._read_summary()
                 changes = await self._log.changes(summary)
-                if changes.jobs or changes.has_scanned or changes.mark != summary.mark:
+                if changes.jobs or changes.has_scanned or changes.moves_mark(summary.mark, will_trim=will_trim):
                     rows, removed = time_rows(changes.jobs)
                     summary = summary._replace(mark=changes.mark, scanned=changes.scanned, caught_up_at=wall_time())
                     write = Write(revision, entropy(8), summary.dump(), removed, rows)

@@ -26,6 +26,7 @@ from clusterkit.store.sql.plan import VERSION_SIZE, Plan
 SCHEMA_VERSION = 1
 KEPT_REQUESTS = 250_000
 KEPT_CHANGES = 30.0  # seconds; a watcher that is further behind reads its keys again
+FEW_CHANGES = 100  # so few stay twice as long, and are removed together: an idle database is then written less often
 MAX_ROWS = 1_000  # of a page, or of one read of the change log
 MAX_BYTES = 4 << 20  # of their values, apart from the last one
 TRIM_STEP = 10_000  # rows that one statement removes

@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -112,6 +113,27 @@ async def test_a_dispatcher_reloads_when_the_update_of_another_member_has_made_a
     monkeypatch.setattr(index, "wall_time", lambda: wall_time() + 7_200)
     await others.update()  # the job's record does not change, so the log says nothing about it
     assert (await dispatchers.update(takes_due=True), dispatchers.needs_reload) == ([], True)
+
+
+async def test_other_writes_move_the_index_only_before_the_log_is_trimmed(database):
+    [node] = await database.start()
+    await node.jobs.submit("mail")
+    await node.jobs.counts()
+    revision = partial(node.database.query, "SELECT revision FROM clusterkit_job_summary")
+    before = await revision()
+    for number in range(3):
+        await node.store("other").put("key", number)
+        await node.database.tidy()
+    assert await revision() == before
+
+    stored = index.DatabaseIndex(node.database)
+    await node.database.execute("UPDATE clusterkit_change SET written = written - 100")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(index, "_FRESH", 0.0)
+        await node.database.tidy()
+    assert await node.database.query("SELECT count(*) FROM clusterkit_change") == [(1,)]
+    await stored.update()
+    assert (stored.summary.surprises, await revision() != before) == (1, True)  # it has scanned only when it was new
 
 
 @pytest.mark.slow

@@ -51,6 +51,15 @@ def test_a_step_without_changes_writes_only_a_new_mark():
     assert plan_step(summary, Changes({}, later, has_more=True), [], [], 5.0).summary.caught_up_at == 1.0
 
 
+def test_a_mark_alone_is_written_only_before_a_trim_or_when_it_is_far_behind():
+    summary = Summary(Counter([WAITING]), MARK)
+    near, far = Changes({}, Mark(MARK.stamp + 100, b"near")), Changes({}, Mark(MARK.stamp + 101, b"far"))
+    assert plan_step(summary, near, [], [], 5.0, will_trim=False) is None
+    assert plan_step(summary, near, [], [], 5.0, will_trim=True).summary.mark == near.mark
+    assert plan_step(summary, far, [], [], 5.0, will_trim=False).summary.mark == far.mark
+    assert plan_step(Summary(Counter()), near, [], [], 5.0, will_trim=False).summary.mark == near.mark
+
+
 def test_the_counts_follow_the_rows_that_are_added_and_replaced_and_removed():
     former = [row_of(key, "1", JobRecord("f"), 1.0) for key in ("a/", "b/")]
     jobs = {"a/": ("2", JobRecord("f", "running")), "b/": ("", None), "c/": ("3", JobRecord("f", due=9.0))}
