@@ -65,6 +65,12 @@ def text() -> str:
     rows = "\n".join(f"| `{name}` | {purpose} |" for name, purpose in ESSENTIALS.items())
     sections = [INTRODUCTION, f"## What most programs need\n\n| from `clusterkit` | |\n|---|---|\n{rows}"]
     for folder, names in exported().items():
+        if folder == "errors":
+            listed = ", ".join(f"`{name}`" for _, name in names)
+            sections.append(
+                f"## Errors\n\n[Errors](errors.md) gives the cause and the remedy of each of these:\n\n{listed}."
+            )
+            continue
         rows = "\n".join(row(folder, module, name) for module, name in names)
         sections.append(f"## {REFERENCE[folder]}\n\n| from `{package_of(folder)}` | |\n|---|---|\n{rows}")
     return "\n\n".join(sections) + "\n"

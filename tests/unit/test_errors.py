@@ -11,7 +11,7 @@ from clusterkit import errors
 from clusterkit.errors import CallError, ClusterError, NodeDown, OldIncarnation, RemoteError, UnsupportedPayload
 
 PAGE = Path(__file__).parents[2] / "docs/reference/errors.md"
-LINE = re.compile(r"(?P<indent>[│├└─ ]*)(?P<name>[A-Z]\w+)(?: \((?P<second>\w+)\))?(?:\s{2,}(?P<why>\S.*))?")
+LINE = re.compile(r"(?P<indent>[│├└─ ]*)(?P<name>[A-Z]\w+)(?: \((?P<second>\w+)\))?")
 
 
 def drawn() -> dict[str, tuple[str, ...]]:
@@ -34,6 +34,13 @@ CLASSES = {name: kind for name, kind in vars(errors).items() if inspect.isclass(
 
 def test_the_documented_tree_matches_the_class_hierarchy() -> None:
     assert drawn() == {name: tuple(base.__name__ for base in kind.__bases__) for name, kind in CLASSES.items()}
+
+
+def test_every_error_has_a_row_with_its_cause_and_remedy() -> None:
+    first_cells = re.findall(r"^\| ([^|]+) \|", PAGE.read_text("utf-8"), re.MULTILINE)
+    explained = set(re.findall(r"`(\w+)", " ".join(first_cells)))
+    base_classes = {"ClusterError", "OperationError", "CallError", "JoinError"}
+    assert CLASSES.keys() - explained == base_classes
 
 
 @pytest.mark.parametrize("name", [name for name in CLASSES if name != "RemoteError"])
