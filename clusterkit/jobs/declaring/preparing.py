@@ -17,7 +17,7 @@ from clusterkit.runtime import wall_time
 
 _LAST_YEAR = 9_000
 _TOO_LARGE_ADVICE = "store the data elsewhere, and pass its key or path"
-SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection")
+SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection", "after_commit")
 
 
 class Timing(TypedDict, total=False):
@@ -43,6 +43,7 @@ class ManyOptions(Timing, total=False):
     expires: float | timedelta | datetime | None
     queue: str | None
     connection: object
+    after_commit: object
 
 
 class SubmitOptions(Options, ManyOptions, total=False):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from clusterkit import hooks
 from clusterkit.core.foreign_errors import add_note
-from clusterkit.errors import OperationError
+from clusterkit.errors import ConfigError, OperationError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.definition import JobType, job_type
@@ -35,10 +35,11 @@ from clusterkit.jobs.producing.destinations import (
     ToTestQueue,
 )
 from clusterkit.jobs.producing.producer import Producer
+from clusterkit.jobs.producing.sessions import AfterSessionCommit
 from clusterkit.jobs.running.django import in_request_thread
 from clusterkit.jobs.storage.adding import Added
 from clusterkit.jobs.storage.table import BATCH
-from clusterkit.jobs.transactions import django
+from clusterkit.jobs.transactions import django, sqlalchemy
 from clusterkit.jobs.transactions.drivers import Driver, driver_of, outside_transaction
 from clusterkit.system.loops import background_loops, finish
 
@@ -59,6 +60,8 @@ class Request(NamedTuple):
     def for_enqueue(cls, job: object, args: Sequence[Any], kwargs: dict[str, Any]) -> "Request":
         """Take the options out of the named arguments. Raises `ConfigError`."""
         kind = job_type(job)
+        if "after_commit" in kwargs and sqlalchemy.is_session(kwargs["after_commit"]):
+            raise TypeError("after_commit= is an option of submit: write submit(job, [arguments], after_commit=...)")
         return cls(kind, [(args, kwargs)], take_options(kind, args, kwargs))
 
     @classmethod
@@ -79,6 +82,9 @@ class Request(NamedTuple):
 
 async def enqueue(producer: Producer, request: Request) -> list[Added]:
     """Enqueue from a coroutine. It has the transactions of its ORM calls, which are in Django's thread."""
+    session = _session_in(request)
+    if session is not None:
+        return await _produce(AfterSessionCommit(producer, session), request)
     connection = request.options.get("connection")
     if connection is None and not (_follows_django(request.kind) and await _has_async_transaction(request.kind)):
         return await _produce(ToStore(producer), request)
@@ -140,6 +146,9 @@ def _note_stored(error: Exception, count: int) -> None:
 
 def _choose(reach: Reach, request: Request, on_commit: OnCommit) -> Destination:
     """Return the destination for a blocking caller, according to the options and the transactions of this thread."""
+    session = _session_in(request)
+    if session is not None:
+        return AfterSessionCommit(reach.current_producer(), session, reach.run)
     kind, connection = request.kind, request.options.get("connection")
     if connection is None:
         if not (_follows_django(kind) and _has_transaction(kind)):
@@ -160,6 +169,13 @@ def _choose(reach: Reach, request: Request, on_commit: OnCommit) -> Destination:
             "connection= is async: use it with `await node.jobs.submit(...)` of clusterkit.Node or connect()"
         )
     return finish(_through_driver(driver, reach.arun))
+
+
+def _session_in(request: Request) -> object:
+    session = request.options.get("after_commit")
+    if session is not None and request.options.get("connection") is not None:
+        raise ConfigError("give either connection=, to store the job in the transaction, or after_commit=")
+    return session
 
 
 async def _through_driver(driver: Driver, arun: AsyncRun) -> Destination:

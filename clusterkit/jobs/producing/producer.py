@@ -101,9 +101,13 @@ class Producer:
     @isolation.may_write_jobs
     def run(self, work: Callable[["Producer"], Awaitable[T]]) -> T:
         """Await ``work(producer)`` on the event loop of the queue, and block until it has ended."""
+        self.check_open()
+        return run_on(self.sender.loop, self._apply(work))
+
+    def check_open(self) -> None:
+        """Raise `UsageError` if the queue has closed."""
         if self.sender.is_closed or not self.sender.loop.is_running():
             raise UsageError("the node or client has stopped: keep it open until the transaction has ended")
-        return run_on(self.sender.loop, self._apply(work))
 
     async def arun(self, work: Callable[["Producer"], Awaitable[T]]) -> T:
         """Await ``work(producer)`` on the event loop of the queue, from any event loop."""

@@ -184,6 +184,7 @@ class JobQueue(ScheduleMethods):
         - ``queue``: only workers that take from this queue, or from all, run the job.
         - ``connection``: a connection of Django, psycopg or asyncpg, or a connection or session of SQLAlchemy. The job is
           stored in its transaction, and runs if and only if that commits. See docs/guides/job-transactions.md.
+        - ``after_commit``: a session of SQLAlchemy, on any database. The job is stored when that session has committed.
         """
         return (await self._enqueue(Request.for_submit(job, args, kwargs, options)))[0]
 
@@ -418,6 +419,7 @@ class JobQueue(ScheduleMethods):
 
     async def aclose(self) -> None:
         """End the waiting for results. The owner calls this; programs do not."""
+        await self._sender.finish()
         self._watches.close()
         self._sender.close()
         await self._watch_tasks.aclose()

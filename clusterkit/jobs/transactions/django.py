@@ -147,7 +147,8 @@ def warn_of_absence(name: str, option: str) -> None:
         _warned.add(subject)
         logger.warning(
             "%s, which follows only the transactions of Django. That is not set up, so the job is stored now and runs even"
-            " after a rollback. For a transaction of SQLAlchemy, psycopg or asyncpg, give submit its connection=",
+            " after a rollback. For a session of SQLAlchemy, use submit(..., after_commit=session). For a transaction"
+            " in the node's PostgreSQL, you can also give submit its connection=",
             subject,
         )
 

@@ -15,6 +15,8 @@ from clusterkit.jobs.model.outbox import Row
 
 T = TypeVar("T")
 
+AFTER_COMMIT = "On any database, submit(..., after_commit=session) enqueues after the commit of a SQLAlchemy session"
+"""The advice for a connection that cannot reach the outbox."""
 _INSERT = "INSERT INTO {} (id, job_id, record) VALUES ({})"
 
 
@@ -85,18 +87,20 @@ class _SqlAlchemy(Driver):
         """Call ``work`` with a blocking ``Connection``. That of a session belongs to the session's transaction."""
 
         def use(blocking: Any) -> T:
-            return work(blocking if _is_one_of(blocking, "sqlalchemy.engine", "Connection") else _of_session(blocking))
+            return work(blocking if is_one_of(blocking, "sqlalchemy.engine", "Connection") else _of_session(blocking))
 
         if not self.is_async:
             return use(self._connection)
-        is_scoped = _is_one_of(self._connection, "sqlalchemy.ext.asyncio", "async_scoped_session")
+        is_scoped = is_one_of(self._connection, "sqlalchemy.ext.asyncio", "async_scoped_session")
         result: T = await (self._connection() if is_scoped else self._connection).run_sync(use)
         return result
 
     async def is_in_transaction(self) -> bool:
         def look(connection: Any) -> bool:
             if (dialect := connection.dialect.name) != "postgresql":
-                raise ConfigError(f"the connection leads to {dialect}, but it must lead to the node's PostgreSQL")
+                raise ConfigError(
+                    f"the connection leads to {dialect}, but it must lead to the node's PostgreSQL. {AFTER_COMMIT}"
+                )
             return not getattr(connection.connection.dbapi_connection, "autocommit", False)
 
         return await self._use(look)
@@ -111,7 +115,7 @@ class _SqlAlchemy(Driver):
 
 def _of_session(session: Any) -> Any:
     """Return the connection of a session that has a default engine, or only one in its ``binds``."""
-    session = session() if _is_one_of(session, "sqlalchemy.orm", "scoped_session") else session
+    session = session() if is_one_of(session, "sqlalchemy.orm", "scoped_session") else session
     with suppress(sys.modules["sqlalchemy.exc"].UnboundExecutionError):
         return session.connection()
     binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # private in SQLAlchemy 2.0
@@ -137,14 +141,15 @@ _KINDS: tuple[tuple[type[Driver], bool, str, tuple[str, ...]], ...] = (
 )
 
 
-def _is_one_of(value: object, module: str, *classes: str) -> bool:
+def is_one_of(value: object, module: str, *classes: str) -> bool:
+    """Return whether a value is of one of these classes, without importing their module."""
     return isinstance(value, tuple(getattr(sys.modules.get(module), name, ()) for name in classes))
 
 
 def driver_of(connection: object) -> Driver:
     """Return the driver of a connection or a session. Raises `TypeError`."""
     for driver, is_async, module, classes in _KINDS:
-        if _is_one_of(connection, module, *classes):
+        if is_one_of(connection, module, *classes):
             return driver(connection, is_async=is_async)
     raise TypeError(
         f"connection= is a {type(connection).__module__}.{type(connection).__qualname__}: give the connection that has the"

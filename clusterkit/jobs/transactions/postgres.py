@@ -4,11 +4,12 @@ from typing import NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
 from clusterkit.jobs.model.outbox import Row
-from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
 
 # The statements are made of constants, numbers, and a name that the server has quoted.
 # ruff: noqa: S608
+from clusterkit.jobs.transactions.drivers import AFTER_COMMIT
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
 
 NAME = "database"
 
@@ -56,7 +57,7 @@ class Address(NamedTuple):
             where = "another server" if server != self.server else "the same server"
             return (
                 f"the connection leads to the database {database!r} on {where}, but the node keeps its jobs in"
-                f" {self.database!r}: no worker would find the job there"
+                f" {self.database!r}: no worker would find the job there. {AFTER_COMMIT}"
             )
         if not (may_insert and may_use):
             return f"the role {role!r} may not insert into {self.table}: grant it INSERT, and USAGE on the schema"
@@ -74,7 +75,7 @@ async def set_up(database: Database | None) -> Address:
         kept = "on the ring" if database is None else "in SQLite"
         raise ConfigError(
             f"a connection of psycopg, asyncpg or SQLAlchemy must lead to the node's PostgreSQL, but jobs are kept {kept}:"
-            " give the node database='postgresql://...'"
+            f" give the node database='postgresql://...'. {AFTER_COMMIT}"
         )
     if not (found := await database.query(_DESCRIBE)):
         try:

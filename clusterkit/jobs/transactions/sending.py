@@ -49,6 +49,24 @@ class Sender:
         self._address: postgres.Address | None = None
         self._news: dict[str, None] = {}  # the outboxes that have yet to be announced
         self._is_announcing = False
+        self._started: set[asyncio.Future[None]] = set()
+
+    def start(self, storing: Awaitable[None]) -> asyncio.Future[None]:
+        """Store committed jobs in a task that outlives its caller. ``storing`` must log its own failure."""
+        task = asyncio.ensure_future(storing)  # noqa: TID251 - `finish` waits for it, where `Tasks` would cancel it
+        self._started.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: asyncio.Future[None]) -> None:
+        self._started.discard(task)
+        if not task.cancelled():
+            task.exception()
+
+    async def finish(self) -> None:
+        """Wait for the tasks of `start`, which the store's timeouts limit."""
+        if self._started:
+            await asyncio.wait(self._started)
 
     async def store(self, jobs: Sequence[tuple[str, JobRecord]]) -> None:
         """Enqueue prepared jobs now."""
