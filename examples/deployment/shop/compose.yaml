@@ -11,6 +11,8 @@ services:
     deploy:
       replicas: 3
     environment:
+      # This database is only clusterkit's. Before you keep models in it too, see docs/start/flask.md#alembic:
+      # a generated migration would drop these tables.
       CLUSTERKIT_DATABASE: postgresql://shop@db/shop
       CLUSTERKIT_DISCOVERY: database
       CLUSTERKIT_COOKIE: ${CLUSTERKIT_COOKIE:?generate one with clusterkit keygen}

@@ -36,7 +36,7 @@ def run_database(platform, user, name):
         with (server.folder / "data" / "pg_hba.conf").open("a") as file:
             file.write("host all all samenet scram-sha-256\n")
         server.start()
-        yield
+        yield server
 
 
 async def operate(platform, workload, old, new, replacement):

@@ -32,6 +32,9 @@ ELSEWHERE = {
     "from chat import": "integration/docs/test_streamed_chat.py",
     "from tasks import build_report": "integration/docs/test_hosting.py",
     'os.environ["DATABASE_URL"]': "integration/docs/test_hosting.py",
+    "# blog/": "integration/docs/test_flask_page.py",
+    "# api/": "integration/docs/test_flask_page.py",
+    "# migrations/env.py": "integration/docs/test_flask_page.py",
     "# shop/": "integration/contrib/test_django_workers.py",
     "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }
