@@ -93,7 +93,7 @@ class Reply(Enum):
 Effects = tuple[Effect, ...]
 
 # These are needed for each message, and Python 3.11 is slow to look up a member of an enum.
-_SAVE, _CAPTURE = (Effect.SAVE,), (Effect.CAPTURE,)
+ONLY_SAVE, ONLY_CAPTURE = (Effect.SAVE,), (Effect.CAPTURE,)
 _SPOILED, _CAPTURED, _UNCAPTURED = Phase.SPOILED, Postponed.CAPTURED, Postponed.UNCAPTURED
 _OVERDUE = (Postponed.OVERDUE, Postponed.OVERDUE_CAPTURED)
 
@@ -118,6 +118,8 @@ class SavingMachine:
     """Whether the timer has been started and has not fired. It always has while changes are `Postponed.UNCAPTURED`."""
     in_alarm: bool = False
     """Whether the handler of an alarm is running. Only then are replies held."""
+    is_guarded: bool = False
+    """Always ``in_alarm or is_spoiled``. A reply is then a `reply_during_alarm` or a `reply_when_spoiled`."""
     tasks: int = 0
     has_ended_task: bool = False
     """Whether a task has ended since the last capture for tasks."""
@@ -126,11 +128,6 @@ class SavingMachine:
     def is_spoiled(self) -> bool:
         """Whether the state in memory must never be packed again."""
         return self.phase is _SPOILED
-
-    @property
-    def is_guarded(self) -> bool:
-        """Whether the end of a handler is a `reply_during_alarm` or a `reply_when_spoiled`, and saves nothing."""
-        return self.in_alarm or self.phase is _SPOILED
 
     @property
     def has_uncaptured(self) -> bool:
@@ -154,7 +151,7 @@ class SavingMachine:
     def spoiled(self) -> None:
         """A handler has failed in the middle of a change. The actor must stop."""
         if self.save != "never":
-            self.phase = Phase.SPOILED
+            self.phase, self.is_guarded = Phase.SPOILED, True
 
     def closed(self) -> Effects:
         """The actor has exited. Code that ignores its cancellation may still be running."""
@@ -168,14 +165,14 @@ class SavingMachine:
         if self.save == "never" or self.phase is _SPOILED:
             return ()
         if self.save == "before":
-            return _SAVE
+            return ONLY_SAVE
         if self.postponed in _OVERDUE:
             return self.save_needed()
         if self.captured_bytes >= CAPTURE_BUDGET:
             self.postponed = _UNCAPTURED
             return self._start_timer()
         self.postponed = _CAPTURED  # the next handler may crash or hang in the middle of a change
-        return _CAPTURE if self.has_timer else self._start_timer() + _CAPTURE
+        return ONLY_CAPTURE if self.has_timer else self._start_timer() + ONLY_CAPTURE
 
     def captured(self, size: int) -> None:
         """`Effect.CAPTURE` has packed so many bytes."""
@@ -186,7 +183,7 @@ class SavingMachine:
         if self.save == "never" or self.phase is _SPOILED:
             return ()
         self.postponed, self.captured_bytes = Postponed.CAPTURED, 0
-        return _SAVE
+        return ONLY_SAVE
 
     def timer_fired(self, *, in_turn: bool) -> Effects:
         """The delay of ``save="after"`` is over."""
@@ -209,12 +206,12 @@ class SavingMachine:
 
     def alarm_began(self) -> None:
         """The handler of an alarm begins. The state has just been saved."""
-        self.in_alarm = True
+        self.in_alarm = self.is_guarded = True
 
     def alarm_ended(self) -> Effects:
         """That handler has ended, and its changes have been saved, undone or `spoiled`."""
         effects = self._end_holding()
-        self.in_alarm = False
+        self.in_alarm, self.is_guarded = False, self.is_spoiled
         return effects
 
     def whole_save_needed(self) -> Effects:

@@ -92,7 +92,9 @@ class KeyedDispatcher(Dispatcher):
         """Answer a call, or handle a cast that arrived as a call."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
-        self._process.saver.before_handler(request)
+        saving = self._process.saver.machine
+        if saving.tasks or saving.in_alarm:  # most messages need not even make this call
+            self._process.saver.before_handler(request)
         if (handler := self._actor.__handlers__.get(request.handler)) is not None and handler.kind == "cast":
             return self._cast(request)
         return Dispatcher.call(self, request)

@@ -176,7 +176,7 @@ class ActorState:
         return capture
 
     def _check_size(self, capture: Capture) -> None:
-        snapshot = ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
+        snapshot = from_fields(ActorSnapshot, (self._latest.saves, capture.fields, self._types, capture.alarms))
         self._persistence.store.check_size(snapshot)
 
     def _capture(self) -> Capture:

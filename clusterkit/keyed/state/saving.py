@@ -21,7 +21,7 @@ from clusterkit.errors import CallError, NotSaved, ServerDown, UsageError
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import current_turn
 from clusterkit.kernel.waits import awaits
-from clusterkit.keyed.model.saving import Effect, Effects, Phase, Reply, SavingMachine, Unsaved
+from clusterkit.keyed.model.saving import ONLY_CAPTURE, ONLY_SAVE, Effect, Effects, Phase, Reply, SavingMachine, Unsaved
 from clusterkit.keyed.state.actor_state import ActorState, Capture
 from clusterkit.keyed.state.changes import ChangeTracker
 from clusterkit.runtime import now, wall_time
@@ -41,7 +41,6 @@ _BATCH = 200  # actors whose tasks' changes are saved in one iteration of the lo
 _PAUSES = 0.002, 0.1  # seconds between two looks at a turn that ``save_state`` waits for
 _LONGEST_TURN = 60.0  # seconds for which it waits
 _MAX_WARNINGS = 32  # for one class; the names of tasks and the tags of timers may contain keys
-_SAVE, _CAPTURE = Effect.SAVE, Effect.CAPTURE  # one follows each message, and Python 3.11 looks them up slowly
 
 
 class Warnings:
@@ -136,9 +135,9 @@ class Saver:
 
     def _perform(self, effects: Effects) -> None:
         for effect in effects:
-            if effect is _SAVE:
+            if effect is Effect.SAVE:
                 self.state.save()
-            elif effect is _CAPTURE:
+            elif effect is Effect.CAPTURE:
                 self.machine.captured(self.state.capture())
             elif effect is Effect.CAPTURE_FOR_TASKS:
                 self._capture_for_tasks()
@@ -199,8 +198,15 @@ class Saver:
 
     def commit(self) -> bool:
         """Save any changes as the ``save`` option requires. Return whether a reply may be sent immediately."""
-        self._perform(self.machine.handler_finished())
-        return self.state.failure is None and not (self.machine.save == "before" and self.state.is_saving)
+        machine, state = self.machine, self.state
+        effects = machine.handler_finished()
+        if effects is ONLY_SAVE:  # the two usual cases skip `_perform`, which would slow down every message
+            return state.save() or (machine.save == "after" and state.failure is None)
+        if effects is ONLY_CAPTURE:
+            machine.captured(state.capture())
+        else:
+            self._perform(effects)
+        return state.failure is None
 
     def save_now(self) -> None:
         """Start saving the present state, unless it is spoiled."""
