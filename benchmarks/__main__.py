@@ -40,6 +40,7 @@ BENCHMARKS = {
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "schedules": Benchmark("schedules", OTHERS, 70),
+    "many-alarms": Benchmark("many_alarms", OTHERS, 600),
     "job-processes": Benchmark("job_processes", RIVALS, 125),
     "jobs": Benchmark("jobs", RIVALS, 120),
     "messages": Benchmark("redis_messages", RIVALS, 60),

@@ -171,3 +171,8 @@ def test_a_damaged_snapshot_is_not_blamed_on_a_later_release() -> None:
 def test_an_alarm_that_does_not_repeat_is_never_corrected() -> None:
     alarm = Alarm(9_005.0).retried(9_005.0, 1.0)
     assert (alarm.is_too_far(100.0), alarm.corrected(100.0)) == (False, alarm)
+
+
+def test_only_a_repeating_alarm_that_has_run_depends_on_an_earlier_clock():
+    alarms = [Alarm(5.0, 1.0), Alarm(5.0, failures=1), Alarm(5.0, 1.0, failures=1), Alarm(5.0, 1.0, has_fired=True)]
+    assert [alarm.has_repeated for alarm in alarms] == [False, False, True, True]
