@@ -1,4 +1,4 @@
-"""The states, events and message sizes in docs/guides/membership.md match the code."""
+"""The states, events and message sizes in docs/behaviour/membership.md match the code."""
 
 import re
 from functools import cache
@@ -18,7 +18,7 @@ from clusterkit.wire.channel import _data_head
 from clusterkit.wire.record import RecordWriter
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/guides/membership.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/behaviour/membership.md").read_text(encoding="utf-8")
 WIRE = (ROOT / "docs/contributing/wire.md").read_text(encoding="utf-8")
 MERGING = " ".join(WIRE.partition("### 7.10 ")[2].partition("\n## ")[0].split())
 NOW = 1_767_225_600.0
@@ -102,4 +102,4 @@ def test_files_named_on_the_page_exist() -> None:
     named += re.findall(r"\]\(([\w./-]+)\)", PAGE)
     assert named
     for each in named:
-        assert (ROOT / each).exists() or (ROOT / "docs/guides" / each).exists(), each
+        assert (ROOT / each).exists() or (ROOT / "docs/behaviour" / each).exists(), each

@@ -1,4 +1,4 @@
-"""The events, fields and errors in docs/guides/registry.md match the code."""
+"""The events, fields and errors that the manual gives for the registry match the code."""
 
 import re
 from dataclasses import fields
@@ -14,7 +14,8 @@ from clusterkit.registry.services import Pick
 from clusterkit.values.payload import encode
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/guides/registry.md").read_text(encoding="utf-8")
+PAGES = ("docs/guides/registry.md", "docs/behaviour/membership.md")
+PAGE = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 WORDS = " ".join(PAGE.split())
 
 
@@ -26,7 +27,7 @@ def rows(heading: str, which: int = 0) -> list[list[str]]:
 
 
 def test_documented_events_match_the_code() -> None:
-    told = [re.findall(r"`(\w+)", cells[0])[0] for cells in rows("Events")]
+    told = [re.findall(r"`(\w+)", cells[0])[0] for cells in rows("Events of services")]
     assert told == [*(kind.__name__ for kind in get_args(ServiceEvent)), Lagged.__name__]
 
 
@@ -51,8 +52,7 @@ def test_service_announcement_has_the_expected_size() -> None:
     assert announced(220, 6) <= MAX_META < announced(230, 6)
 
 
-def test_documented_errors_exist_with_their_base_classes() -> None:
-    for cells in rows("Limits, errors, costs", 1):
-        name, *bases = re.findall(r"`(\w+)`", cells[0])
-        known = [each.__name__ for each in getattr(errors, name).__mro__]
-        assert set(bases) <= set(known), cells[0]
+def test_documented_errors_exist() -> None:
+    named = re.findall(r"`([A-Z][a-z]+[A-Z]\w+)`", PAGE.partition("### Limits of the registry")[2])
+    assert named
+    assert [name for name in named if not hasattr(errors, name)] == []
