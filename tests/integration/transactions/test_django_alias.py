@@ -116,14 +116,16 @@ async def test_the_worker_the_cache_and_the_commands_use_the_database_of_the_ali
     assert postgres.sql(owners, name) == "site|app"
 
 
-@pytest.mark.parametrize("options", [["--parallel", "2"], ["shop.tests.Plain"]], ids=["parallel", "without models"])
+@pytest.mark.parametrize(
+    "options", [["--parallel", "2"], [], ["shop.tests.Plain"]], ids=["parallel", "serial", "without models"]
+)
 async def test_tests_touch_neither_the_real_database_nor_its_members(project, postgres, url, options):
     project.environment |= {"SHOP_WARMS_CACHE": "1", "SHOP_NODE": json.dumps({"seeds": [f"127.0.0.1:{postgres.port}"]})}
     postgres.sql("ALTER ROLE app CREATEDB")
     (temporary := project.folder / "tmp").mkdir()
     project.environment["TMPDIR"] = str(temporary)
     output = await project.run("test", "--noinput", *options)
-    assert ("\nOK" in output, "clusterkit" in output, list(temporary.glob("clusterkit*"))) == (True, False, []), output
+    assert ("\nOK" in output, "removed" in output, list(temporary.glob("clusterkit*"))) == (True, False, []), output
     assert postgres.sql(TABLES.format("public"), database_name(url)) == "0"
     assert postgres.sql("SELECT count(*) FROM pg_database WHERE datname LIKE 'test_%'") == "0"
 
