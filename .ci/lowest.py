@@ -16,6 +16,7 @@ NEEDS_A_FRAMEWORK = (  # which the user brings
 
 _FRAMEWORKS = "test_applications_of_all_frameworks_share_a_topic_and_stop_with_browsers_connected"
 _OF_DJANGO = "test_tests_touch_neither_the_real_database_nor_its_members"
+_OF_SOCKETIO = "test_socketio_events_reach_clients_on_different_workers[command1]"  # 0 needs a later uvicorn
 TESTS = {
     "msgpack": ["unit/wire", "unit/values"],
     "sortedcontainers": ["unit/store/test_table.py"],
@@ -36,21 +37,20 @@ TESTS = {
     ],
     "django": ["integration/contrib/test_cache.py", f"integration/transactions/test_django_alias.py::{_OF_DJANGO}"],
     "channels": ["integration/contrib/test_channels.py"],
-    "python-socketio": ["integration/contrib/test_servers.py::test_socketio_events_reach_clients_on_different_workers"],
+    "python-socketio": [f"integration/contrib/test_servers.py::{_OF_SOCKETIO}"],
     "limits": ["integration/contrib/test_limits.py"],
     "opentelemetry-api": ["integration/traces/test_opentelemetry.py"],
 }
 """For each dependency, the tests of the code that uses it."""
 TOOLS = (
     *("pytest", "pytest-asyncio", "pytest-timeout", "pytest-xdist", "hypothesis", "trustme", "freezegun"),
-    *("websockets", "psycopg", "psycopg-binary", "pydantic", "numpy", "pyyaml", "gunicorn", "litestar"),
+    *("websockets", "psycopg", "psycopg-binary", "pydantic", "numpy", "pyyaml", "gunicorn", "litestar", "hatchling"),
 )
 """What those tests need besides, in the versions of tests/requirements.txt."""
 OLDER_TOOLS = (  # the pinned ones need a later starlette or OpenTelemetry
     "fastapi==0.109.0",
-    "opentelemetry-sdk==1.27.0",
-    "opentelemetry-instrumentation-fastapi==0.48b0",
-    "setuptools<80",
+    "opentelemetry-sdk==1.28.0",
+    "opentelemetry-instrumentation-fastapi==0.49b0",
 )
 
 
