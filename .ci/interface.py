@@ -28,7 +28,8 @@ def _parameter(default: object, *, position: int | None = None) -> Parameter:
 
 def _parameters(value: object) -> dict[str, Parameter]:
     function = getattr(value, "__func__", None) or getattr(value, "_method", value)  # the second for `Node.lock`
-    if inspect.isclass(capability := getattr(value, "_make", None)):  # as for `Node.actors`
+    capability = value.load() if type(value).__name__ == "Provided" and hasattr(value, "load") else None
+    if inspect.isclass(capability := getattr(value, "_make", capability)):  # as for `Node.actors`, in either release
         function = capability.__call__
     found: dict[str, Parameter] = {}
     if inspect.isfunction(function):

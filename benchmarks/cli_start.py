@@ -3,7 +3,7 @@
     python -m benchmarks.cli_start
 
 Each figure covers a whole process. CPU time varies less than wall time on a busy machine. The first two rows show
-the shares of Python and click.
+the shares of Python and click, and the next three compare the import of a node with that of httpx.
 """
 
 import argparse
@@ -62,6 +62,9 @@ def main() -> None:
         lines = {
             "python -c pass": ("-c", "pass"),
             "python -c 'import click'": ("-c", "import click"),
+            "python -c 'import httpx'": ("-c", "import httpx"),
+            "python -c 'from clusterkit import Node'": ("-c", "from clusterkit import Node"),
+            "python -c 'from clusterkit import Node; Node(\"a\")'": ("-c", "from clusterkit import Node; Node('a')"),
             "clusterkit --help": (*COMMAND, "--help"),
             "clusterkit completion bash": (*COMMAND, "completion", "bash"),
             "clusterkit version": (*COMMAND, "version"),

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from clusterkit import dashboard as dashboard
     from clusterkit import hooks as hooks
     from clusterkit import sync as sync
+    from clusterkit import testing as testing
+    from clusterkit import web as web
     from clusterkit.actors.alarms import alarm as alarm
     from clusterkit.actors.child import Child as Child
     from clusterkit.actors.child import ChildInfo as ChildInfo

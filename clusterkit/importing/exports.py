@@ -52,6 +52,7 @@ def lazy_exports(
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
     """Return the ``__getattr__`` and ``__dir__`` functions of a package.
 
+    `dir` lists only the exported names, and none of the package's own imports or loaded modules.
     ``optional`` names need an extra, so they are left out of ``__all__``, as are subpackages. ``at_run_time`` maps
     names to the modules that provide them, where that differs from what type checkers are told.
     """
@@ -70,4 +71,7 @@ def lazy_exports(
         namespace[name] = value
         return value
 
-    return load, lambda: sorted({*namespace, *exported_names(package)})
+    def names() -> list[str]:
+        return sorted({*exported_names(package), *(name for name in namespace if name.startswith("__"))})
+
+    return load, names

@@ -21,8 +21,6 @@ from clusterkit.actors.signals import Down
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.actors.subclasses import host_of, separate
 from clusterkit.actors.table import ActorTable
-from clusterkit.admin.server import Commands
-from clusterkit.client.gateway import Gateway
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration, check_type, to_seconds
 from clusterkit.core.identity import NodeId, parse_host_port
@@ -40,7 +38,6 @@ from clusterkit.kernel.events import E
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.telemetry import Telemetry
-from clusterkit.keyed.classes import ActorClasses
 from clusterkit.locks.locks import Locks
 from clusterkit.node.lifecycle import Lifecycle, NodePlan
 from clusterkit.registry.services import Services
@@ -49,8 +46,6 @@ from clusterkit.settings.node import Cookie, resolve_settings
 from clusterkit.settings.reloading import Reloader
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.url import SqliteUrl
-from clusterkit.store.stores import Stores
-from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
 from clusterkit.transport.tls import TLS
 from clusterkit.wire.cookies import Keys
@@ -58,7 +53,12 @@ from clusterkit.wire.proof import Party, prepare_cookies
 
 if TYPE_CHECKING:
     from clusterkit.actors import supervisor
+    from clusterkit.admin.server import Commands
+    from clusterkit.client.gateway import Gateway
     from clusterkit.jobs.member import Jobs
+    from clusterkit.keyed.classes import ActorClasses
+    from clusterkit.store.stores import Stores
+    from clusterkit.topics.topics import Topics
 
     class GenServer(gen_server.GenServer):
         """The base class of actors, as type checkers see it: ``self.node`` is a `Node`."""
@@ -154,6 +154,7 @@ class Node:
         self._config, self._network = settings.config, settings.network
         self._keys = prepare_cookies(settings.cookie) if settings.cookie is not None else ()
         self._prepare(is_tagged=False)
+        Provided.load_all(Node)  # not while the node opens, when its watchdog would see a blocked loop
 
     def _prepare(self, *, is_tagged: bool, is_apart: bool = False) -> None:
         """Create the parts that exist before the node opens."""
@@ -191,10 +192,10 @@ class Node:
     services = Provided(Services)
     """The service registry: the resources that this node and the other members offer."""
 
-    topic = Provided(Topics)
+    topic: "Provided[Topics]" = Provided("clusterkit.topics.topics:Topics")
     """Topics, by name: ``node.topic("room:42")`` is a `Topic`."""
 
-    store = Provided(Stores)
+    store: "Provided[Stores]" = Provided("clusterkit.store.stores:Stores")
     """Stores, by name: ``node.store("carts")`` is a `Store`."""
 
     locks = Provided(Locks)
@@ -203,11 +204,11 @@ class Node:
     lock, semaphore = Shortcut(locks, Locks.lock), Shortcut(locks, Locks.semaphore)
     elected, once = Shortcut(locks, Locks.elected), Shortcut(locks, Locks.once)
 
-    actors = Provided(ActorClasses)
+    actors: "Provided[ActorClasses]" = Provided("clusterkit.keyed.classes:ActorClasses")
     """Actors by key: ``node.actors(Cart)`` is an `Actors`, with one actor for each key."""
 
-    _commands = Provided(Commands)
-    _gateway = Provided(Gateway)
+    _commands: "Provided[Commands]" = Provided("clusterkit.admin.server:Commands")
+    _gateway: "Provided[Gateway]" = Provided("clusterkit.client.gateway:Gateway")
     # Closes before the gateway, because the processes of jobs are its clients.
     _jobs = Provided(LazyJobs)
 
@@ -253,7 +254,7 @@ class Node:
         return self._kernel
 
     def _make_capabilities(self) -> Iterator[Capability]:
-        yield from (provided.open(self) for provided in vars(Node).values() if isinstance(provided, Provided))
+        yield from (provided.open(self) for provided in Provided.all_of(Node))
         yield Reloader(self._settings, self.kernel, self.set_cookies)
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:

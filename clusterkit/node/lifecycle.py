@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from clusterkit.actors.capability import Capability
 from clusterkit.actors.table import ActorTable
@@ -40,7 +40,6 @@ from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
 from clusterkit.store.sql.secret import find_secret
 from clusterkit.store.sql.url import SqliteUrl
-from clusterkit.store.stores import Stores
 from clusterkit.wire.channel import Reason
 
 logger = logging.getLogger("clusterkit.node")
@@ -63,6 +62,15 @@ class NodePlan:
     make_kernel: Callable[[NodeId], Kernel]
     make_capabilities: Callable[[], Iterable[Capability]]
     has_cookie: bool
+
+
+@runtime_checkable
+class _Storage(Protocol):
+    """The stores of a node, which are not imported before a node is created."""
+
+    @property
+    def obstacle(self) -> str:
+        """Why they cannot be used now; empty if they can."""
 
 
 class _Step(NamedTuple):
@@ -115,7 +123,7 @@ class Lifecycle:
 
     def _storage_obstacle(self) -> str:
         if self.database is None:
-            return next(one for one in self._capabilities if isinstance(one, Stores)).obstacle
+            return next(one for one in self._capabilities if isinstance(one, _Storage)).obstacle
         failure = self.database.roster.failure or self.database.write_check.failure
         return failure and f"node {self.address.name} cannot use its database: {failure}"
 

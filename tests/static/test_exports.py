@@ -1,6 +1,7 @@
 """What `import clusterkit` gives, and what it costs."""
 
 import ast
+import pydoc
 import re
 import shutil
 import subprocess
@@ -73,3 +74,29 @@ def test_exports_work_in_a_bundle_without_source_files(tmp_path):
 def test_a_pure_name_loads_no_asyncio(name: str) -> None:
     program = f"import sys, clusterkit; clusterkit.{name}; sys.exit('asyncio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=HUNG, check=False).returncode == 0
+
+
+def test_dir_lists_only_public_names():
+    import_module("clusterkit.kernel.kernel")
+    listed = {name for name in dir(clusterkit) if not name.startswith("__")}
+    assert listed - set(clusterkit.__all__) == {"cache_app", "dashboard", "hooks", "sync", "testing", "web"}
+
+
+def test_help_shows_the_signatures_of_a_nodes_features():
+    text = pydoc.render_doc(clusterkit.Node, renderer=pydoc.plaintext)
+    for start in ("lock(self, name", "once(self, name", "actors(self, cls", "store(self, name", "topic(self, name"):
+        assert start in text
+    assert " object at 0x" not in text
+    assert "Shortcut" not in text
+
+
+def test_importing_a_node_leaves_its_features_for_the_first_node():
+    program = """
+import sys
+from clusterkit import Node
+features = {f"clusterkit.{name}" for name in ("admin", "client", "keyed", "store.stores", "topics")}
+assert not features & sys.modules.keys(), features & sys.modules.keys()
+Node("shop")
+assert features <= sys.modules.keys()
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=HUNG, check=True)
