@@ -1,8 +1,8 @@
 """Caches over HTTP: an ASGI app that reads from `CacheGroup`s. It needs the extra ``web``.
 
 The routes are ``GET /api/<group>?key=<key>``, ``GET /api?key=<key>`` if there is a single group, and
-``GET /_geecache/<group>/<key>`` for geecache clients. HEAD works too. docs/guides/cache.md lists the statuses and value
-types.
+``GET /_geecache/<group>/<key>`` for geecache clients. HEAD works too. docs/behaviour/cache.md lists the statuses and
+value types.
 
 Rules: group and key are parsed from the raw path and query, so an escaped slash is part of a name. Ambiguous requests
 are refused. An error response is a small JSON object without internal details, which go to the log.

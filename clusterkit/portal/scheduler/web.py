@@ -51,7 +51,7 @@ _HEADERS = {
 
 
 def transfer_app(transfer: Transfer, *, names: Collection[str] = (), token: str | None = None) -> Starlette:
-    """Return an ASGI app that creates, lists, stops and restarts workers. docs/guides/scheduler.md lists its paths.
+    """Return an ASGI app that creates, lists, stops and restarts workers. docs/behaviour/scheduler.md has its paths.
 
     The app answers requests addressed to an IP address, ``localhost``, this machine's name, or one of ``names``, so
     list any other host names that browsers use.
