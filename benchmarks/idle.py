@@ -44,7 +44,8 @@ def main() -> None:
     parser.add_argument("--serve", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
-        asyncio.run(serve(*options.serve, options.lease))
+        role, folder = options.serve
+        asyncio.run(serve(role, folder, options.lease))
         return
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         processes = []

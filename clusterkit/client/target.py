@@ -21,7 +21,7 @@ from clusterkit.runtime import entropy, in_thread, rng
 from clusterkit.settings.fields import read_config
 from clusterkit.settings.node import Cookie as Cookie  # noqa: PLC0414 - exported
 from clusterkit.settings.node import find_cookies, is_group_name
-from clusterkit.settings.variables import Variables, report_unknown, warn_once
+from clusterkit.settings.variables import Variables, report_unknown, warn_of_settings
 from clusterkit.store.limits import pack
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import USUAL_COPIES, partition_of, slot_of
@@ -66,7 +66,7 @@ def report_member_variables() -> None:
     for name, reason in _OF_MEMBERS.items():
         variables.reject(name, reason)
     if os.environ.get("CLUSTERKIT_EXPECTED_MACHINES", "").strip():
-        warn_once("CLUSTERKIT_EXPECTED_MACHINES is not used: a client never creates a store")
+        warn_of_settings("CLUSTERKIT_EXPECTED_MACHINES is not used: a client never creates a store")
 
 
 class Target:
@@ -164,7 +164,7 @@ class Target:
         if self.database is None:
             return
         if self.has_database_of_variable and await _is_missing(self.database):
-            warn_once(
+            warn_of_settings(
                 f"{VARIABLE} names {self.database}, which does not exist, so this client does not check which database"
                 ' its members use. Give it the absolute path of their file, or database="" to silence this warning'
             )

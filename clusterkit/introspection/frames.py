@@ -1,7 +1,7 @@
 """Tells where code is running or waiting, and where an exception has passed."""
 
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from traceback import walk_tb
 from types import CodeType, FrameType, TracebackType
 from typing import Any, NamedTuple
@@ -114,4 +114,14 @@ def without_modules(trace: TracebackType | None, *modules: str) -> TracebackType
     """Return the rest of a traceback after the outermost calls that belong to some modules."""
     while trace is not None and trace.tb_frame.f_globals.get("__name__") in modules:
         trace = trace.tb_next
+    return trace
+
+
+def traceback_through(places: Sequence[tuple[str, str, str, int]]) -> TracebackType | None:
+    """Build a traceback of empty frames, given the module, function, file and line of each, outermost first."""
+    trace = None
+    for module, function, file, line in reversed(places):
+        code = compile("frame()", file, "eval").replace(co_name=function, co_qualname=function)
+        frame = eval(code, {"__name__": module, "frame": sys._getframe}, {})  # noqa: S307 - a constant
+        trace = TracebackType(trace, frame, -1, line)
     return trace

@@ -1,4 +1,4 @@
-"""The private parts of Sentry's SDK, Django and asyncpg that clusterkit needs. Nothing here loads one of them first."""
+"""The private parts of dataclasses, Sentry's SDK, Django and asyncpg that clusterkit needs."""
 
 import sys
 from contextlib import suppress
@@ -7,6 +7,14 @@ from traceback import walk_tb
 from typing import Any
 
 _inherited: list[object] = []  # Django's connections in a forked child, so that no finalizer closes them
+
+# -- dataclasses
+
+
+def is_init_var(field: Any) -> bool:
+    """Return whether a field is an `InitVar`, whose value no object keeps. There is no public test for that."""
+    return repr(getattr(field, "_field_type", None)) == "_FIELD_INITVAR"
+
 
 # -- Sentry
 
@@ -40,6 +48,16 @@ def is_added_by_test_case(block: Any) -> bool:
 def delete_without_signals(rows: Any, alias: str) -> None:
     """Delete the rows of a query set with one statement, and send no ``post_delete``."""
     rows._raw_delete(alias)
+
+
+def return_value_of(result: Any) -> Any:
+    """Return the value in a ``TaskResult``, whatever its status is."""
+    return result._return_value
+
+
+def set_return_value(result: Any, value: object) -> None:
+    """Put a value into a ``TaskResult``, which is frozen, as Django's own back ends do."""
+    object.__setattr__(result, "_return_value", value)
 
 
 def forget_django_connections() -> None:

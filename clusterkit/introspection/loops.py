@@ -15,6 +15,10 @@ task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
 )
 """Returns the task that a loop is running, or None. Before Python 3.12, `asyncio.current_task` is not written in C."""
 
+enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
+leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)
+"""Given a loop and a task, these record that it begins or ends to be the current one. They may be None."""
+
 run_callback: Callable[[asyncio.Handle], None] = asyncio.Handle._run
 """Runs the callback of a handle, as a loop does. The frames outside this function belong to the loop."""
 

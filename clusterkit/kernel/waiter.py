@@ -18,11 +18,9 @@ from contextvars import Context, copy_context
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from clusterkit.introspection.loops import task_of
+from clusterkit.introspection.loops import enter_task, leave_task, task_of
 
-_enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
-_leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)
-USES_FUTURES = _enter_task is None or _leave_task is None
+USES_FUTURES = enter_task is None or leave_task is None
 """Whether waiters fall back to plain futures."""
 
 
@@ -108,7 +106,7 @@ def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
         return
     running = task_of(loop)
     if running is not None:
-        _leave_task(loop, running)
+        leave_task(loop, running)
     try:
         for waiter in waiters:
             try:
@@ -120,7 +118,7 @@ def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
                     loop.call_soon(_raise, error)
     finally:
         if running is not None:
-            _enter_task(loop, running)
+            enter_task(loop, running)
 
 
 def _is_entered(context: Context) -> bool:

@@ -23,7 +23,7 @@ from clusterkit.gossip.addresses import Place
 from clusterkit.gossip.discovery import Seeds, check_member_name, parse_seed
 from clusterkit.gossip.group import FORGET_AFTER, with_port
 from clusterkit.settings.fields import read_config, variables_of
-from clusterkit.settings.variables import Variables, report_unknown, warn_once
+from clusterkit.settings.variables import Variables, report_unknown, warn_of_settings
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl, find_url, parse_url
 from clusterkit.transport.base import Network
 from clusterkit.transport.secret_files import NO_COOKIE, FileVersions, read_private_cookie
@@ -116,7 +116,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
         raise ConfigError(NO_COOKIE)
     url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
     if url is None and database is None and "CLUSTERKIT_DATABASE" in environ:
-        warn_once(_EMPTY_DATABASE)
+        warn_of_settings(_EMPTY_DATABASE)
     defaults = {"auto_remove_after": FORGET_AFTER} if is_group else {}
     config = read_config(variables.file, environ, {}, base=config or Config(), defaults=defaults)
     if listen is None and is_group and not (seeds or advertise or config.discovery):
@@ -124,7 +124,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     if listen is None:
         listen = variables.get("LISTEN", partial(Place.parse, setting="listen") if is_group else parse_host_port)
     if url is not None and config.expected_machines and (name := variables_of(environ).get("expected_machines")):
-        warn_once(f"{name} is not used: with a database, nothing waits for other machines")
+        warn_of_settings(f"{name} is not used: with a database, nothing waits for other machines")
     if variables.get("ROLE") == "client":
         variables.reject("ROLE", "it applies to the back ends for other libraries, and a Node is always a member")
     state_dir = variables.get("STATE_DIR") if state_dir is None else state_dir

@@ -9,7 +9,7 @@ from typing import Any
 
 from clusterkit.errors import ConfigError
 from clusterkit.settings.fields import FIELDS, VARIABLES, SettingsFile, read_file
-from clusterkit.system import logs
+from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.node")
 
@@ -36,9 +36,9 @@ entries_of_command: set[str] = set()
 """The entries of the file that the command of this process has read as its own options."""
 
 
-def warn_once(message: str) -> None:
+def warn_of_settings(message: str) -> None:
     """Log a warning, unless this process has logged it before."""
-    logs.warn_once(logger, "%s", message)
+    warn_once(logger, "%s", message)
 
 
 def report_unknown(environ: Mapping[str, str]) -> None:
@@ -51,7 +51,7 @@ def report_unknown(environ: Mapping[str, str]) -> None:
             remedy = (
                 f"Did you mean {_PREFIX}{similar[0]}?" if similar else "docs/reference/settings.md lists the variables"
             )
-            warn_once(f"{name} is not used: there is no such setting. {remedy}")
+            warn_of_settings(f"{name} is not used: there is no such setting. {remedy}")
 
 
 class Variables:
@@ -74,7 +74,9 @@ class Variables:
         if name in entries_of_command:
             return
         if name not in _IN_FILE:
-            warn_once(f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command")
+            warn_of_settings(
+                f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command"
+            )
             return
         if name in _SEPARATORS:
             if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
@@ -105,4 +107,4 @@ class Variables:
     def reject(self, name: str, reason: str) -> None:
         """If a variable is set, report that it cannot apply, and treat it as unset from now on."""
         if name in self._found:
-            warn_once(f"{self._found.pop(name)[1]} is not used: {reason}")
+            warn_of_settings(f"{self._found.pop(name)[1]} is not used: {reason}")

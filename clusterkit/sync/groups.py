@@ -27,7 +27,7 @@ from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.declarations import Declarations
 from clusterkit.node import Node
 from clusterkit.settings.node import resolve_settings
-from clusterkit.settings.variables import warn_once
+from clusterkit.settings.variables import warn_of_settings
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.sync import loop
@@ -65,7 +65,7 @@ class Settings(TypedDict, total=False):
 
 
 class Claim(Enum):
-    """How the settings of one user count in its group. Each test may create the application anew."""
+    """How the settings of one user count in its group. Each test may create a new application."""
 
     FIRM = auto()
     """They apply, and another user with other values is refused."""
@@ -328,7 +328,7 @@ class SharedGroup:
         """Forget the settings of users that were garbage collected before the node opened."""
         if not self.claimants() and not self.node.is_used:
             if lost := sorted(self.settings.keys() - next_settings.keys()):
-                warn_once(
+                warn_of_settings(
                     f"{lost[0]}= does not apply to the group {self.name!r}, because the clusterkit.sync.Node or back end that"
                     " was given it no longer exists. Keep that object in a variable of a module, or repeat the setting"
                 )
@@ -412,7 +412,7 @@ def _contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
 
 
 def _warn_of_second_member(group: str, key: str) -> None:
-    warn_once(
+    warn_of_settings(
         f"the lifespan of {group!r} and a back end or clusterkit.sync.Node differ in {key}=, so this process has two"
         " members, and a blocking call from the event loop may time out. Give the setting only to the lifespan"
     )

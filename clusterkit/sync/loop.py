@@ -15,7 +15,6 @@ import contextvars
 import logging
 import sys
 import threading
-from asyncio import _get_running_loop  # it is in `asyncio.__all__`, and raises nothing
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -23,6 +22,8 @@ from importlib import import_module
 from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import UsageError
+from clusterkit.introspection.interpreter import before_threads_are_joined, target_of
+from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs import isolation
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
@@ -192,7 +193,7 @@ def _running() -> _Background:
     notice_fork()
     check_threads()
     background = _process.background or _process.start()
-    if background.is_stopped or (background.thread.ident is None and _get_running_loop()):
+    if background.is_stopped or (background.thread.ident is None and running_loop()):
         raise _exiting()
     return background
 
@@ -209,12 +210,12 @@ def is_background(loop: asyncio.AbstractEventLoop) -> bool:
 
 def is_current() -> bool:
     """Return whether this thread is running the background loop."""
-    return (running := _get_running_loop()) is not None and is_background(running)
+    return (running := running_loop()) is not None and is_background(running)
 
 
 def check_may_block(*, may_block_loop: bool = False) -> None:
     """Raise `UsageError` if an event loop runs in this thread; with ``may_block_loop`` only for the background loop."""
-    if (running := _get_running_loop()) is None:
+    if (running := running_loop()) is None:
         return
     if is_background(running):
         raise UsageError(
@@ -240,7 +241,7 @@ def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
 def run_on(home: asyncio.AbstractEventLoop | None, work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
     """Do what `run` does on any event loop of another thread. None stands for the background loop."""
     try:
-        check_may_block(may_block_loop=may_block_loop and (home is None or home is not _get_running_loop()))
+        check_may_block(may_block_loop=may_block_loop and (home is None or home is not running_loop()))
     except UsageError:
         work.close()
         raise
@@ -327,7 +328,7 @@ def before_exit(work: Callable[[], Coroutine[Any, Any, object]]) -> None:
     """
 
     def keeps_running(thread: threading.Thread) -> bool:
-        module = getattr(getattr(thread, "_target", None) or thread, "__module__", "")
+        module = getattr(target_of(thread) or thread, "__module__", "")
         return not (thread.daemon or thread is threading.current_thread() or str(module).startswith("concurrent."))
 
     def hook() -> None:
@@ -337,4 +338,4 @@ def before_exit(work: Callable[[], Coroutine[Any, Any, object]]) -> None:
 
     import_module("concurrent.futures.thread")  # it registers its hook, and later ones run first
     with suppress(RuntimeError):  # the process is exiting already
-        threading._register_atexit(hook)  # type: ignore[attr-defined]  # noqa: SLF001 - `atexit` comes too late
+        before_threads_are_joined(hook)

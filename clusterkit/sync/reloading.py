@@ -7,7 +7,6 @@ import socket
 import sys
 import sysconfig
 import threading
-import traceback
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache
@@ -15,6 +14,7 @@ from inspect import getattr_static
 from pathlib import Path
 from typing import NoReturn
 
+from clusterkit.introspection.frames import places_of
 from clusterkit.runtime import Daemon
 from clusterkit.system import reloader
 
@@ -49,7 +49,7 @@ class Reloader:
 
     def broken(self, error: BaseException) -> None:
         """Report that the worker ends with an error in the program's source files."""
-        files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
+        files = [place.file for place in places_of(error)]
         self._report([*files, error.filename] if isinstance(error, SyntaxError) else files, {})
         self._enter(reloader.BROKEN)
 

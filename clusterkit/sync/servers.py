@@ -4,10 +4,11 @@ import atexit
 import ctypes
 import sys
 from collections.abc import Callable
-from traceback import walk_stack
 from typing import Any
 
 from clusterkit.errors import UsageError
+from clusterkit.introspection.frames import caller, running_modules
+from clusterkit.introspection.heap import keep_for_ever
 
 _SERVERS = (
     "aiohttp.web.",
@@ -29,9 +30,7 @@ def runs_web_server() -> bool:
     """Return whether a well-known web server is running in this process. Importing one does not count."""
     if runs_in_uwsgi() or hasattr(sys.modules.get("mod_wsgi"), "process_group"):
         return True
-    stacks = sys._current_frames().values()  # noqa: SLF001 - documented, despite its name
-    modules = {frame.f_globals.get("__name__") for top in stacks for frame, _ in walk_stack(top)}
-    return any(f"{module}.".startswith(_SERVERS) for module in modules)
+    return any(f"{module}.".startswith(_SERVERS) for module in running_modules())
 
 
 def check_threads() -> None:
@@ -79,11 +78,11 @@ def before_forks_from_c(callback: Callable[[], object]) -> None:
     """
 
     def prepare() -> None:
-        if sys._getframe().f_back is None and may_fork_from_c():  # noqa: SLF001 - no Python code is forking
+        if caller() is None and may_fork_from_c():  # no Python code is forking
             callback()
 
     libc, handler = ctypes.CDLL(None), ctypes.CFUNCTYPE(None)(prepare)
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(handler))  # the C library keeps only its address
+    keep_for_ever(handler)  # the C library keeps only its address
     if hasattr(libc, "__register_atfork"):  # glibc has this name, and can remove the handler before Python ends
         libc["__register_atfork"](handler, None, None, handler)
         atexit.register(libc["__cxa_finalize"], handler)

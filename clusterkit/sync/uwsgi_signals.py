@@ -10,13 +10,14 @@ starts a command. If the handler then runs in such a thread, it ends the process
 """
 
 import asyncio
-import atexit
 import os
 import signal
 import sys
 import threading
 from contextlib import suppress
 from functools import cache
+
+from clusterkit.introspection.interpreter import before_threads_are_joined, run_exit_functions
 
 _STOPPING = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
 _COMMANDS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn"})  # audit events
@@ -47,13 +48,13 @@ def _install_hooks(former: frozenset[int]) -> None:
     os.register_at_fork(after_in_child=unblock)
     sys.addaudithook(before_command)
     with suppress(RuntimeError):  # the process is exiting already
-        threading._register_atexit(_exit_from_thread)  # type: ignore[attr-defined]  # noqa: SLF001 - before the joins
+        before_threads_are_joined(_exit_from_thread)
 
 
 def _exit_from_thread() -> None:
     if getattr(_thread, "has_unblocked", False):
         try:
-            atexit._run_exitfuncs()  # noqa: SLF001 - this also closes the nodes
+            run_exit_functions()  # this also closes the nodes
             sys.stdout.flush()
         finally:
             os._exit(0)

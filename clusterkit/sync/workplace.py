@@ -15,9 +15,11 @@ import os
 import sys
 from weakref import WeakSet
 
+from clusterkit.introspection.frames import caller
+from clusterkit.introspection.interpreter import target_of
 from clusterkit.jobs.declaring.declarations import Declarations
 from clusterkit.node import Node
-from clusterkit.settings.variables import warn_once
+from clusterkit.settings.variables import warn_of_settings
 from clusterkit.sync.servers import runs_web_server
 
 _POOLS = ("multiprocessing.pool", "concurrent.futures.process", "loky.process_executor")
@@ -58,7 +60,7 @@ class Workplace:
             if declared.slots and self._waits_in != here:
                 self._warn_of_pool("runs its jobs")
         elif is_inherited and declared.slots and parent == os.getppid() and not runs_web_server():
-            warn_once(
+            warn_of_settings(
                 f"this process was forked from a worker of {self._group!r}, and takes jobs too because it uses the node. A job"
                 f" is interrupted if the process is killed or calls os._exit(). Use clusterkit.sync.connect({self._group!r})"
                 " in a child that should run no jobs, and call jobs.work() or run_until_signal() in one that should"
@@ -72,7 +74,7 @@ class Workplace:
             self._warn_of_pool("keeps a share of its data")
 
     def _warn_of_pool(self, what: str) -> None:
-        warn_once(
+        warn_of_settings(
             f"a process of a multiprocessing pool has become a member of {self._group!r} and {what}, although the pool may"
             f" end it at any moment. Open the node in the main process, and use clusterkit.sync.connect({self._group!r}) in"
             " the pool's functions"
@@ -81,7 +83,7 @@ class Workplace:
     def warn_if_master(self) -> None:
         """Warn if this process, which gunicorn has just forked a worker from, runs jobs."""
         if self._running_in == os.getpid() and self._worker is not None and self._worker.jobs.declared.slots:
-            warn_once(
+            warn_of_settings(
                 f"gunicorn's master process runs jobs of {self._group!r}, because the application used the node while"
                 " --preload imported it. A job can then stall or end the whole server, and a reload does not replace its"
                 " code. Move that use into the hook post_worker_init, or start gunicorn without --preload"
@@ -92,13 +94,12 @@ def _is_in_pool() -> bool:
     """Return whether this process belongs to a `multiprocessing.Pool`, a ``ProcessPoolExecutor`` or joblib."""
     if (module := sys.modules.get("multiprocessing.process")) is None:
         return False
-    target = getattr(module.current_process(), "_target", None)
+    target = target_of(module.current_process())
     return str(getattr(target, "__module__", "")).endswith(_POOLS)
 
 
 def _after_fork() -> None:
-    caller = sys._getframe().f_back  # noqa: SLF001 - documented, despite its name
-    if caller is not None and caller.f_globals.get("__name__") == "gunicorn.arbiter":
+    if (place := caller()) is not None and place.module == "gunicorn.arbiter":
         for workplace in list(_all):
             workplace.warn_if_master()
 

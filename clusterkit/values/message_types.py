@@ -29,11 +29,12 @@ from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
+from clusterkit.introspection.libraries import is_init_var
 from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Codec, all_parts
 from clusterkit.values.field_checks import Check, Mismatch, shown, summary
 from clusterkit.values.loaded_classes import home_of
-from clusterkit.values.records import MESSAGE_MARK, DataclassRecord, is_init_var
+from clusterkit.values.records import MESSAGE_MARK, DataclassRecord
 from clusterkit.values.references import NODE_ID_NAME, STORING, ReferenceCodec
 
 T = TypeVar("T")

@@ -9,10 +9,10 @@ from typing import Any
 import msgpack
 
 from clusterkit.errors import UnsupportedPayload
+from clusterkit.introspection.libraries import is_init_var
 from clusterkit.values.codecs.base import Tagged
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.message_types import MessageType, sent_type_of
-from clusterkit.values.records import is_init_var
 from clusterkit.values.segments import NARROW
 from clusterkit.values.signatures import LazyCodec
 from clusterkit.values.wide import MAX_ITEMS

@@ -34,6 +34,7 @@ from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.foreign_errors import module_of, name_of, trace_of
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
+from clusterkit.introspection.libraries import set_return_value
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import FailJob, RetryJob, allowed_retries
 from clusterkit.jobs.declaring.definition import (
@@ -226,7 +227,7 @@ class TaskBackend(BaseTaskBackend):
             errors=errors,
             worker_ids=[attempt.worker for attempt in attempts],
         )
-        object.__setattr__(result, "_return_value", json.loads(info.result or "null"))
+        set_return_value(result, json.loads(info.result or "null"))
         return result
 
     # -- in the worker

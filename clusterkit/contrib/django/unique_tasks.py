@@ -13,6 +13,7 @@ from django.tasks.base import Task, TaskResult
 from django.tasks.exceptions import InvalidTask
 
 from clusterkit.actors.parameters import signature_of
+from clusterkit.introspection.libraries import return_value_of, set_return_value
 from clusterkit.jobs.declaring.definition import check_unique
 from clusterkit.jobs.declaring.keys import Call, UniqueBy, unique_key
 
@@ -56,7 +57,7 @@ class Uniqueness(NamedTuple):
             return result
         given = {field.name: getattr(result, field.name) for field in fields(result) if field.init}
         marked = UniqueResult(**given, is_duplicate=is_duplicate)
-        object.__setattr__(marked, "_return_value", result._return_value)  # noqa: SLF001 - as Django's back ends do
+        set_return_value(marked, return_value_of(result))
         return marked
 
 

@@ -21,6 +21,7 @@ from contextlib import suppress
 from math import inf
 
 from clusterkit.core.text import counted
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ConfigError, Conflict, ValueUnreadable
 from clusterkit.jobs import isolation
 from clusterkit.jobs.dispatch.mirror import Mirror
@@ -122,7 +123,7 @@ class Schedules:
         self._enqueued_late: dict[str, float] = {}  # when a run was enqueued, if the next one was due already
         self._busy_since = inf  # the wall time of the first review in a row that has left work
         self._reviewed_at = -inf  # the loop time at which the last successful one began
-        self._warned: dict[str, set[str]] = {}  # the warnings that were logged, by schedule
+        self._warnings: dict[str, WarningLimit] = {}  # by schedule
 
     async def review(self, mirror: Mirror) -> float:
         """Take the steps that are due according to a mirror. Return the seconds until the next one."""
@@ -166,7 +167,7 @@ class Schedules:
         if declared is None:
             if saved is None:
                 self._set_free(name)
-                self._warned.pop(name, None)
+                self._warnings.pop(name, None)
                 return inf if stored is None else wall
             declared = Declared(saved, 0.0, [])
         elif not any(map(mirror.is_alive, declared.workers)):
@@ -215,8 +216,7 @@ class Schedules:
         self._agenda.put(name, wake_at)
 
     def _warn(self, text: str, name: str, detail: object) -> None:
-        if text not in self._warned.setdefault(name, set()):
-            self._warned[name].add(text)
+        if self._warnings.setdefault(name, WarningLimit()).allows(text):
             logger.warning(text, name, detail)
 
     async def _forget(self, name: str, stored: ScheduleRecord) -> None:

@@ -1,10 +1,8 @@
 """Exceptions on their way between a job's child process and its worker."""
 
-import sys
-from traceback import walk_tb
-from types import TracebackType
 from typing import NamedTuple, Self
 
+from clusterkit.introspection.frames import places_of, traceback_through
 from clusterkit.jobs.forked.surroundings import text_or_type
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 
@@ -16,7 +14,7 @@ class PackedError(NamedTuple):
 
     packed: bytes
     places: list[tuple[str, str, str, int]]
-    """The module, file, function and line of each frame."""
+    """The module, function, file and line of each frame."""
     cause: "PackedError | None"
     is_caused: bool
     exit_args: list[int | str | None] | None
@@ -27,10 +25,7 @@ class PackedError(NamedTuple):
         """Pack an exception and its causes."""
         if error is None or not depth:
             return None
-        places = [
-            (str(frame.f_globals.get("__name__")), frame.f_code.co_filename, frame.f_code.co_name, line or 0)
-            for frame, line in walk_tb(error.__traceback__)
-        ]
+        places = [(place.module, place.name, place.file, place.line) for place in places_of(error)]
         cause = cls.of(error.__cause__ if error.__suppress_context__ else error.__context__, depth - 1)
         exit_args = None
         if type(error) is SystemExit:
@@ -40,12 +35,7 @@ class PackedError(NamedTuple):
     def unpack(self) -> BaseException:
         """Rebuild the exception, with a traceback of empty frames that name the original places."""
         error = unpack_exception(self.packed) if self.exit_args is None else SystemExit(*self.exit_args)
-        trace = None
-        for module, file, function, line in reversed(self.places):
-            code = compile("frame()", file, "eval").replace(co_name=function)
-            frame = eval(code, {"__name__": module, "frame": sys._getframe}, {})  # noqa: S307, SLF001 - a constant
-            trace = TracebackType(trace, frame, -1, line)
         cause = self.cause and self.cause.unpack()
         BaseException.__setattr__(error, "__suppress_context__", False)
         BaseException.__setattr__(error, "__cause__" if self.is_caused else "__context__", cause)
-        return BaseException.with_traceback(error, trace)
+        return BaseException.with_traceback(error, traceback_through(self.places))

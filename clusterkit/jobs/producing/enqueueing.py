@@ -220,6 +220,6 @@ def _warn_if_undecided(request: Request) -> None:
     if kind.options.on_commit is not None or kind.options.in_transaction or django.handler() is None:
         return
     if request.backend:
-        django.warn_once(f"a task of TASKS[{request.backend!r}]", "its OPTIONS")
+        django.warn_of_transaction(f"a task of TASKS[{request.backend!r}]", "its OPTIONS")
     elif kind.function is not None:
-        django.warn_once(f"the job {kind.name!r}", "its @job")
+        django.warn_of_transaction(f"the job {kind.name!r}", "its @job")

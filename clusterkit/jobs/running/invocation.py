@@ -15,6 +15,7 @@ from clusterkit import hooks
 from clusterkit.core.foreign_errors import cause_of, name_of, text_of, trace_of
 from clusterkit.core.trackers import set_tag
 from clusterkit.errors import ClusterError, MessageTooLarge
+from clusterkit.introspection.frames import without_modules
 from clusterkit.jobs.declaring.control import RetryJob, allowed_retries, judge
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
@@ -253,7 +254,4 @@ def _traceback(error: BaseException) -> str:
 def _drop_own_frames(error: BaseException) -> None:
     """Let a traceback begin at the job's own function."""
     with suppress(Exception):
-        frames = error.__traceback__
-        while frames is not None and frames.tb_frame.f_globals is globals():
-            frames = frames.tb_next
-        BaseException.with_traceback(error, frames)
+        BaseException.with_traceback(error, without_modules(error.__traceback__, __name__))

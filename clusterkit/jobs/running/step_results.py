@@ -6,7 +6,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from typing import Any, Union
 
 import msgpack
@@ -17,6 +17,7 @@ from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload
 from clusterkit.jobs.declaring.control import FailJob
 from clusterkit.jobs.declaring.json_shapes import check_shape
 from clusterkit.jobs.model.history import Step
+from clusterkit.system.logs import warn_once
 from clusterkit.values.annotations import Compiled, codec_of, compile_annotation
 from clusterkit.values.codecs.base import PLAIN
 from clusterkit.values.field_checks import Mismatch
@@ -98,7 +99,7 @@ def _unpack_unannotated(packed: bytes, step: Step, user: str) -> Any:
     except PayloadError as error:
         raise FailJob(f"{problem}, and retry the job") from error
     if not isinstance(result, dict):  # an enum that is a number, for example; no class of dicts has ever been kept
-        warn_once(f"{problem}. Until then the job gets it as a plain {type(result).__name__}")
+        warn_of_step(f"{problem}. Until then the job gets it as a plain {type(result).__name__}")
     return result
 
 
@@ -131,7 +132,7 @@ def _codec_of_class(kind: type | None) -> LazyCodec:
 
 def _warn_of_late_import(kind: type, step: str) -> None:
     if codec_of(kind) is not PLAIN:
-        warn_once(
+        warn_of_step(
             f"step {step!r} returns a {kind.__module__}.{kind.__qualname__} and has imported that module itself. A worker"
             f" that resumes the job skips the step, so import {kind.__module__} where the job is defined"
         )
@@ -142,17 +143,16 @@ def _warn_of_lost_factory(result: defaultdict[Any, Any], loaded: object, step: s
     factory = loaded.default_factory if type(loaded) is defaultdict else result.default_factory
     if factory is not result.default_factory and not isinstance(factory, partial):
         outcome = "raises KeyError" if factory is None else f"gets {getattr(factory, '__name__', factory)}()"
-        warn_once(
+        warn_of_step(
             f"step {step.partition('#')[0]!r} returns a defaultdict, whose factory is not stored, so a missing key"
             f" {outcome}. Use a class as the factory and annotate the result, as in defaultdict[str, list[int]], or"
             " return a dict"
         )
 
 
-@lru_cache(maxsize=1024)
-def warn_once(text: str) -> None:
+def warn_of_step(text: str) -> None:
     """Log a warning, unless this process has logged the same one."""
-    logger.warning("%s", one_line(text))
+    warn_once(logger, "%s", one_line(text))
 
 
 def _check(value: Any, compiled: Compiled) -> None:

@@ -27,7 +27,7 @@ from clusterkit.jobs.model.history import Step, step_key
 from clusterkit.jobs.running.django import with_own_connections
 from clusterkit.jobs.running.run import Call, Link, Run, Suspended
 from clusterkit.jobs.running.same_call import Work
-from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_once
+from clusterkit.jobs.running.step_results import Expected, Results, failing_job, warn_of_step
 from clusterkit.jobs.running.step_sets import has_set, set_warning
 from clusterkit.jobs.running.waits import Children, Sleep, Value
 from clusterkit.runtime import in_thread, wall_time
@@ -232,7 +232,7 @@ class Steps(Waits):
         if other is None or other is branch:
             return
         if other.is_alive() if isinstance(other, threading.Thread) else not other.done():
-            warn_once(
+            warn_of_step(
                 f"job {self.name} uses the step name {name!r} in several tasks or threads. When it runs again, they may"
                 " get each other's results: give each its own name, for example by adding the id of its item"
             )

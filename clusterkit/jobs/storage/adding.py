@@ -211,8 +211,7 @@ class Adder:
 def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobRecord) -> None:
     """Warn, once for each job, if one job does the work of two calls whose headers differ, such as their tenants."""
     names = {name for name, _ in holder.headers.items() ^ duplicate.headers.items() if not hooks.is_tracing(name)}
-    if names and (title := title_of(duplicate)) not in table.warned:
-        table.warned.add(title)
+    if names and table.warnings.allows(title := title_of(duplicate)):
         shown = ", ".join(map(repr, sorted(names)))  # the values may be secret
         text = (
             f"two calls of the unique job {title} have become one job, although their headers differ in {shown}. It"

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from msgpack import Packer
 
 from clusterkit.core.tally import Tally
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import Conflict, ValueUnreadable
 from clusterkit.jobs.model.records import (
     DONE,
@@ -99,9 +100,9 @@ class JobTable:
         self.failures.add((record.name, record.state == FAILED), now(), text=record.error)
 
     @cached_property
-    def warned(self) -> set[str]:
+    def warnings(self) -> WarningLimit:
         """The jobs for which a duplicate with other headers has been reported."""
-        return set()
+        return WarningLimit()
 
     @property
     def max_payload(self) -> int:

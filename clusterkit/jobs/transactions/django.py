@@ -20,6 +20,7 @@ from clusterkit.jobs.model.outbox import Row
 from clusterkit.jobs.model.records import JobRecord, job_in
 from clusterkit.jobs.transactions.django_schemas import model_in, schema_of_workers, without_tenant
 from clusterkit.runtime import Threads
+from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 
@@ -32,7 +33,6 @@ _MIGRATION = "0001_initial"  # which creates the table
 _TIMEOUT = 60.0  # seconds after which a query is left to its thread
 _IDLE = 3_600.0  # seconds for which the thread keeps its connection
 
-_warned: set[str] = set()
 _with_table: dict[tuple[str, str], Any] = {}  # the model, by the alias and name of each database that has the table
 _accepted: tuple[object, list[str]] = None, []  # the routers, and the aliases that they have accepted
 
@@ -130,11 +130,11 @@ def after_commits(action: Callable[[], object]) -> None:
         on_commit(connection, callback_for(connection.alias))
 
 
-def warn_once(subject: str, place: str) -> None:
+def warn_of_transaction(subject: str, place: str) -> None:
     """Warn, once for each ``subject``, if this thread is in a transaction. ``place`` is where its options go."""
-    if subject not in _warned and open_transactions():
-        _warned.add(subject)
-        logger.warning(
+    if open_transactions():
+        warn_once(
+            logger,
             "%s was enqueued inside a transaction. It may start before the commit, and runs even after a rollback. Set"
             " enqueue_on_commit or enqueue_in_transaction to True in %s, or enqueue_on_commit to False to keep this",
             *(subject, place),
@@ -143,14 +143,13 @@ def warn_once(subject: str, place: str) -> None:
 
 def warn_of_absence(name: str, option: str) -> None:
     """Warn, once for each job, that its ``option`` does nothing in this process."""
-    if (subject := f"the job {name!r} has {option}") not in _warned:
-        _warned.add(subject)
-        logger.warning(
-            "%s, which follows only the transactions of Django. That is not set up, so the job is stored now and runs even"
-            " after a rollback. For a session of SQLAlchemy, use submit(..., after_commit=session). For a transaction"
-            " in the node's PostgreSQL, you can also give submit its connection=",
-            subject,
-        )
+    warn_once(
+        logger,
+        "%s, which follows only the transactions of Django. That is not set up, so the job is stored now and runs even"
+        " after a rollback. For a session of SQLAlchemy, use submit(..., after_commit=session). For a transaction"
+        " in the node's PostgreSQL, you can also give submit its connection=",
+        f"the job {name!r} has {option}",
+    )
 
 
 # -- the outbox

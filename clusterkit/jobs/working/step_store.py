@@ -21,7 +21,7 @@ from clusterkit.errors import Conflict
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.records import HISTORY, JobRecord
-from clusterkit.jobs.running.step_results import warn_once
+from clusterkit.jobs.running.step_results import warn_of_step
 from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
 from clusterkit.jobs.storage.inbox import Inbox, Sent, address_of
 from clusterkit.jobs.storage.table import JobTable
@@ -263,7 +263,7 @@ class StepStore:
 
     async def warn(self, text: str) -> None:
         """Log a warning once in the worker, however many processes run its jobs."""
-        warn_once(text)
+        warn_of_step(text)
 
     async def blame(self, blame: Blame) -> None:
         """Note how the exception of the function relates to the failures of its steps."""

@@ -15,6 +15,7 @@ from types import MemberDescriptorType
 from typing import Any, NamedTuple
 
 from clusterkit.actors.fields import NOT_STATE_HINT, default_of, is_constant, plain_defaults
+from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.keyed.fields.forms import CACHE_ADVICE
 from clusterkit.keyed.fields.inferred import FieldClasses, InferredCodec
@@ -71,7 +72,7 @@ class Schema:
         """The attributes that look like state but are not fields, as far as they are known."""
         self._defaults = {name: default_of(cls, name, hints[name]) for name in self._names if name not in given}
         self._sample = self._with_defaults(sample)
-        self._warned: set[str] = set()
+        self._limit = WarningLimit()
         self._warnings: list[str] = []
         imported = frozenset(sys.modules)
         fields = {name: self._field(name, hints, imported) for name in self._names}
@@ -159,8 +160,7 @@ class Schema:
         return warnings
 
     def _warn(self, cause: str, text: str) -> None:
-        if cause not in self._warned:
-            self._warned.add(cause)
+        if self._limit.allows(cause):
             self._warnings.append(text)
 
     def _warn_of_late_class(self, name: str, kind: type) -> None:

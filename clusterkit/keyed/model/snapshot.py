@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from clusterkit.core.backoff import delay_after
 from clusterkit.errors import ConfigError
 from clusterkit.keyed.fields.saved_values import DetailedFields, SavedZone, forms_of, shapes_of, zones_of
 
@@ -67,7 +68,7 @@ class Alarm(NamedTuple):
         >>> Alarm(100.0).retried(100.0, 1.0).retried(101.0, 1.0)
         Alarm(at=103.0, period=None, failures=2, due=100.0, job=b'', has_fired=False)
         """
-        delay = min(backoff * 2 ** min(self.failures, 64), max(backoff, _LONGEST_BACKOFF))
+        delay = delay_after(self.failures, backoff, max(backoff, _LONGEST_BACKOFF))
         return self._replace(at=now + delay, failures=self.failures + 1, due=self.due or self.at)
 
     def after(self, now: float) -> "Alarm | None":

@@ -25,7 +25,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from traceback import walk_tb
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -34,6 +33,8 @@ import asyncpg
 from clusterkit.core.redaction import Hidden, clear_variables
 from clusterkit.core.trackers import untraced
 from clusterkit.errors import ClusterError, StoreError
+from clusterkit.introspection.frames import places_of
+from clusterkit.introspection.libraries import cancel_tls_negotiation, local_host_of
 from clusterkit.runtime import Tasks, waking_time
 from clusterkit.store.sql.closed_home import connect_without_home, is_home_closed
 from clusterkit.store.sql.dialect import Unavailable
@@ -62,7 +63,7 @@ class Connection:
     def __init__(self, raw: Any, *, is_direct: bool) -> None:
         self.raw = raw
         self.is_direct = is_direct
-        self.local_host = _local_host(raw)
+        self.local_host = local_host_of(raw)
         self.idle_since = 0.0
         self._prepared: dict[str, Any] = {}
         self._commits = Tasks("commit", logged=False)  # never cancelled; terminating the connection ends them
@@ -291,11 +292,8 @@ async def _open_with(dsn: Hidden[str], **tls: Any) -> Any:
     try:
         return await asyncpg.connect(dsn.value, timeout=None, statement_cache_size=0, server_settings=settings, **tls)
     except BaseException as error:
-        # If the socket has only just connected, asyncpg forgets the future for the server's answer about TLS, and
-        # asyncio would log "Future exception was never retrieved". Only the traceback still leads to that future.
-        for frame, _ in walk_tb(error.__traceback__) if isinstance(error, asyncio.CancelledError) else ():
-            with suppress(KeyError, AttributeError):
-                frame.f_locals["protocol"].on_data.cancel()
+        if isinstance(error, asyncio.CancelledError):
+            cancel_tls_negotiation(error)
         clear_variables(error, handled)
         raise
 
@@ -303,17 +301,10 @@ async def _open_with(dsn: Hidden[str], **tls: Any) -> Any:
 def _is_lost(error: Exception) -> bool:
     """Return whether an error without SQLSTATE says that the server is away, and not that a setting is wrong."""
     if isinstance(error, FileNotFoundError):  # a stopped server removes its socket; other files are certificates
-        return any(frame.f_code.co_name.endswith("create_unix_connection") for frame, _ in walk_tb(error.__traceback__))
+        return any(place.name.endswith("create_unix_connection") for place in places_of(error))
     if isinstance(error, ValueError | PermissionError):  # such as an invalid option or an untrusted certificate
         return False
     return isinstance(error, Unavailable | OSError | asyncpg.InterfaceError | asyncpg.InternalClientError)
-
-
-def _local_host(raw: Any) -> str:
-    """Ask the socket, which the driver does not expose: the server sees the address of a pooler or a NAT gateway."""
-    transport = getattr(raw, "_transport", None)
-    address = None if transport is None else transport.get_extra_info("sockname")
-    return str(address[0]) if isinstance(address, tuple) else ""
 
 
 def state_of(error: Exception) -> str:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from clusterkit import current_job, job
-from clusterkit.jobs.running.step_results import warn_once
+from clusterkit.system.logs import PROCESS_WARNINGS
 from tests.simulation.jobs.test_job_steps import outcome, working
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -18,7 +18,7 @@ async def warnings_of(work, caplog):
     async def example() -> None:
         await work(current_job())
 
-    warn_once.cache_clear()
+    PROCESS_WARNINGS.reset()
     async with working(example) as (jobs, _):
         await outcome(jobs, example)
     return caplog.messages
@@ -113,7 +113,7 @@ async def test_a_set_as_an_argument_or_from_a_child_is_reported_only_for_a_job_w
     async def with_steps(people: set[str]) -> None:
         await current_job().call("child", without_steps, people)
 
-    warn_once.cache_clear()
+    PROCESS_WARNINGS.reset()
     async with working(without_steps, with_steps) as (jobs, _):
         for _ in range(2):
             await outcome(jobs, with_steps, people={"ada"})

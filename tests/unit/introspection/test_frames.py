@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import traceback
 
 import pytest
 
@@ -67,3 +68,13 @@ def test_a_traceback_is_listed_and_shortened():
     assert frames.places_of(caught.value)[0].module == __name__
     assert frames.without_modules(caught.value.__traceback__, __name__) is None
     assert frames.without_modules(caught.value.__traceback__, "other") is caught.value.__traceback__
+
+
+def test_a_traceback_is_built_from_places():
+    places = [("shop.views", "pay", "views.py", 7), ("shop.bank", "charge", "bank.py", 12)]
+    error = ValueError().with_traceback(frames.traceback_through(places))
+    assert [(place.module, place.file, place.line) for place in frames.places_of(error)] == [
+        ("shop.views", "views.py", 7),
+        ("shop.bank", "bank.py", 12),
+    ]
+    assert [summary.name for summary in traceback.extract_tb(error.__traceback__)] == ["pay", "charge"]

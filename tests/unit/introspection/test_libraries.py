@@ -1,17 +1,35 @@
 """The private parts of Sentry's SDK, Django and asyncpg are where `libraries` expects them."""
 
 import asyncio
+import dataclasses
 import inspect
 import socket
 import subprocess
 import sys
+from importlib.util import find_spec
 from traceback import walk_tb
 
 import asyncpg
+import pytest
 import sentry_sdk
 from sentry_sdk.scope import ScopeType
 
 from clusterkit.introspection import libraries
+
+
+def test_an_init_var_is_recognized():
+    kind = dataclasses.make_dataclass("Order", [("plain", int), ("given", dataclasses.InitVar[int])])
+    assert [libraries.is_init_var(field) for field in kind.__dataclass_fields__.values()] == [False, True]
+
+
+@pytest.mark.skipif(not find_spec("django.tasks"), reason="needs Django 6")
+def test_the_result_of_a_task_keeps_its_value_where_it_is_put():
+    from django.tasks import TaskResult, TaskResultStatus  # noqa: PLC0415
+
+    result = object.__new__(TaskResult)
+    object.__setattr__(result, "status", TaskResultStatus.SUCCESSFUL)
+    libraries.set_return_value(result, 7)
+    assert (result.return_value, libraries.return_value_of(result)) == (7, 7)
 
 
 def test_the_scope_of_a_request_is_recognized():

@@ -13,6 +13,14 @@ async def test_the_running_loop_and_its_task_are_found():
     assert await asyncio.to_thread(loops.running_loop) is None
 
 
+async def test_the_current_task_can_be_left_and_entered():
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    loops.leave_task(loop, task)
+    meanwhile = asyncio.current_task()
+    loops.enter_task(loop, task)
+    assert (meanwhile, asyncio.current_task()) == (None, task)
+
+
 def test_ready_callbacks_and_timers_are_seen():
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
