@@ -93,8 +93,9 @@ def test_every_file_that_the_page_on_architecture_names_exists() -> None:
     named = set(re.findall(r"`(\w+/[\w/]*\w\.py)`", page))
     for folder, files in re.findall(r"^\| `(\w+/)`(?:, `\w+/`)* \|.*\| ([^|]*) \|$", page, re.MULTILINE):
         named |= {folder + file for file in re.findall(r"`(\w+\.py)`", files)[:1]}
+    package = ROOT / "clusterkit"  # a path may begin inside the folder that its section is about
     assert len(named) > 15
-    assert [path for path in sorted(named) if not (ROOT / "clusterkit" / path).exists()] == []
+    assert [path for path in sorted(named) if not ((ROOT / path).exists() or any(package.rglob(path)))] == []
 
 
 @pytest.mark.parametrize(

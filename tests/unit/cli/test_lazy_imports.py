@@ -27,7 +27,7 @@ print(json.dumps(sorted(sys.modules)))
 """
 OF_THE_ROOT = {
     *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors"),
-    *("core.contexts", "core.units", "importing", "importing.exports", "importing.moved"),
+    *("core.contexts", "core.units", "importing", "importing.exports", "importing.moved", "importing.providers"),
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
 LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "core.toml_text"}
@@ -86,7 +86,7 @@ def test_keygen_imports_asyncio_but_no_node(tmp_path: Path) -> None:
     found = loaded(tmp_path, ["keygen"])
     assert own(found) == OF_THE_ROOT | LOCAL | SECRETS | {
         *("cli.ask.cookie", "runtime", "transport", "transport.secret_files"),
-        *("system", "system.forks", "system.signals"),
+        *("system", "system.forks", "system.signals", "introspection", "introspection.loops"),
     }
     assert found & HEAVY <= {"asyncio", "ssl"}
 
