@@ -145,7 +145,7 @@ async def test_the_files_of_the_page_for_celery_users_make_a_project_that_works(
     logged = "{'version': 1, 'handlers': {'h': {'class': 'logging.StreamHandler'}}, 'loggers': {'shop': {'handlers': ['h'], 'level': 1}}}"
     with Path("shop/settings.py").open("a") as file:
         file.write(f"del TASKS\nBASE_DIR = os.getcwd()\nINSTALLED_APPS = ['shop']\nLOGGING = {logged}\n")
-    for block in blocks_of(ROOT / "docs/start/celery.md"):
+    for block in [*blocks_of(ROOT / "docs/start/celery.md"), *blocks_of(ROOT / "docs/behaviour/back-ends.md")]:
         if block.text.startswith("# shop/"):
             with Path(block.text.split()[1]).open("a") as file:
                 file.write(block.text)
