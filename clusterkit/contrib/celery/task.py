@@ -7,8 +7,10 @@ calls it, it applies Celery's rules for retries and results. Any other call is a
 # ruff: noqa: SLF001 - programs see requests and results, so what only this module needs of them is private
 
 import inspect
+import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
+from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial, update_wrapper
 from importlib import import_module
@@ -42,6 +44,8 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 T = TypeVar("T")
 
+logger = logging.getLogger("clusterkit.contrib")
+
 _KEEP_RESULT = 86_400  # seconds
 _LONG_AGO = datetime(2000, 1, 1, tzinfo=UTC)
 
@@ -71,13 +75,15 @@ class Request:
     def __init__(self, task_id: str | None = None, retries: int = 0) -> None:
         self.id = task_id
         self.retries = retries
+        self.called_directly = task_id is None
+        self._arguments: tuple[object, object] = (None, None)  # those of an attempt, and a copy from its start
         self._retry: Retry | None = None  # it takes place even if the task catches the exception
         self._max_retries: int | None = None  # from a call of `Task.retry`; ``autoretry_for`` then keeps to it too
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            advice = "a request has id and retries; node.jobs.handle(id).info() has more"
+            advice = "a request has id, retries and called_directly; node.jobs.handle(id).info() has more"
             raise unsupported.no_attribute("request", name, unsupported.REQUEST, advice)
 
 
@@ -103,6 +109,7 @@ class Task(Generic[P, R_co]):
         self.soft_time_limit = options.get("soft_time_limit") or None
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise ConfigError(f"{self.name} is a generator: a task returns one result")
+        self._may_retry = bind or bool(self.autoretry_for)
         self._function = partial(function, self) if bind else function
         self._call: ContextVar[tuple[object, Request] | None] = ContextVar(self.name, default=None)  # with its attempt
         self._resemble(function, bind=bind)
@@ -159,7 +166,7 @@ class Task(Generic[P, R_co]):
         if not has_django():
             raise UsageError(
                 "delay_on_commit waits for a transaction of Django, which is not set up here: call delay after your"
-                " commit, or use node.jobs.submit(task, args, connection=...)"
+                " commit, or use node.jobs.submit(task, args) with after_commit=session or connection=..."
             )
         import_module("django.db.transaction").on_commit(partial(self.delay, *args, **kwargs))
 
@@ -245,6 +252,12 @@ class Task(Generic[P, R_co]):
             when: float | datetime = moment(eta, "eta")
         else:
             when = self.default_retry_delay if countdown is None else seconds_until(countdown, "countdown")
+        if request._arguments[0] != request._arguments[1]:
+            logger.warning(
+                "task %s (%s) has changed its arguments, but its retry gets the original ones, unlike with Celery."
+                " To continue with the changed ones, enqueue a new task",
+                *(request.id, self.name),
+            )
         retry = Retry(exc=exc, when=when, retries=request.retries + 1)
         request._retry = retry
         if throw:
@@ -256,6 +269,8 @@ class Task(Generic[P, R_co]):
         run, enclosing = current_job(warn=False), self._call.get()
         is_attempt = run.name == self.name and (enclosing is None or enclosing[0] is not run)
         request = Request(run.id, run.attempt - 1) if is_attempt else Request()
+        if is_attempt and self._may_retry:
+            request._arguments = (args, kwargs), deepcopy((args, kwargs))
         token = self._call.set((run, request))
         try:
             result = self._function(*args, **kwargs)

@@ -93,7 +93,6 @@ TASK = {
 }
 
 REQUEST = {
-    "called_directly": "self.request.id is None in a direct call",
     "headers": _HEADERS,
     **_all("args kwargs", "use the parameters of the task"),
 }

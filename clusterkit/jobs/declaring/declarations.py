@@ -66,7 +66,7 @@ def cron(expression: str | None = None, **options: Unpack[ScheduleOptions]) -> C
         try:
             kind = job_type(function)
         except ConfigError as error:
-            raise ConfigError(f"{error}, and put @cron above that") from error.__cause__
+            raise ConfigError(f"{error}, and put @cron above that or above @shared_task") from error.__cause__
         name, declaration = schedule_of(kind, expression, **options)
         marked = Declarations({}, getattr(function, _MARK, {})).with_schedule(name, declaration)
         setattr(function, _MARK, marked.schedules)

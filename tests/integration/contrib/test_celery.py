@@ -373,3 +373,23 @@ def test_the_adapter_imports_only_public_names_and_not_celery():
                         assert {*names} <= {*clusterkit.__all__, *sync.__all__}
                     elif not module.startswith(celery.__name__):
                         assert module.partition(".")[0] not in ("clusterkit", "celery", "kombu"), path
+
+
+def test_a_retry_gets_the_original_arguments_and_says_so_if_they_were_changed(node, caplog):
+    seen = []
+
+    @shared_task(bind=True)
+    def notify(self, recipients, pops):
+        seen.append((list(recipients), self.request.called_directly))
+        if pops:
+            recipients.pop()
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+
+    node.jobs.work(notify)
+    notify.delay(["ada", "bob"], pops=False).get(WAIT)
+    assert "changed its arguments" not in caplog.text
+    notify.delay(["ada", "bob"], pops=True).get(WAIT)
+    assert caplog.text.count("changed its arguments") == 1
+    assert seen == [(["ada", "bob"], False)] * 4
+    assert notify.request.called_directly
