@@ -200,7 +200,7 @@ WHEN = {
     "timers": "the nodes are in several regions",
     "auto_remove_after": "killed nodes come back under another name, as web workers do; set it on all nodes",
     "expected_machines": "several machines keep their data in state directories; set it on all nodes",
-    "leave_on_close": "machines keep their data in state directories, and [return after they stop](../operations/deployment.md#stop-and-restart)",
+    "leave_on_close": "machines keep their data in state directories, and [return after they stop](../operations/deployment.md#machines-that-will-return)",
     "discovery": "machines share a PostgreSQL database, and have no fixed addresses",
     "lock_lease": "a stopped or cut-off holder should lose its [locks](../guides/locks.md) sooner, or less easily; set it on all nodes",
     "voters": "members on several machines use locks; set it on all nodes",

@@ -12,9 +12,8 @@ from clusterkit.kernel.events import DEAD_LETTER_CODES, ActorStopped
 from clusterkit.kernel.telemetry import EVENTS, Shape
 
 ROOT = Path(__file__).parents[2]
-PAGE = "".join(
-    (ROOT / "docs" / page).read_text(encoding="utf-8") for page in ("operations/telemetry.md", "reference/metrics.md")
-)
+PAGES = ("operations/telemetry.md", "behaviour/monitoring.md", "reference/metrics.md")
+PAGE = "".join((ROOT / "docs" / page).read_text(encoding="utf-8") for page in PAGES)
 
 
 def rows(head: str) -> list[list[str]]:

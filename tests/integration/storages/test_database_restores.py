@@ -1,4 +1,4 @@
-"""The procedures of docs/operations/storage.md that save a database with its own tools, restore it, or empty it."""
+"""The manual's procedures that save a database with its own tools, restore it, or empty it."""
 
 import shutil
 import sqlite3
@@ -12,7 +12,8 @@ from clusterkit import StoreError, Synced
 from tests.support.postgres import database_name
 
 TABLES = "clusterkit_meta, clusterkit_entry, clusterkit_change, clusterkit_request"
-MANUAL = (Path(__file__).parents[3] / "docs/operations/storage.md").read_text()
+DOCS = Path(__file__).parents[3] / "docs"
+MANUAL = (DOCS / "operations/backup.md").read_text() + (DOCS / "behaviour/databases.md").read_text()
 CARTS = {f"{number:03}": bytes([number]) * 100 for number in range(200)}
 
 
