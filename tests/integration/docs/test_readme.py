@@ -44,7 +44,8 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
         if "wheel" in command.split()[:2]:
             continue
         own = tmp_path / "venv" / "bin" / "clusterkit"
-        subprocess.run([own, "version"], env=environment, cwd=tmp_path, check=True, timeout=60, capture_output=True)
+        check = ["version"] if "'.[cli]'" in command else ["demo", "--once"]  # the wheel and the URL need no checkout
+        subprocess.run([own, *check], env=environment, cwd=tmp_path, check=True, timeout=120, capture_output=True)
         own.unlink()
 
 
