@@ -10,13 +10,14 @@ from clusterkit.admin.problems import Problem, Thresholds, positional
 from clusterkit.admin.views import AdminNode
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.core.text import span
-from clusterkit.kernel.events import ActorStopped, DeadLetter
+from clusterkit.kernel.events import STILL_TRIED, ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.keyed.holder import shown_key
 from clusterkit.runtime import now, wall_time
 
 MAX_KINDS = 64
 """How many distinct crashes, dead letters and blocked loops are remembered, each with a count."""
+_ABANDONED = "correct the error, and set the alarm again if it is still needed: it has used up its alarm_attempts"
 _RUN = re.compile(r"""(?<=['"]\])#\d+""")  # the activation number of an actor by key, as in Cart['ada']#7
 _DETAILS = re.compile(r"""\w*\d[\w.]*|'[^']*'|"[^"]*\"""")
 
@@ -143,7 +144,8 @@ class DeadLetters(Row):
 
     def _died(self, letter: DeadLetter) -> None:
         is_for_interrupted_command = letter.target == "reply" and letter.node.name.startswith(CLIENT_PREFIX)
-        if not is_for_interrupted_command:
+        is_retried_alarm = letter.reason.endswith(STILL_TRIED)  # `failing_alarms` lists it for as long as it fails
+        if not (is_for_interrupted_command or is_retried_alarm):
             reason = _without_run(letter.reason)
             self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 
@@ -153,7 +155,8 @@ class DeadLetters(Row):
             target, node, _ = seen.kind
             if seen.at >= since:
                 where = f" on {node}" if node != self._node.kernel.id.name else ""
-                yield Problem(f"message to {target}{where}", seen.text, seen.count, seen.at)
+                remedy = _ABANDONED if seen.text.startswith("the alarm ") else ""
+                yield Problem(f"message to {target}{where}", seen.text, seen.count, seen.at, remedy=remedy)
 
 
 class BlockedLoops(Row):

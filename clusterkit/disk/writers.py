@@ -113,7 +113,10 @@ class WriterLock:
         """Describe the holder of the lock, for the error message of a waiting process. Any thread may call this."""
         pid = self._listed_holder() if _IS_LISTED else self._noted_holder()
         who = f"process {pid}" if pid else "another process"
-        return f"{who} holds the write lock {self.path}: if it is suspended, resume or kill it"
+        return (
+            f"{who} holds the write lock {self.path}: if it is suspended, resume or kill it."
+            " Otherwise it may itself be waiting for another program that has locked the database"
+        )
 
     def _listed_holder(self) -> str:
         """Ask Linux, which knows the holder even if it was suspended before it could record its process id."""

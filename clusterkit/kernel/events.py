@@ -21,6 +21,8 @@ DEAD_LETTER_CODES = (  # explained in docs/reference/metrics.md
     "timer_cancelled",
     "monitor_cancelled",
 )
+STILL_TRIED = " (it will be tried again)"
+"""Ends the reason of a `DeadLetter` about a failing alarm that has not been abandoned."""
 
 
 @dataclass(frozen=True, slots=True)

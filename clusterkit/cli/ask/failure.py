@@ -156,10 +156,21 @@ def of_answer(error: OSError | ClusterError, name: str, where: str, timeout: flo
     if type(error) is JoinError:  # the node itself could not connect
         return Failure(ExitCode.UNREACHABLE, "unreachable", f"{name} reports: {error}", _REACHABLE_FROM_NODE)
     why = re.sub(r": `(await |retry=).*", "", str(error))  # drops the advice that is meant for programs
+    if isinstance(error, NoQuorum) and (advice := database_hint(why)):
+        return Failure(ExitCode.TIMEOUT, "no-quorum", f"{name} reports: {why}", advice)
     for kind, exit_code, code, hint in _ANSWERS:
         if isinstance(error, kind):
             return Failure(exit_code, code, f"{name} reports: {why}", hint)
     return Failure(ExitCode.REFUSED, "refused", f"{name} reports: {why}", "--debug shows the traceback")
+
+
+def database_hint(message: str) -> str:
+    """Return the hint for a `NoQuorum` about a database, or "" if it is about replicas. Members send only its text."""
+    if re.search(r"\bdatabase \w+://.* accepts no writes", message):
+        return "make the database writable, or use its primary server"
+    if re.search(r"\bdatabase \w+://", message):
+        return "check that the database is running and that nothing keeps it locked; -t SECONDS waits longer"
+    return ""
 
 
 def is_remote(error: Exception) -> bool:

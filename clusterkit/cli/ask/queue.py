@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
-from clusterkit.cli.ask.failure import ExitCode, Failure, as_usage, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, as_usage, database_hint, usage
 from clusterkit.cli.ask.output import print_answer, wants_json
 from clusterkit.cli.ask.session import target_of
 from clusterkit.cli.ask.settings import Settings
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from clusterkit.store.sql.url import DatabaseUrl
 
 _SAME_DATABASE = "give the URL that the workers use; a relative path begins in the working directory"
+_PROJECT_DATABASE = "in a new project, run `manage.py clusterkit_worker` first; otherwise check the database settings"
 
 
 class QueueSession(Protocol):
@@ -156,8 +157,11 @@ def _ask_database(settings: Settings, request: QueueRequest) -> Any:
     except ConfigError as error:
         raise usage(str(error)) from error
     except NoQuorum as error:
-        raise Failure(ExitCode.TIMEOUT, "timeout", str(error), "use -t SECONDS to wait longer") from error
+        hint = database_hint(str(error)) or "use -t SECONDS to wait longer"
+        raise Failure(ExitCode.TIMEOUT, "timeout", str(error), hint) from error
     except ClusterError as error:
         if isinstance(error, StoreError) and not is_open:
-            raise Failure(ExitCode.UNREACHABLE, "database", str(error), _SAME_DATABASE) from error
+            is_of_project = settings.project is not None and settings.origins.get("database") != "--database"
+            hint = _PROJECT_DATABASE if is_of_project else _SAME_DATABASE
+            raise Failure(ExitCode.UNREACHABLE, "database", str(error), hint) from error
         raise Failure(ExitCode.REFUSED, "refused", str(error)) from error

@@ -70,7 +70,7 @@ class ScheduleMethods:
         """Change some of the ``job``, ``expression`` and options of a saved schedule, as in ``paused=True``.
 
         A new timing counts from now on, and so does the end of a pause. Another job brings the options of its ``@job``.
-        Jobs that were enqueued stay as they are.
+        Jobs that were enqueued stay as they are. An interval has no time zone, so ``every`` resets it to UTC.
 
         Raises what `save_schedule` does, `UnknownSchedule`, and `UsageError` for a schedule that only the code declares.
         """

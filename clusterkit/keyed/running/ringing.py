@@ -18,6 +18,7 @@ from clusterkit.actors.signals import reason_text
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, Conflict
+from clusterkit.kernel.events import STILL_TRIED
 from clusterkit.kernel.request import SIGNAL, Request
 from clusterkit.keyed.alarms.setting import (
     REPORT_AFTER,
@@ -115,6 +116,7 @@ class AlarmRunner:
             following, outcome = next_occurrence(alarm), "it will not be tried again"
         if is_over or (limit is None and attempts == REPORT_AFTER):
             reason = f"the alarm {tag!r:.80} has failed {attempts} times: {reason_text(error)}"
+            reason += "" if is_over else STILL_TRIED
             method = self._process.actor.__alarms__.get(tag, "handle_info")
             kernel = self._process.kernel
             kernel.dead(kernel.id, f"{self._state.shown}.{method}", reason, "maybe", "alarm_failed")

@@ -32,6 +32,8 @@ MAX_BYTES = 4 << 20  # of their values, apart from the last one
 TRIM_STEP = 10_000  # rows that one statement removes
 PIECE_PREFIX = "\U0010ffffpiece/"
 """Begins the keys of the pieces of large values. SQLite leaves them out of the change log, which they would bloat."""
+READ_ONLY = "it is read-only"
+"""Begins the text of `Unavailable` if the server refuses writes, as a former primary does during a failover."""
 
 
 class Unavailable(ClusterError):

@@ -37,7 +37,7 @@ from clusterkit.introspection.frames import places_of
 from clusterkit.introspection.libraries import cancel_tls_negotiation, local_host_of
 from clusterkit.runtime import Tasks, waking_time
 from clusterkit.store.sql.closed_home import connect_without_home, is_home_closed
-from clusterkit.store.sql.dialect import Unavailable
+from clusterkit.store.sql.dialect import READ_ONLY, Unavailable
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.system.logs import warn_once
 
@@ -53,7 +53,8 @@ _GREETING = """
         date_part('epoch', pg_postmaster_start_time()), $1::bytea[], $2::float8[], $3::boolean[]"""
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
 _WARNING = "01000"
-_PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
+_PASSING = ("08", "40", "53200", "53300", "55P03", "57")
+_READ_ONLY = "25006"  # may pass too: a former primary is read-only after a failover
 _NOT_ACCEPTING = "55000"  # while connecting: the database has ALLOW_CONNECTIONS false
 
 
@@ -245,6 +246,8 @@ class Connections:
     def _explain(self, error: Exception, where: str = "") -> ClusterError:
         text = str(error) or ("no answer" if isinstance(error, TimeoutError) else type(error).__name__)
         text, state = self._url.without_secrets(where + text), state_of(error)
+        if state == _READ_ONLY:
+            return Unavailable(f"{READ_ONLY}: {text}")
         if state.startswith(_PASSING) or _is_lost(error):
             return Unavailable(text)
         reason = {"53100": "full", "XX001": "damaged", "XX002": "damaged"}.get(state, "unusable")

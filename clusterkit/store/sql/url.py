@@ -31,6 +31,7 @@ _EXAMPLES = "write sqlite:///shop.db or postgresql://user:password@host/name"
 _INVALID_HOST = f"the host or port is invalid: {_EXAMPLES}, and percent-encode special characters"
 _SCHEME = re.compile(r"([A-Za-z0-9]{1,20})(?:\+\w+)?://(.*)", re.DOTALL)
 _POSTGRES = ("postgresql", "postgres", "pgsql", "postgis")
+_DEFAULT_PORT = "5432"
 _QUERY = re.compile(r"\?(?=\w+=)")
 _HOST = re.compile(r"(/.*?|\[[\w:.%]+\]|[\da-fA-F]*:[\da-fA-F]*:[\w:.%]*|[\w.-]*)(?::(\d*))?")
 _SECONDS = re.compile(r"-?\d{1,9}(\.\d+)?")
@@ -190,6 +191,9 @@ def _parse_postgres(
         name = name or named or environ.get("PGDATABASE", "")
     login, path = f"{quote(user, safe='')}@" if user else "", quote(name, safe="")
     listed = f"?host={options['host']}" if "host" in options else ""
+    shown = f"postgresql://{login}{'' if listed else hosts}/{path}{listed}"
+    if options.get("port", _DEFAULT_PORT) != _DEFAULT_PORT:
+        shown += f"{'&' if listed else '?'}port={options['port']}"
     servers = _take_servers(hosts, options, environ)
     _translate_security(options, environ)
     options |= {key: value for key, value in service.items() if key not in options and key != "user"}
@@ -204,7 +208,7 @@ def _parse_postgres(
     if not _SECONDS.fullmatch(timeout):
         raise ConfigError("connect_timeout must be a number of seconds")
     return PostgresUrl(
-        shown=f"postgresql://{login}{'' if listed else hosts}/{path}{listed}",
+        shown=shown,
         secrets=tuple(filter(None, (password, *map(options.get, _SECRETS)))),
         dsns=tuple(f"postgresql://{login}/{path}?{urlencode(server | options)}" for server in servers),
         schema=schema,

@@ -27,7 +27,9 @@ except CommandError as error:
 
 async def test_status_and_jobs_use_the_database_and_the_cookie_of_the_settings(run, start):
     write({"shop/tasks.py": jobs("count"), "settings.py": "CLUSTERKIT['cookie'] = 'the secret of this project'"})
-    assert "does not exist" in await run(*COMMAND, "jobs", code=ExitCode.UNREACHABLE)
+    printed = await run(*COMMAND, "jobs", "list", "-v", "0", "--no-color", code=ExitCode.UNREACHABLE)
+    assert "does not exist" in printed
+    assert "in a new project" in printed
     assert not [*Path().glob("jobs.db*")]
 
     worker = await start(*WORKER)

@@ -19,6 +19,7 @@ from tests.support.postgres import database_name, run_postgres
 pytestmark = pytest.mark.slow
 
 BACKEND = "SELECT pg_backend_pid()"
+REFUSED_AS_READ_ONLY = "DO $$ BEGIN SET TRANSACTION READ ONLY; DELETE FROM clusterkit_meta; END $$"
 
 
 @asynccontextmanager
@@ -118,3 +119,9 @@ async def test_a_missing_socket_is_waited_for_and_a_missing_certificate_is_not(t
             waiting = asyncio.create_task(database.query(NEWEST, timeout=120))
             await asyncio.to_thread(server.start)
             assert list(map(tuple, await waiting)) == [(0,)]
+
+
+async def test_a_read_only_database_is_named_as_the_cause(postgres):
+    async with opened(postgres.new_database()) as database:
+        with pytest.raises(NoQuorum, match="accepts no writes, because it is read-only"):
+            await database.query(REFUSED_AS_READ_ONLY, timeout=2)

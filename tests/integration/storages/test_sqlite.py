@@ -76,6 +76,7 @@ async def test_a_stopped_writer_is_named_and_reads_continue(sqlite):
         for error in await asyncio.gather(hasty.put("key", 2), hasty.delete("key"), return_exceptions=True):
             assert (type(error), error.executed) == (NoQuorum, "no")
             assert f"process {holder.pid} " in str(error)
+            assert "may itself be waiting for another program" in str(error)
         assert await store.get("key") == 1
         [second] = await sqlite.start()  # opening needs no write
     await second.store("s").put("other", 1)

@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit import AlarmInfo, DeadLetter, GenServer, StateUnreadable, TimerFired, call
 from clusterkit.admin.problems import Thresholds
-from clusterkit.admin.status_rows import Crashes
+from clusterkit.admin.status_rows import Crashes, DeadLetters
 from clusterkit.runtime import now
 from tests.support.carts import actor_ring, key_owned_by
 
@@ -198,3 +198,16 @@ async def test_a_failing_alarm_is_shown_by_the_member_that_takes_over_its_key() 
         await asyncio.sleep(5)
         assert (await orders.alarms(key))["raise"].failures == 10
         assert failing_alarms(sim) == [f"the alarm 'raise' of Order[{key!r}] keeps failing"]
+
+
+@pytest.mark.parametrize("attempts", [None, 10])
+async def test_status_lists_an_alarm_with_the_dead_letters_only_if_it_was_abandoned(attempts) -> None:
+    cls = order_class([])
+    async with actor_ring(cls, "a", alarm_backoff=0.01, alarm_attempts=attempts) as sim:
+        row = DeadLetters(sim["a"])
+        await sim["a"].actors(cls)["7"].plan("raise", 0)
+        await asyncio.sleep(7)
+        assert sim["a"].kernel.dead_letters["alarm_failed"] == 1
+        assert bool(failing_alarms(sim)) is (attempts is None)
+        remedies = [problem.remedy for problem in row.problems(now() - 60, Thresholds())]
+        assert ["set the alarm again" in remedy for remedy in remedies] == ([True] if attempts else [])

@@ -148,3 +148,17 @@ def test_unknown_member_hint_lists_the_known_members() -> None:
     assert many.startswith("30 members are known: n0, ")
     assert many.endswith("n11, ...")
     assert "clusterkit members" in not_found(error, "alpha", ["x"], []).hint
+
+
+@pytest.mark.parametrize(
+    ("message", "hint"),
+    [
+        ("database sqlite:////a b/s.db did not answer in time", "check that the database"),
+        ("database postgresql://db/shop accepts no writes, because it is read-only", "writable"),
+        ("b did not answer", "replicas"),
+    ],
+)
+def test_the_hint_for_no_quorum_fits_the_storage(message, hint):
+    error = NoQuorum(message)
+    error.add_note("raised by clusterkit.command.store on alpha@127.0.0.1:7022")
+    assert hint in of_answer(error, "alpha", "127.0.0.1:7022", 5.0).hint

@@ -175,3 +175,8 @@ def test_security_settings_from_the_environment_are_not_ignored(monkeypatch):
     with pytest.raises(ConfigError, match="PGCHANNELBINDING"):
         parse_url("postgresql://a/shop")
     assert as_the_driver_reads("postgresql://a/shop?channel_binding=prefer")[1].sslmode.name == "require"
+
+
+@pytest.mark.parametrize(("port", "shown"), [(5432, ""), (6543, "&port=6543")])
+def test_a_port_among_the_parameters_is_shown_unless_it_is_the_default(port, shown):
+    assert str(find_url(f"postgresql:///shop?host=db&port={port}", {})) == f"postgresql:///shop?host=db{shown}"

@@ -1,5 +1,6 @@
 """``manage.py clusterkit``: the commands ``status`` and ``jobs``, with the project's settings."""
 
+import re
 import sys
 from argparse import REMAINDER, ArgumentParser
 from collections.abc import Iterator, Sequence
@@ -14,7 +15,9 @@ from clusterkit.contrib.django.project import default_group
 from clusterkit.errors import ClusterError
 from clusterkit.sync.django_settings import configured_backends
 
-_OF_DJANGO = ("--settings", "--pythonpath")  # Django has applied these already, wherever they stand
+# Django's own options. It has applied the first two already, wherever they stand, and the output ignores the others.
+_OF_DJANGO = ("--settings", "--pythonpath", "--verbosity", "-v")
+_FLAG_OF_DJANGO = re.compile(r"-v[0-3]|--force-color|--traceback")
 
 
 class Command(BaseCommand):
@@ -68,5 +71,5 @@ def _without_options_of_django(words: Sequence[str]) -> Iterator[str]:
             yield from (word, *remaining)
         elif word in _OF_DJANGO:
             next(remaining, None)
-        elif word.partition("=")[0] not in _OF_DJANGO:
+        elif word.partition("=")[0] not in _OF_DJANGO and not _FLAG_OF_DJANGO.fullmatch(word):
             yield word
