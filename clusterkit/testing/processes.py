@@ -152,6 +152,7 @@ class _ForkedProcess:
         self._status = status
         self._stdin = stdin
         self._code: int | None = None
+        self._is_closed = False
 
     @classmethod
     async def start(cls, arguments: Sequence[str], environment: Mapping[str, str]) -> Self:
@@ -185,8 +186,6 @@ class _ForkedProcess:
         """The exit status, negative for a signal; None while it is running."""
         if self._code is None and fork_server.has_number(self._status):
             self._code = os.waitstatus_to_exitcode(self._read())
-            os.close(self._status)
-            os.close(self._stdin)
         return self._code
 
     def send_signal(self, signal: int) -> None:
@@ -197,7 +196,11 @@ class _ForkedProcess:
     async def wait(self) -> int:
         """Wait for the process to exit. Only one task may wait at a time."""
         while (code := self.returncode) is None:
-            await self._readable()
+            await self._readable()  # also ends if another task has read the status, because the pipe is then at its end
+        if not self._is_closed:
+            self._is_closed = True
+            os.close(self._status)
+            os.close(self._stdin)
         return code
 
     async def _readable(self) -> None:

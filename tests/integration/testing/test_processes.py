@@ -2,15 +2,17 @@
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from clusterkit.errors import UsageError
 from clusterkit.testing.child import ORPHANED
-from clusterkit.testing.processes import ChildError, Processes
+from clusterkit.testing.processes import ChildError, Processes, _ForkedProcess
 
 SERVE = "tests.integration.testing.children:serve"
 FAIL = "tests.integration.testing.children:fail"
@@ -141,3 +143,14 @@ def test_a_child_ends_when_its_parent_is_gone() -> None:
     command = [sys.executable, "-m", "clusterkit.testing.child", FLOOD, "0"]
     done = subprocess.run(command, input=b"", timeout=20, check=False, env={**os.environ})
     assert done.returncode == ORPHANED
+
+
+async def test_a_wait_for_an_exit_ends_although_another_task_has_read_the_status():
+    process = await _ForkedProcess.start(["-c", "import signal; signal.pause()"], {})
+    waiting = asyncio.create_task(process.wait())
+    await asyncio.sleep(0)
+    process.send_signal(signal.SIGKILL)
+    while process.returncode is None:  # without a turn of the loop
+        time.sleep(0.01)
+    assert await asyncio.wait_for(waiting, 30) == -signal.SIGKILL
+    await process.stdout.read()
