@@ -21,7 +21,6 @@ from clusterkit.errors import ConfigError, NoQuorum, StateError, StoreError
 from clusterkit.runtime import entropy, environment, in_thread, now, until
 from clusterkit.store.protocol.fencing import MARK
 from clusterkit.store.protocol.placement import PARTITIONS
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.dialect import Dialect, Unavailable, lasting_part
@@ -85,6 +84,8 @@ async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, dead
 
 async def check_state_directory(directory: Path, database: Database | None) -> None:
     """Raise `ConfigError` if the directory shows that the node's data is somewhere else than it would now look."""
+    from clusterkit.store.replication.replica_file import FILE  # noqa: PLC0415 - importing `Node` does without it
+
     note = directory / NOTE
     former_identity, _, former = (await in_thread(partial(_read_note, note))).partition(" ")
     if database is None:
@@ -127,6 +128,8 @@ def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
 
     It reads a copy: opening the file itself would lock it against the other workers, and could convert its format.
     """
+    from clusterkit.store.replication.replica_file import FILE, ReplicaFile  # noqa: PLC0415
+
     if not (directory / FILE).exists():
         return False
     try:
