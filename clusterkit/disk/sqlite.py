@@ -21,7 +21,7 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.exclusive import ExclusiveLock
 from clusterkit.disk.inherited import InheritedFileError, check_not_inherited, id_of, note_connection
 from clusterkit.errors import ClusterError, Executed, StateError, StoreError
-from clusterkit.introspection.heap import keep_for_ever
+from clusterkit.introspection.heap import keep_forever
 from clusterkit.system.forks import close_for_forks, give_up_in_children, no_fork
 
 Fault = Literal["in use", "full", "unusable", "damaged", "refused"]
@@ -321,7 +321,7 @@ def find_fault(error: sqlite3.Error) -> Fault:
 
 def never_close(db: sqlite3.Connection) -> None:
     """Keep a connection open in a forked child, because closing it would remove the journal that the parent needs."""
-    keep_for_ever(db)
+    keep_forever(db)
 
 
 def sync_directory(directory: Path) -> None:

@@ -13,6 +13,6 @@ def instances(*classes: type) -> list[Any]:
     return [found for found in gc.get_referrers(*kinds) if type(found) in kinds]
 
 
-def keep_for_ever(value: object) -> None:
+def keep_forever(value: object) -> None:
     """Keep an object from being finalized, even when the interpreter exits."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))

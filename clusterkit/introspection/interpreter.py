@@ -29,7 +29,7 @@ def before_threads_are_joined(hook: Callable[[], object]) -> None:
 
 
 def join_threads() -> None:
-    """Run the hooks of `before_threads_are_joined` and wait for the threads, as the interpreter does before it exits."""
+    """Run the hooks of `before_threads_are_joined` and wait for the threads, as Python does before it exits."""
     vars(threading)["_shutdown"]()
 
 
@@ -44,7 +44,7 @@ def forget_exit_functions() -> None:
 
 
 def intercept_dropped_coroutines(take: Callable[["CoroutineType[Any, Any, Any]"], bool]) -> None:
-    """Offer ``take`` each coroutine that was never awaited, whatever the warning filters are. This lasts for ever.
+    """Offer ``take`` each coroutine that was never awaited, whatever the warning filters are. This is permanent.
 
     If it returns False, Python warns as usual.
     """

@@ -20,7 +20,7 @@ def is_init_var(field: Any) -> bool:
 
 
 def is_request_scope(scope: Any) -> bool:
-    """Return whether a scope belongs to a request: Sentry's integrations name such a scope, and programs give it a user."""
+    """Return whether a scope is a request's: Sentry's integrations name such a scope, and programs give it a user."""
     return bool(getattr(scope, "_name", None) or getattr(scope, "_user", None))
 
 
@@ -77,7 +77,7 @@ def forget_django_connections() -> None:
 
 
 def local_host_of(connection: Any) -> str:
-    """Return the address of this end of a connection. The server sees that of a pooler or a NAT gateway instead."""
+    """Return the address of this end of a connection. The server may see a pooler or a NAT gateway instead."""
     transport = getattr(connection, "_transport", None)
     address = None if transport is None else transport.get_extra_info("sockname")
     return str(address[0]) if isinstance(address, tuple) else ""

@@ -39,7 +39,7 @@ class SuspendedCall:
 
     @property
     def awaits_a_future(self) -> bool:
-        """Whether the innermost call awaits a future, and not something that hides its frame, as an async generator does."""
+        """Whether it awaits a future, and not something that hides its frame, as an async generator does."""
         return type(awaited_in(self._coroutine)).__name__ in _PLAIN_ENDS
 
     # -- for calls of asyncio's own functions

@@ -8,7 +8,7 @@ from typing import Any
 
 from clusterkit.errors import UsageError
 from clusterkit.introspection.frames import caller, running_modules
-from clusterkit.introspection.heap import keep_for_ever
+from clusterkit.introspection.heap import keep_forever
 
 _SERVERS = (
     "aiohttp.web.",
@@ -82,7 +82,7 @@ def before_forks_from_c(callback: Callable[[], object]) -> None:
             callback()
 
     libc, handler = ctypes.CDLL(None), ctypes.CFUNCTYPE(None)(prepare)
-    keep_for_ever(handler)  # the C library keeps only its address
+    keep_forever(handler)  # the C library keeps only its address
     if hasattr(libc, "__register_atfork"):  # glibc has this name, and can remove the handler before Python ends
         libc["__register_atfork"](handler, None, None, handler)
         atexit.register(libc["__cxa_finalize"], handler)

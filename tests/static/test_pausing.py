@@ -10,7 +10,7 @@ import signal, subprocess, sys, threading
 def test_both_are_resumed():
     resumed = threading.Event()
     signal.signal(signal.SIGCONT, lambda *_: resumed.set())
-    program = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCONT]); signal.sigwait([signal.SIGCONT])"
+    program = "from signal import *; pthread_sigmask(SIG_BLOCK, [SIGCONT]); sigwait([SIGCONT])"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=100)
     while not resumed.wait(0.05):
         pass

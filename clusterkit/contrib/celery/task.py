@@ -76,7 +76,7 @@ class Request:
         self.id = task_id
         self.retries = retries
         self.called_directly = task_id is None
-        self._arguments: tuple[object, object] = (None, None)  # those of an attempt, and a copy from its start
+        self._arguments: tuple[object, object] = (None, None)  # in an attempt: as they are, and as they began
         self._retry: Retry | None = None  # it takes place even if the task catches the exception
         self._max_retries: int | None = None  # from a call of `Task.retry`; ``autoretry_for`` then keeps to it too
 

@@ -85,7 +85,7 @@ class Connection:
         return list(await self._prepared[sql].fetch(*arguments))
 
     async def commit(self, sql: str, *arguments: Any, has_standby: bool) -> Sequence[Sequence[Any]]:
-        """Run a statement that commits. Raises `Unavailable` if somebody has cancelled its wait for the standby."""
+        """Run a statement that commits. Raises `Unavailable` if its wait for the standby was cancelled."""
         self._has_skipped_standby = False
         if has_standby:
             task = self._commits.spawn(self.fetch(sql, *arguments), "fetch", copy_context())

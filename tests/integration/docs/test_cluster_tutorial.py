@@ -1,4 +1,4 @@
-"""The first tutorial works as it is written, on real processes: its files, its commands, and the output that it shows."""
+"""The first tutorial works as it is written, on real processes: its files, its commands and their output."""
 
 import asyncio
 import re

@@ -1,6 +1,6 @@
 """The ring's state stays correct in random runs of its model, and each of its rules is needed.
 
-The suite runs 250 seeds of `ring_model`, and ``pytest tests/simulation/membership/test_ring_model.py -m long`` runs 100,000.
+The suite runs 250 seeds of `ring_model`, and ``-m long`` runs 100,000.
 To replay a failing seed, call ``run(4711)`` from `ring_convergence`.
 """
 

@@ -1,4 +1,4 @@
-"""A forked child finds and repairs each kind of state that the parent's threads have left. The searches need a fresh heap."""
+"""A forked child finds and repairs each kind of state that the parent's threads have left."""
 
 import subprocess
 import sys
@@ -24,7 +24,8 @@ def in_child(check):
 
 PROGRAMS = {
     "locks": """
-plain, reentrant, bounded, of_asyncio = threading.Lock(), threading.RLock(), threading.BoundedSemaphore(), asyncio.Lock()
+plain, reentrant, bounded = threading.Lock(), threading.RLock(), threading.BoundedSemaphore()
+of_asyncio = asyncio.Lock()
 hold(plain, reentrant, bounded)
 asyncio.run(of_asyncio.acquire())
 def check():
@@ -76,7 +77,7 @@ in_child(lambda: set(heap.instances(Base)) == objects)
 finalized = []
 class Kept:
     def __del__(self): finalized.append(1)
-heap.keep_for_ever(Kept())
+heap.keep_forever(Kept())
 in_child(lambda: not finalized)
 """,
 }
