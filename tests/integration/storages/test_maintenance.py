@@ -176,7 +176,7 @@ async def test_new_members_join_one_of_the_release_that_ran_through_a_restore(po
         before = running.node.database.identity
         await asyncio.to_thread(restore, postgres, database_name(storage.url))
         await ask("count", 1)
-        await asyncio.sleep(1)
+        await eventually(lambda: running.node.database._server.identity != before)  # it has noticed the restore
         new = Shop(*await storage.start(config=CONFIG))
         await eventually(lambda: len(new.node.ring.alive) == 3)
         await asyncio.gather(ask("count_under_lock", 1), running.count_under_lock(1), new.count_under_lock(1))

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
+from math import inf
 from typing import ClassVar
 
 import pytest
@@ -287,9 +288,11 @@ async def test_the_alarm_of_a_member_that_has_left_is_taken_over(site):
 async def test_the_alarm_of_a_member_that_came_and_went_unseen_is_taken_over(site, monkeypatch):
     monkeypatch.setattr(cache_lease, "_IDLE_POLL", 3_600)
     monkeypatch.setattr(cache_lease, "_BUSY", 0)
-    accounts = (await site.stranger(hold)).actors(Account)
+    stayer = await site.stranger(hold)
+    accounts = stayer.actors(Account)
     await accounts["ada"].remind(3_600)
-    await asyncio.sleep(2 * cache_lease.LEASE)
+    lease = stayer.actors.parts_of(Account).holder._lease
+    await eventually(lambda: lease._valid_until == -inf)  # it is idle, and has made its last read for an hour
     visitor = await site.stranger(hold)
     await visitor.actors(Account)["ada"].remind(1.0)
     await visitor.aclose()

@@ -143,10 +143,22 @@ async def test_a_foreign_lock_delays_writes_but_not_reads(make_storage):
     storage = make_storage("postgresql")
     [node] = await storage.start()
     connection = await asyncpg.connect(storage.url)
+
+    async def next_attempts(after=frozenset()):
+        """Return the transactions that wait for the lock, once there are some and all earlier ones have ended."""
+        blocked = "SELECT virtualtransaction FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+        async with asyncio.timeout(60):
+            while True:
+                attempts = {row[0] for row in await connection.fetch(blocked)}
+                if attempts and attempts.isdisjoint(after):
+                    return attempts
+                await asyncio.sleep(0.02)
+
     async with connection.transaction():
         await connection.execute("LOCK TABLE clusterkit_meta IN EXCLUSIVE MODE")
         waiting = asyncio.create_task(node.store("s").put("key", 1, version=""))
-        await asyncio.sleep(2.2)  # the server gives the first attempt up
+        first = await next_attempts()
+        await next_attempts(after=first)  # the server has given the first one up
         assert (await node.store("s").get("key"), waiting.done()) == (None, False)
     await connection.close()
     assert await waiting == (await node.store("s").item("key")).version

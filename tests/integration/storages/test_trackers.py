@@ -29,6 +29,7 @@ from clusterkit.contrib.channels import ChannelLayer
 from clusterkit.contrib.django import Cache
 from clusterkit.store.sql import opening
 from tests.integration.traces.sentry_support import breadcrumbs, forms_of_cookie, leaks, sentry
+from tests.support.nodes import eventually
 from tests.support.postgres import PASSWORD
 
 COOKIE, OTHER_COOKIE, WRONG = (uuid4().hex for _ in range(3))
@@ -189,7 +190,7 @@ async def test_a_cancelled_opening_reveals_no_secret(events, group, silent_port)
 @asynccontextmanager
 async def relay(port):
     """Pass connections on to a port until ``silence`` is called, and then accept them without answering."""
-    writers, is_silent = [], False
+    writers, handlers, is_silent = [], [], False
 
     async def copy(reader, writer):
         with suppress(OSError):
@@ -198,6 +199,7 @@ async def relay(port):
         writer.close()
 
     async def accept(reader, writer):
+        handlers.append(asyncio.current_task())
         writers.append(writer)
         if not is_silent:
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
@@ -216,7 +218,7 @@ async def relay(port):
     finally:
         server.close()
         silence()
-        await asyncio.sleep(0.05)
+        await eventually(lambda: all(handler.done() for handler in handlers))
 
 
 @job
