@@ -98,6 +98,8 @@ def _is_without_member(settings: Settings, failure: Failure) -> bool:
         return False
     found = effective(settings, os.environ)
     has_typed_group = found["group"].origin == "--group"
+    if has_typed_group and os.environ.get("CLUSTERKIT_GROUP", "").strip() not in ("", settings.group):
+        return False  # the variables describe another site
     names = ("host", "port", "instance", *([] if has_typed_group else ["context"]))
     return all(found[name].origin == "default" for name in names)
 

@@ -17,9 +17,12 @@ _MAX_ARGUMENTS = 3_000  # characters; a job keeps the last 4,000 of a long trace
 
 
 def add_note(error: Exception) -> None:
-    """Describe an exception in a note. Arguments that cannot be stored are replaced by their text."""
+    """Describe an exception in a note. Arguments that cannot be stored are replaced by their text.
+
+    The note is printed with the traceback, so it omits the arguments that the exception's own text omits.
+    """
     with suppress(Exception):  # the class may have no text
-        arguments = json.dumps([_tag_or_text(argument) for argument in error.args])
+        arguments = json.dumps([_tag_or_text(_if_shown(argument, str(error))) for argument in error.args])
         if len(arguments) > _MAX_ARGUMENTS:
             arguments = json.dumps([str(error)[: _MAX_ARGUMENTS // 12]])  # JSON may need twelve characters for one
         others = [note for note in getattr(error, "__notes__", ()) if not note.startswith(_PREFIX)]
@@ -27,6 +30,12 @@ def add_note(error: Exception) -> None:
             *others,
             f"{_PREFIX}{type(error).__module__} {type(error).__qualname__} {arguments}",
         ]
+
+
+def _if_shown(argument: object, text: str) -> object:
+    if argument is None or isinstance(argument, int | float) or repr(argument) in text or str(argument) in text:
+        return argument
+    return b"..." if isinstance(argument, bytes) else "..."
 
 
 def _tag_or_text(argument: object) -> object:

@@ -22,7 +22,7 @@ import clusterkit
 from clusterkit import ConfigError, FailJob, JobFailed, MessageTooLarge, RetryJob, UsageError, cron, job, sync, web
 from clusterkit.contrib import celery
 from clusterkit.contrib.celery import AsyncResult, MaxRetriesExceededError, Retry, Task, shared_task
-from clusterkit.contrib.celery.failures import original_of
+from clusterkit.contrib.celery.failures import add_note, original_of
 from clusterkit.contrib.celery.retrying import backoff
 from clusterkit.contrib.celery.values import storable
 from clusterkit.jobs.declaring.definition import job_type
@@ -303,6 +303,15 @@ def test_get_raises_the_exception_of_the_task_or_job_failed(error, kind, text):
 def test_a_note_builds_only_exceptions_of_imported_modules(note):
     failure = JobFailed("", error=f"{[*note.split(), ''][1]}: a", traceback=f"For AsyncResult.get: {note}\n")
     assert original_of(failure) is failure
+
+
+def test_a_note_omits_the_arguments_that_the_text_of_the_exception_omits():
+    with pytest.raises(UnicodeEncodeError) as caught:
+        "hunter2\xe4".encode("ascii")
+    add_note(caught.value)
+    [note] = caught.value.__notes__
+    assert "hunter2" not in note
+    assert type(original_of(JobFailed("", error="UnicodeEncodeError: ...", traceback=note))) is UnicodeEncodeError
 
 
 def test_what_the_first_release_of_the_adapter_has_stored_is_read():

@@ -118,6 +118,7 @@ async def test_locks_are_in_the_durable_store_and_can_be_deleted(make_cache):
     for delete in (lambda: cache.delete("lock"), lambda: cache.delete_many(["lock"]), lambda: cache.clear() is None):
         assert cache.lock("lock").acquire(blocking=False)
         assert not durable.lock("lock").acquire(blocking=False)
+        cache.set("lock", "an entry with the same key")
         assert delete()
         assert not durable.lock("lock").locked()
 

@@ -107,6 +107,9 @@ async def test_the_variable_stands_in_only_for_members_that_are_not_chosen(make_
     error, _ = await run("--group", "shop", "jobs", code=ExitCode.UNREACHABLE)
     assert "--database" in error["hint"]
     monkeypatch.setenv("CLUSTERKIT_DATABASE", storage.url)
+    monkeypatch.setenv("CLUSTERKIT_GROUP", "shop")
+    await run("--group", "other", "jobs", "cancel", "--all", code=ExitCode.UNREACHABLE)
+    monkeypatch.delenv("CLUSTERKIT_GROUP")
     data, note = await run("--group", "shop", "jobs", "cancel", "--all")
     assert (data["changed"], note.count("note:"), storage.url in note) == (2, 1, True)
     await run("--group", "shop", "-d", "shop-1", "jobs", code=ExitCode.UNREACHABLE)
