@@ -22,7 +22,7 @@ from math import inf
 
 from clusterkit.core.text import counted
 from clusterkit.core.warning_limit import WarningLimit
-from clusterkit.errors import ConfigError, Conflict, ValueUnreadable
+from clusterkit.errors import ClusterError, ConfigError, Conflict, ValueUnreadable
 from clusterkit.jobs import isolation
 from clusterkit.jobs.dispatch.mirror import Mirror
 from clusterkit.jobs.model.agenda import Agenda
@@ -212,6 +212,9 @@ class Schedules:
             except (ConfigError, ValueUnreadable) as error:  # the store has a newer record than the mirror
                 if declared is not None:
                     self._warn(_LEFT, name, error)
+            except ClusterError:
+                self._agenda.put(name, wall_time())  # behind the others, which would otherwise never get their turn
+                raise
             wake_at = wake_at if wake_at < inf else wall_time() + _RECHECK
         self._agenda.put(name, wake_at)
 

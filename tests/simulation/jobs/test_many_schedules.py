@@ -7,12 +7,13 @@ from itertools import pairwise
 
 import pytest
 
-from clusterkit import ConfigError, JobFailed, current_job, job
+from clusterkit import ConfigError, JobFailed, NoQuorum, current_job, job
 from clusterkit.admin.jobs import measure_jobs
 from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.status_warnings import FailingJobs
 from clusterkit.jobs.declaring import declarations
 from clusterkit.jobs.dispatch import schedules
+from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -179,3 +180,23 @@ async def test_status_warns_of_failed_attempts_while_they_are_recent():
         assert warnings()[0] == ("mail failed", 2)
         await asyncio.sleep(61)
         assert warnings() == []
+
+
+async def test_schedules_that_cannot_be_read_hold_up_no_others(monkeypatch):
+    read = ScheduleTable.read
+
+    async def fail_for_some(self, name):
+        if int(name) % 3 == 0:
+            raise NoQuorum("its partition is down")
+        return await read(self, name)
+
+    monkeypatch.setattr(schedules, "_BATCH", 4)
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(note)
+        names = await save_many(jobs, 30)
+        await asyncio.sleep(5)
+        runs.clear()
+        monkeypatch.setattr(ScheduleTable, "read", fail_for_some)
+        await asyncio.sleep(80)
+        assert {name for name, _ in runs} == {name for name in names if int(name) % 3}
