@@ -162,7 +162,7 @@ async def test_tab_completes_commands_options_and_names(terminal: Terminals, loc
     await prompt.types(f"ring ow{TAB}")
     await prompt.completes("ow", "ner")
     await prompt.types(f" my-key{ENTER}")
-    await prompt.sees("my-key")
+    await prompt.sees("ADDRESS")  # of the answer; keys that are typed during the echo may reach the command instead
     await prompt.types(f"ring owner my{TAB}")
     await prompt.completes("my", "-key")
     await prompt.types(f"{CTRL_C}{CTRL_D}")
