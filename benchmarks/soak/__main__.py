@@ -223,7 +223,7 @@ def main() -> None:
         parser.error(f"{options.keep} exists already")
     with ExitStack() as stack:
         temporary = os.environ["CLUSTERKIT_LOCAL_DIR"] = stack.enter_context(tempfile.TemporaryDirectory())
-        folder = options.keep or Path(temporary, "soak")
+        folder = options.keep or Path(temporary, "run")  # "soak" is the local folder of the group
         folder.mkdir(parents=True, exist_ok=True)
         database = f"sqlite:///{folder.resolve()}/soak.db" if options.storage == "SQLite" else ""
         if options.storage == "PostgreSQL":

@@ -99,8 +99,8 @@ class WorkerOutput:
         return True
 
     def say(self, text: str) -> None:
-        """Print a line about the worker itself."""
-        self._write(with_time(one_line(text)))
+        """Print a line about the worker's start or stop. It has no time, because programs read its first words."""
+        self._write(one_line(text))
 
     def attempt_ended(self, measured: Mapping[str, float], job: Mapping[str, Any]) -> None:
         """Print the line of an attempt, given its event ``clusterkit.job.stop``."""
@@ -111,7 +111,7 @@ class WorkerOutput:
         if failure is not None and job["reason"] and _is_printed_by_program(failure):
             return
         if self._level is None or (level >= self._level and not self._log(level, text)):
-            self.say(text)
+            self._write(with_time(one_line(text)))
         if failure is not None and self._console is not None:
             self._print_rest(self._console, failure, has_reason=bool(job["reason"]))
 

@@ -14,16 +14,15 @@ from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.worker import jobs_in, run_worker
 from clusterkit.sync.worker_output import log_to_console
-from clusterkit.system.logs import with_time
 
 
 def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options: Any) -> None:
     """Run a worker until it stops. ``options`` are those of `run_worker`. Raises `Failure`."""
 
     async def prepare(node: Node) -> None:
-        serve_metrics(node, plan, _say_with_time)
+        serve_metrics(node, plan)
         if not plan.is_group:
-            await join(node, plan, _say_with_time)
+            await join(node, plan)
 
     if not plan.is_group:
         check_dialable(plan.address)
@@ -41,10 +40,6 @@ def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options
         raise usage(str(error), "`clusterkit jobs work --help` shows the usage") from error
     except ClusterError as error:
         raise of_start(error) from error
-
-
-def _say_with_time(text: str) -> None:
-    say(with_time(text))
 
 
 def _jobs_of(name: str, reloader: Reloader | None) -> list[Any]:

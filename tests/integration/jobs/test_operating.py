@@ -177,7 +177,7 @@ async def test_the_dashboard_shows_steps_and_pauses_a_name(database, tmp_path):
         await shows(page, "Parentparent")
         await go(page, "jobs")
         await shows(page, "hang (hung) still runs", "[aria-label=Threads]")
-        await shows(page, "1 waiting for a worker that the arguments fit", "[aria-label=Queues]")
+        await shows(page, "1 waiting for a worker that the arguments fit", "[aria-label='Jobs by name']")
         for change, is_paused in (("pause", True), ("resume", False)):
             button = f"document.querySelector('[data-change={change}][data-subject=label]')"
             await page.until(f"Boolean({button})")

@@ -102,7 +102,7 @@ async def test_the_guide_gives_a_running_worker_with_one_module_and_one_command(
     assert (await program.code(), program.lines) == (0, ["small-cat.png"])
     await worker.printed("done thumbnail")
     worker.process.terminate()
-    assert (await worker.code(), worker.lines[-1].split()[1:]) == (0, ["stopped"])
+    assert (await worker.code(), worker.lines[-1]) == (0, "stopped")
 
 
 async def test_a_burst_runs_the_selected_jobs_and_their_retries(start, tmp_path):

@@ -70,10 +70,12 @@ def counts(worker):
         ("django", ("--log-level", "info"), [1, 1, 1, 2, 1, 3]),
     ],
 )
-async def test_each_line_has_a_time_and_each_failure_is_printed_once(start, kind, options, expected):
+async def test_attempts_and_the_log_have_a_time_and_each_failure_is_printed_once(start, kind, options, expected):
     worker = await work(start, kind, *options)
     assert counts(worker) == expected, worker.lines
-    assert not [line for line in worker.lines if line and not (TIME.match(line) or line.startswith(OF_TRACEBACK))]
+    untimed = [line for line in worker.lines if line and not (TIME.match(line) or line.startswith(OF_TRACEBACK))]
+    assert not [line for line in untimed if "<" in line or "a detail" in line or "a warning" in line]
+    assert (untimed[0].split()[0], untimed[-1]) == ("worker", "stopped")  # programs read these
 
 
 async def test_a_project_that_prints_its_log_gets_the_attempts_in_its_own_format(start):

@@ -27,7 +27,6 @@ from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.worker import path_of, run_worker
 from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
 from clusterkit.sync.worker_output import log_to_console
-from clusterkit.system.logs import with_time
 
 _ALL_JOBS = Option(("--all-jobs",), "Also run the jobs of tasks packages, and of every module that is imported.")
 _MODULES = Option(("modules",), "More modules whose jobs are to run.", "MODULE", repeats=True)
@@ -91,7 +90,7 @@ class Command(BaseCommand):
             chosen |= {"queue": [*filter(is_queue_name, queue)], "default_queue": default}
             del chosen["reload"]
             log_to_console(options["log_level"], is_last_resort=True)
-            prepare = partial(self._node.prepare, lambda line: self._say(with_time(line)))
+            prepare = partial(self._node.prepare, self._say)
             run_worker(shared, jobs, only=only, say=self._say, prepare=prepare, reloader=self._reloader, **chosen)
 
     def _check_queues(
@@ -114,7 +113,7 @@ class Command(BaseCommand):
             text = (
                 f"note: --queue default leaves out the jobs {', '.join(left_out)}: add them with @job(queue='default')"
             )
-            self._say(with_time(one_line(text)))
+            self._say(one_line(text))
         return "" if DEFAULT in of_tasks else DEFAULT
 
     def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
