@@ -56,7 +56,7 @@ class Holder(Enum):
 
 
 class Step(Enum):
-    """What a new job does next. Each write is conditional, and after a conflict it looks at its key again."""
+    """The next step of a new job. Each write is conditional, and after a conflict it looks at its key again."""
 
     TAKE_KEY = auto()
     """Move the pointer to its own tentative record, and confirm that."""

@@ -85,7 +85,7 @@ class _Batch:
             return
         self._is_reported = True
         missing = ", ".join(map(str, self.calls[self._stored :]))
-        if not missing:  # the error is that of a job, which the eager queue of a test has run
+        if not missing:  # the error comes from a job, which the eager queue of a test has run
             return
         if isinstance(error, OperationError):
             error.executed = "maybe"

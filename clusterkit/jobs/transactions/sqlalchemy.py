@@ -1,6 +1,6 @@
 """Follows the transactions of one session of SQLAlchemy, through the public events of that session alone.
 
-What waits belongs to the innermost savepoint or transaction. A savepoint that commits passes it on to the enclosing
+Waiting work belongs to the innermost savepoint or transaction. A savepoint that commits passes it to the enclosing
 one, and any other end drops it. It is delivered when the outermost transaction has committed *and ended*, because an
 exception in the event ``after_commit`` would leave the session unusable.
 """

@@ -317,9 +317,10 @@ class Execution:
 def _warn_of_hook(hook: str, job: RunningJob) -> None:
     warn_once(
         logger,
-        "job %s (%s) has begun to wait, and has left the hook %s with a BaseException. If that rolls back a transaction,"
-        " the work of finished steps is lost, because they do not run again. Open the transaction around each step with"
-        " hooks.around(hook, kinds=['step']), or choose on_wait='return' for an ordinary exit or on_wait='raise'",
+        "job %s (%s) has begun to wait, and has left the hook %s with a BaseException. If that rolls back a"
+        " transaction, the work of finished steps is lost, because they do not run again. Open the transaction around"
+        " each step with hooks.around(hook, kinds=['step']), or choose on_wait='return' for an ordinary exit or"
+        " on_wait='raise'",
         *(job.id, title(job.name, job.task), hook),
         key=hook,
         extra=_fields(job),
