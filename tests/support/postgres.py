@@ -8,7 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
@@ -16,6 +16,14 @@ from clusterkit.testing.ports import hold_port
 
 PASSWORD = "p4ss-w0rd-of-the-tests"
 TIMEOUT = 120.0  # seconds
+
+# A member that is stopped between preparing a statement and running it keeps a weak lock on the statement's tables. A
+# command that drops or alters them would wait for the member, whose event loop waits for the command.
+_END_STOPPED_MEMBERS = """
+    SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE application_name = 'clusterkit' AND state = 'active' AND wait_event = 'ClientRead' AND pid IN (
+        SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE application_name IN ('psql', 'pg_restore')
+    )"""
 
 
 def which(name):
@@ -61,19 +69,32 @@ class Postgres:
         """More variables for its programs."""
 
     def run(self, program, *arguments):
+        """Run one of the server's programs. It blocks, and so stops the members of the caller's event loop."""
         place = {"PGHOST": str(self.folder), "PGPORT": str(self.port), "PGUSER": "admin"}
-        done = subprocess.run(
+        with subprocess.Popen(
             [self._programs / program, *map(str, arguments)],
             cwd=self.folder,
             env={"PATH": os.environ["PATH"], **place, **self.environment},
-            capture_output=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             text=True,
-            timeout=TIMEOUT,
-            check=False,
             **_as_user(),
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout.strip()
+        ) as process:
+            try:
+                may_wait_for_members = program in ("psql", "pg_restore") and _END_STOPPED_MEMBERS not in arguments
+                output, errors = self._wait_for(process, may_wait_for_members=may_wait_for_members)
+            finally:
+                process.kill()
+        assert process.returncode == 0, output + errors
+        return output.strip()
+
+    def _wait_for(self, process, *, may_wait_for_members):
+        deadline = time.monotonic() + TIMEOUT
+        while may_wait_for_members and time.monotonic() < deadline:
+            with suppress(subprocess.TimeoutExpired):
+                return process.communicate(timeout=2)
+            self.sql(_END_STOPPED_MEMBERS)
+        return process.communicate(timeout=max(0, deadline - time.monotonic()))
 
     def sql(self, statement, database="postgres"):
         """Run a statement as the administrator."""

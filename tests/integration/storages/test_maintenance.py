@@ -154,6 +154,24 @@ async def test_a_new_member_joins_those_that_ran_through_a_restore(postgres, sto
     assert (await new.store.get("locked"), await new.add(), await running.add()) == (5, 1, 2)
 
 
+async def test_a_member_continues_after_a_restore_that_met_it_preparing_a_statement(postgres, storage, monkeypatch):
+    [node] = await storage.start(config=CONFIG)
+    await node.store("s").put("key", 1)
+    prepare, restores = asyncpg.Connection.prepare, []
+
+    async def prepare_and_restore(connection, sql, **options):
+        statement = await prepare(connection, sql, **options)
+        if "AS probe" in sql and not restores:
+            restores.append(sql)
+            restore_in_place(postgres, database_name(storage.url))
+        return statement
+
+    monkeypatch.setattr(asyncpg.Connection, "prepare", prepare_and_restore)
+    await node.database.query("SELECT count(*) AS probe FROM clusterkit_entry")
+    assert restores
+    assert await node.store("s").increment("key") == 2
+
+
 async def test_members_follow_a_database_that_was_renamed_behind_their_url(postgres, storage):
     name = database_name(storage.url)
     async with Distant(postgres.port, 0) as proxy:  # like a pooler that maps the name
