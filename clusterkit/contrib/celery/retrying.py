@@ -25,6 +25,7 @@ class Retry(RetryJob):
         retries: int | None = None,
     ) -> None:
         super().__init__(max(0.0, seconds_until(when or 0, "when")), message or "", retries=retries)
+        self.message = message
         self.exc = exc
         self.when = when
         if isinstance(exc, BaseException):
@@ -57,4 +58,4 @@ def seconds_until(value: Any, option: str) -> float:
         return value.total_seconds()
     if not isinstance(value, int | float):
         raise TypeError(f"{option} is {value!r:.80}: it must be a number of seconds")
-    return float(value)
+    return int(value) if isinstance(value, int) else value  # a task may pass ``default_retry_delay`` to ``randint``

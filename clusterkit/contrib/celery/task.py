@@ -8,9 +8,10 @@ calls it, it applies Celery's rules for retries and results. Any other call is a
 
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from copy import deepcopy
+from copy import copy, deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial, update_wrapper
 from importlib import import_module
@@ -72,10 +73,11 @@ class TaskOptions(TypedDict, total=False):
 class Request:
     """One call of a task, as ``self.request``. In a direct call, ``id`` is None."""
 
-    def __init__(self, task_id: str | None = None, retries: int = 0) -> None:
+    def __init__(self, task_id: str | None = None, attempt: int = 0) -> None:
         self.id = task_id
-        self.retries = retries
-        self.called_directly = task_id is None
+        self.retries = max(attempt - 1, 0)
+        self.called_directly = not attempt
+        self._attempt = attempt  # 0 in a direct call, whatever a test assigns to the attributes above
         self._arguments: tuple[object, object] = (None, None)  # in an attempt: as they are, and as they began
         self._retry: Retry | None = None  # it takes place even if the task catches the exception
         self._max_retries: int | None = None  # from a call of `Task.retry`; ``autoretry_for`` then keeps to it too
@@ -112,6 +114,7 @@ class Task(Generic[P, R_co]):
         self._may_retry = bind or bool(self.autoretry_for)
         self._function = partial(function, self) if bind else function
         self._call: ContextVar[tuple[object, Request] | None] = ContextVar(self.name, default=None)  # with its attempt
+        self._default_request = Request()
         self._resemble(function, bind=bind)
         soft = seconds_until(self.soft_time_limit or 0, "soft_time_limit")
         if 0 < seconds_until(self.time_limit or 0, "time_limit") < soft:
@@ -127,6 +130,9 @@ class Task(Generic[P, R_co]):
             enqueue_on_commit=False,
         )(self)
         TASKS[self.name] = self
+        is_in_class = "." in self.__qualname__ and "<locals>" not in self.__qualname__
+        if is_in_class and self.__module__ in sys.modules:  # a worker looks only at the globals of a module
+            vars(sys.modules[self.__module__])[self.__qualname__] = self
 
     def _resemble(self, function: Callable[..., R_co], *, bind: bool) -> None:
         """Take the name and the parameters of the function, but not its annotations, which a job would enforce."""
@@ -219,14 +225,16 @@ class Task(Generic[P, R_co]):
 
     @property
     def request(self) -> Request:
-        """The current call of this task."""
+        """The current call of this task. Outside a call, a test may set its attributes for later direct calls."""
         call = self._call.get()
-        return Request() if call is None else call[1]
+        return self._default_request if call is None else call[1]
 
     def retry(
         self,
-        *,
+        args: None = None,
+        kwargs: None = None,
         exc: BaseException | None = None,
+        *,
         countdown: float | timedelta | None = None,
         eta: datetime | str | None = None,
         max_retries: int | None = None,
@@ -236,12 +244,16 @@ class Task(Generic[P, R_co]):
         """Have the task run again, by default after ``default_retry_delay``, and raise `Retry` to end this run.
 
         Without retries left it raises ``exc``, or else `MaxRetriesExceededError`. In a direct call it raises ``exc``,
-        or else `Retry`, and nothing runs again.
+        or else `Retry`, and nothing runs again. It raises `TypeError` for ``args`` or ``kwargs``, since the arguments
+        cannot change. If ``exc`` says that the adapter lacks something, it is raised, since no retry would help.
         """
         advice = "retry takes exc=, countdown=, eta=, max_retries= and throw="
-        unsupported.refuse_options("retry", options, unsupported.RETRY, advice)
+        arguments = {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None}
+        unsupported.refuse_options("retry", arguments | options, unsupported.RETRY, advice)
+        if exc is not None and unsupported.is_refusal(exc):
+            raise exc
         request = self.request
-        if request.id is None:
+        if request.called_directly:
             raise exc or Retry(f"{self.name} was called directly, so it cannot be retried")
         if max_retries is not None:
             request._max_retries = _check_retries(max_retries)
@@ -258,7 +270,7 @@ class Task(Generic[P, R_co]):
                 " To continue with the changed ones, enqueue a new task",
                 *(request.id, self.name),
             )
-        retry = Retry(exc=exc, when=when, retries=request.retries + 1)
+        retry = Retry(exc=exc, when=when, retries=request._attempt)
         request._retry = retry
         if throw:
             raise retry
@@ -268,7 +280,7 @@ class Task(Generic[P, R_co]):
         """Run the function."""
         run, enclosing = current_job(warn=False), self._call.get()
         is_attempt = run.name == self.name and (enclosing is None or enclosing[0] is not run)
-        request = Request(run.id, run.attempt - 1) if is_attempt else Request()
+        request = Request(run.id, run.attempt) if is_attempt else copy(self._default_request)
         if is_attempt and self._may_retry:
             request._arguments = (args, kwargs), deepcopy((args, kwargs))
         token = self._call.set((run, request))
@@ -294,10 +306,12 @@ class Task(Generic[P, R_co]):
         return self._returned(request, result)
 
     def _returned(self, request: Request, result: Any) -> Any:
-        if request.id is None:
+        if not request._attempt:
             return result
         if request._retry is not None:
             raise request._retry
+        if isinstance(result, AsyncResult):  # from ``return other.delay()``; this is how Celery stores it
+            result = [[result.id, None], None]
         try:
             return None if self.ignore_result else storable(result, "result")
         except Exception as error:
@@ -305,12 +319,15 @@ class Task(Generic[P, R_co]):
             raise
 
     def _raised(self, request: Request, error: Exception) -> None:
-        """Raise the exception that ends the attempt, unless that is ``error`` itself."""
-        if request.id is None:
+        """Raise the exception that ends the call, unless that is ``error`` itself."""
+        if not request._attempt:
+            self._autoretry(request, error)  # a test may have patched `retry`
             return
         try:
             if request._retry is None:
                 self._retry_after(request, error)
+        except Retry:
+            raise
         except Exception as last:  # no retries are left
             failures.add_note(last)
             raise
@@ -320,12 +337,22 @@ class Task(Generic[P, R_co]):
             raise request._retry
 
     def _retry_after(self, request: Request, error: Exception) -> None:
-        if isinstance(error, RetryJob):  # raised without `retry`; ``max_retries`` limits it too
-            if getattr(error, "use_attempt", True):
-                self.retry(exc=error.__cause__, countdown=getattr(error, "delay", None), throw=False)
-        elif isinstance(error, self.autoretry_for) and not isinstance(error, FailJob):
-            countdown = backoff(self.retry_backoff, request.retries) if self.retry_backoff else None
-            self.retry(exc=error, countdown=countdown, max_retries=request._max_retries, throw=False)
+        is_patched = getattr(self.retry, "__func__", None) is not Task.retry  # a mock must not get a second call
+        if not isinstance(error, RetryJob):
+            self._autoretry(request, error)
+        elif getattr(error, "use_attempt", True) and not is_patched:  # raised without `retry`, but limited like it
+            self.retry(exc=error.__cause__, countdown=getattr(error, "delay", None), throw=False)
+
+    def _autoretry(self, request: Request, error: Exception) -> None:
+        """Call `retry` for an exception of ``autoretry_for``, with the options that Celery would give it."""
+        if not isinstance(error, self.autoretry_for) or isinstance(error, RetryJob | FailJob):
+            return
+        options: dict[str, Any] = {}
+        if self.retry_backoff:
+            options["countdown"] = backoff(self.retry_backoff, request.retries)
+        if request._max_retries is not None:
+            options["max_retries"] = request._max_retries
+        raise self.retry(exc=error, **options)
 
     if not TYPE_CHECKING:
 

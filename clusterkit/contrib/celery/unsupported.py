@@ -1,7 +1,9 @@
 """The parts of Celery that the adapter does not have, and what to use in their place."""
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, TypeVar
+
+E = TypeVar("E", bound=Exception)
 
 _PAGE = "docs/start/celery.md"
 _CANVAS = "write a parent job that uses current_job().call and current_job().map"
@@ -14,7 +16,8 @@ _COUNTDOWN = "compute the delay yourself, and call self.retry(countdown=...)"
 _RUNNING = "node.jobs.handle(id).info().state says whether a task is running"
 _TESTS = "call the task directly, or call delay inside clusterkit.testing.IsolatedJobs(eager=True)"
 _ON_DECORATOR = "give it to @shared_task"
-_NEW_TASK = "a retry keeps the arguments and the queue, so enqueue a new task with apply_async"
+_NEW_TASK = "a retry keeps the arguments and the queue: remove it, or enqueue a new task with apply_async"
+_MAY_WAIT = "remove it: a task may wait for another one, if a worker has a free slot for that"
 _CANCEL = "use node.jobs.handle(id).cancel()"
 _LOGGER = "use logging.getLogger"
 _CRON = 'put @cron("0 3 * * *") or @cron(every=90) above @shared_task'
@@ -26,11 +29,14 @@ def _all(names: str, advice: str) -> dict[str, str]:
 
 NAMES = {
     **_all("Celery current_app", "decorate tasks with @shared_task, and give the settings to a node"),
-    **_all("chain chord chunks group signature subtask xmap xstarmap canvas", _CANVAS),
+    **_all("chain chord chunks group signature subtask xmap xstarmap canvas GroupResult ResultSet", _CANVAS),
+    **_all("EagerResult", _TESTS),
+    **_all("allow_join_result", _MAY_WAIT),
+    **_all("OperationalError", "catch NoQuorum"),
     **_all("signals", "use hooks.around and hooks.on_send"),
     **_all("crontab schedules", _CRON),
     **_all("current_task", "use bind=True, or current_job()"),
-    **_all("get_task_logger", _LOGGER),
+    **_all("get_task_logger get_logger", _LOGGER),
     **_all("states", 'compare with the strings "PENDING", "RETRY", "SUCCESS", "FAILURE" and "REVOKED"'),
     **_all("Ignore Reject", "return from the task, or raise FailJob"),
     **_all("TimeLimitExceeded WorkerLostError", "get() raises JobFailed"),
@@ -78,12 +84,13 @@ APPLY_ASYNC = {
 
 RETRY = _all("args kwargs queue", _NEW_TASK)
 
-GET = {"disable_sync_subtasks": "remove it: a task may wait for another one, if a worker has a free slot for that"}
+GET = {"disable_sync_subtasks": _MAY_WAIT}
 
 TASK = {
     **_all("s si signature subtask map starmap chunks replace add_to_chord", _CANVAS),
     **_all("on_failure on_success on_retry after_return before_start", _HOOKS),
     **_all("app backend", "use the node: node.jobs has the queue and the results"),
+    **_all("push_request pop_request", 'use patch.object(task.request, "retries", 2) around a direct call'),
     "apply": _TESTS,
     "run": "call the task directly",
     "apply_async_on_commit": "use transaction.on_commit(lambda: task.apply_async(...))",
@@ -114,6 +121,16 @@ def describe(what: str, advice: str) -> str:
     return f"clusterkit.contrib.celery does not have {what}: {advice}. See {_PAGE}"
 
 
+def is_refusal(error: object) -> bool:
+    """Return whether an exception says that the adapter lacks something. A retry would hide it."""
+    return getattr(error, "_is_celery_refusal", False) is True
+
+
+def _as_refusal(error: E) -> E:
+    vars(error)["_is_celery_refusal"] = True
+    return error
+
+
 def refuse_options(call: str, options: Mapping[str, Any], known: Mapping[str, str], otherwise: str) -> None:
     """Raise `TypeError` if there are any options. It names all of them, so that one edit is enough."""
     if options:
@@ -121,12 +138,12 @@ def refuse_options(call: str, options: Mapping[str, Any], known: Mapping[str, st
             f"for {name}, {known.get(name, otherwise)}" if len(options) > 1 else known.get(name, otherwise)
             for name in options
         )
-        raise TypeError(describe(f"{call}({', '.join(f'{name}=' for name in options)})", advice))
+        raise _as_refusal(TypeError(describe(f"{call}({', '.join(f'{name}=' for name in options)})", advice)))
 
 
 def no_attribute(owner: str, name: str, known: Mapping[str, str], otherwise: str) -> AttributeError:
     """Return the error for a missing attribute."""
-    return AttributeError(describe(f"{owner}.{name}", known.get(name, otherwise)))
+    return _as_refusal(AttributeError(describe(f"{owner}.{name}", known.get(name, otherwise))))
 
 
 def refusing(module: str, known: Mapping[str, str]) -> Callable[[str], Any]:
@@ -134,7 +151,7 @@ def refusing(module: str, known: Mapping[str, str]) -> Callable[[str], Any]:
 
     def refuse(name: str) -> Any:
         if name in known:
-            raise ImportError(describe(name, known[name]))
+            raise _as_refusal(ImportError(describe(name, known[name])))
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
     return refuse

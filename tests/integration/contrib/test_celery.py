@@ -341,6 +341,7 @@ def test_what_the_first_release_of_the_adapter_has_stored_is_read():
         ("from clusterkit.contrib.celery.signals import task_prerun", ImportError, "hooks.around"),
         ("from clusterkit.contrib.celery.schedules import crontab", ImportError, "@cron"),
         ("from clusterkit.contrib.celery.exceptions import Ignore", ImportError, "FailJob"),
+        ("from clusterkit.contrib.celery.utils.log import get_task_logger", ImportError, "logging.getLogger"),
         ("shared_task(rate_limit='1/s')", TypeError, r"@job\(rate_limit"),
         ("shared_task(base=object, acks_late=True)", TypeError, "for base, .*decorator.*for acks_late, .*runs again"),
         ("shared_task(max_retry=1)", TypeError, "max_retry=.*max_retries"),
@@ -348,6 +349,8 @@ def test_what_the_first_release_of_the_adapter_has_stored_is_read():
         ("echo.apply_async([1], priority=1)", TypeError, "submit"),
         ("echo.apply_async([1], link=echo)", TypeError, "parent job"),
         ("echo.retry(kwargs={})", TypeError, "apply_async"),
+        ("echo.retry([1])", TypeError, "args=.*apply_async"),
+        ("echo.push_request(retries=1)", AttributeError, "patch.object"),
         ("echo.s(1)", AttributeError, "parent job"),
         ("echo.apply([1])", AttributeError, "IsolatedJobs"),
         ("echo.update_state()", AttributeError, "progress"),
@@ -372,8 +375,55 @@ def test_anything_else_raises_at_once_and_names_what_to_use(code, kind, advice):
         exec(code, {"shared_task": shared_task, "Task": Task, "AsyncResult": AsyncResult, "echo": echo})
 
 
+@pytest.mark.parametrize("is_automatic", [False, True], ids=["retry", "autoretry_for"])
+@pytest.mark.parametrize(
+    ("code", "kind"),
+    [
+        ("self.retry(args=[2])", TypeError),
+        ("self.update_state()", AttributeError),
+        ("from clusterkit.contrib.celery import group", ImportError),
+    ],
+)
+def test_a_refusal_is_not_retried(code, kind, is_automatic):
+    @shared_task(bind=True, autoretry_for=(Exception,))
+    def task(self):
+        try:
+            exec(code, {"self": self})
+        except Exception as error:
+            if is_automatic:
+                raise
+            self.retry(exc=error)
+
+    with IsolatedJobs(eager=True, propagate=False) as queue:
+        with pytest.raises(kind, match="does not have"):
+            task.delay().get()
+        assert queue.enqueued()[0].attempts == 1
+
+
+def test_a_patched_retry_of_an_eager_task_is_called_once():
+    @shared_task(bind=True)
+    def task(self):
+        self.retry(countdown=5)
+
+    with IsolatedJobs(eager=True), mock.patch.object(task, "retry", side_effect=Retry()) as retry, pytest.raises(Retry):
+        task.delay()
+    retry.assert_called_once_with(countdown=5)
+
+
+def test_a_task_that_assigns_its_retries_is_still_retried():
+    @shared_task(bind=True)
+    def task(self):
+        seen.append(self.request.retries)
+        self.request.retries = 0
+        return self.retry() if len(seen) < 6 else "done"
+
+    seen = []
+    with IsolatedJobs(eager=True):
+        assert task.delay().get() == "done"
+
+
 def test_the_adapter_imports_only_public_names_and_not_celery():
-    for path in Path(celery.__file__).parent.glob("*.py"):
+    for path in Path(celery.__file__).parent.rglob("*.py"):
         for statement in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(statement, ast.Import | ast.ImportFrom):
                 names = [alias.name for alias in statement.names]

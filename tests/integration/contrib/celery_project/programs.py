@@ -4,6 +4,7 @@
 
 import enum
 import json
+import random
 import time
 import traceback
 import unittest
@@ -54,6 +55,7 @@ def check_a_task_looks_like_its_function():
     assert (tasks.add.name, tasks.echo.name, tasks.decorated.name) == ("tasks.add", "renamed", "tasks.decorated")
     assert (tasks.add.__name__, tasks.add.__doc__) == ("add", "Add two numbers.")
     assert (tasks.add.max_retries, tasks.add.default_retry_delay, tasks.add.ignore_result) == (3, 180, False)
+    assert random.randint(0, tasks.insist.default_retry_delay) == 0
 
 
 def check_an_unknown_id_is_pending():
@@ -197,6 +199,17 @@ def check_a_task_calls_and_enqueues_others():
     assert [outcome(api.AsyncResult(task_id)) for task_id in ids] == [11, 12]
 
 
+def check_a_task_may_return_the_result_of_delay():
+    (task_id, parent), children = outcome(tasks.hand_over.delay(10))
+    assert (outcome(api.AsyncResult(task_id)), parent, children) == (11, None, None)
+
+
+def check_a_worker_finds_the_tasks_in_a_class():
+    assert tasks.Mailer.send.name == "tasks.send"
+    assert outcome(tasks.Mailer.send.delay("ada")) == "sent to ada"
+    assert outcome(tasks.Mailer().send_in_time.delay("bob")) == "sent to bob"
+
+
 def check_a_retry_keeps_the_id_and_counts():
     result = tasks.insist.delay("counted", until=2)
     assert outcome(result) == 2
@@ -208,6 +221,10 @@ def check_three_retries_are_the_default():
     assert failure(tasks.insist.delay("reason", reason="no")) == (Declined, ("no",))
     assert (len(runs("bare")), len(runs("reason"))) == (4, 4)
     assert outcome(tasks.resign.delay()) == ["resigned", 1, 1]
+
+
+def check_none_keeps_the_arguments_of_a_retry():
+    assert outcome(tasks.insist.delay("same", until=1, args=None, kwargs=None)) == 1
 
 
 def check_the_limit_can_be_changed():
@@ -261,6 +278,38 @@ def check_methods_can_be_patched():
         tasks.insist("patched", countdown=5)
     retry.assert_called_once_with(exc=None, countdown=5)
     assert outcome(tasks.add.delay(1)) == 2
+
+
+def check_patches_may_have_autospec():
+    with mock.patch("tasks.add.delay", autospec=True) as delay:
+        tasks.add.delay(1, y=2)
+    delay.assert_called_once_with(1, y=2)
+    with mock.patch("tasks.identify", autospec=True) as identify:
+        tasks.identify.apply_async(countdown=2)
+    identify.apply_async.assert_called_once_with(countdown=2)
+
+
+def check_a_direct_call_gives_a_listed_exception_to_a_patched_retry():
+    with mock.patch("tasks.flaky.retry", side_effect=api.Retry("again")) as retry:
+        with raises(api.Retry) as caught:
+            tasks.flaky("patched-flaky", 9)
+        with raises(Declined):
+            tasks.flaky("patched-flaky", 9, is_listed=False)
+    retry.assert_called_once_with(exc=mock.ANY)
+    assert (type(retry.call_args.kwargs["exc"]), caught.exception.message) == (KeyError, "again")
+    with mock.patch("tasks.backing_off.retry", return_value=api.Retry()) as retry, raises(api.Retry):
+        tasks.backing_off("patched-backoff")
+    assert retry.call_args.kwargs["countdown"] in (0, 1)
+
+
+def check_a_test_may_set_the_request_of_a_direct_call():
+    with mock.patch.multiple(tasks.identify.request, id="mine", retries=2):
+        assert tasks.identify() == ["tasks.identify", "mine", 2]
+    assert tasks.identify() == ["tasks.identify", None, 0]
+    with mock.patch.multiple(tasks.resign.request, called_directly=False, retries=1):
+        assert tasks.resign() == ["resigned", 1, 1]
+    with mock.patch.object(tasks.unstorable.request, "id", "mine"):
+        assert tasks.unstorable() == {1, 2}
 
 
 if __name__ == "__main__":

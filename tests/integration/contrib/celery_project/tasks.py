@@ -86,6 +86,23 @@ def spawn(x):
     return [identify(), add.delay(x).id, asyncio.run(from_a_loop())]
 
 
+@shared_task
+def hand_over(x):
+    return add.delay(x)
+
+
+class Mailer:
+    @staticmethod
+    @shared_task
+    def send(address):
+        return f"sent to {address}"
+
+    @staticmethod
+    @shared_task(time_limit=120)
+    def send_in_time(address):
+        return f"sent to {address}"
+
+
 @shared_task(bind=True, default_retry_delay=0)
 def insist(self, key, until=99, reason=None, **options):
     note(key, f"{self.request.id} {self.request.retries}")
