@@ -114,3 +114,7 @@ class AsyncResult(Generic[R_co]):
         def __getattr__(self, name: str) -> Any:
             advice = "a result has id, get, ready and state; node.jobs.handle(id) has more"
             raise unsupported.no_attribute("AsyncResult", name, unsupported.RESULT, advice)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = unsupported.refusing(__name__, unsupported.NAMES)

@@ -342,6 +342,7 @@ def test_what_the_first_release_of_the_adapter_has_stored_is_read():
         ("from clusterkit.contrib.celery.schedules import crontab", ImportError, "@cron"),
         ("from clusterkit.contrib.celery.exceptions import Ignore", ImportError, "FailJob"),
         ("from clusterkit.contrib.celery.utils.log import get_task_logger", ImportError, "logging.getLogger"),
+        ("from clusterkit.contrib.celery.result import GroupResult", ImportError, "parent job"),
         ("shared_task(rate_limit='1/s')", TypeError, r"@job\(rate_limit"),
         ("shared_task(base=object, acks_late=True)", TypeError, "for base, .*decorator.*for acks_late, .*runs again"),
         ("shared_task(max_retry=1)", TypeError, "max_retry=.*max_retries"),
