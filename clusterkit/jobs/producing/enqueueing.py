@@ -112,16 +112,20 @@ async def _produce(destination: Destination, request: Request) -> list[Added]:
     if isinstance(request.calls, list) and len(request.calls) == 1:
         job_id, task = producer.new_id(request.options), task_in(kind.name, request.calls[0][0])
     added: list[Added] = []
+    ahead: list[JobRecord] = []
+    if isinstance(destination, ToStoreBlocking) and _has_key_function(kind):  # if one raises, nothing is enqueued
+        request = request._replace(calls=list(request.calls))
+        ahead = _prepare(producer, request, request.calls, {})
     remaining = iter(request.calls)
     with hooks.sending(hooks.Work("job", kind.name, id=job_id, task=task)) as headers:
         try:
             while calls := list(islice(remaining, BATCH)):
-                try:
-                    records = _prepare(producer, request, calls, headers)
-                except KeyNeedsThread:
-                    if running_loop() is None:
-                        raise
-                    records = await in_request_thread(partial(_prepare, producer, request, calls, headers))
+                if ahead:
+                    records = ahead[len(added) : len(added) + len(calls)]
+                    if headers:
+                        records = [record._replace(headers=headers) for record in records]
+                else:
+                    records = await _prepare_batch(producer, request, calls, headers)
                 added += await destination.write([(job_id or producer.new_id({}), record) for record in records])
         except Exception as error:
             if added and not added[0].is_pending:
@@ -131,7 +135,24 @@ async def _produce(destination: Destination, request: Request) -> list[Added]:
     return added
 
 
-def _prepare(producer: Producer, request: Request, calls: list[Call], headers: Mapping[str, str]) -> list[JobRecord]:
+def _has_key_function(kind: JobType) -> bool:
+    return callable(kind.options.key) or callable(kind.options.unique)
+
+
+async def _prepare_batch(
+    producer: Producer, request: Request, calls: list[Call], headers: Mapping[str, str]
+) -> list[JobRecord]:
+    try:
+        return _prepare(producer, request, calls, headers)
+    except KeyNeedsThread:
+        if running_loop() is None:
+            raise
+        return await in_request_thread(partial(_prepare, producer, request, calls, headers))
+
+
+def _prepare(
+    producer: Producer, request: Request, calls: Iterable[Call], headers: Mapping[str, str]
+) -> list[JobRecord]:
     return [prepare(request.kind, *call, headers, producer.max_payload, request.options) for call in calls]
 
 

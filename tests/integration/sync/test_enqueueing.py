@@ -48,7 +48,7 @@ def test_hooks_and_key_functions_run_once_in_the_callers_thread(jobs):
         hooks.remove(send)
     assert [handle.is_duplicate for handle in handles] == [False, True, False, True]
     hook, keys = ("hook", me, "nobody"), [("key", me, number) for number in (1, 2)]
-    assert calls == [hook, keys[0], hook, keys[0], hook, keys[1], keys[0], hook]
+    assert calls == [keys[0], hook, keys[0], hook, keys[1], keys[0], hook, hook]
     assert tenant.get() == "nobody"
     assert len(list(jobs.list())) == 3
 
@@ -58,3 +58,26 @@ def test_an_error_in_a_later_batch_says_what_was_stored(jobs):
         jobs.enqueue_many("count", [*((number,) for number in range(450)), "not a tuple"])
     assert "first 400 jobs" in raised.value.__notes__[0]
     assert sum(counts.waiting for counts in jobs.counts()) == 400
+
+
+@pytest.mark.parametrize("option", ["unique_key", "concurrency_key"])
+def test_with_a_key_function_all_calls_are_checked_before_the_first_is_stored(jobs, monkeypatch, option):
+    monkeypatch.setattr("clusterkit.jobs.producing.enqueueing.BATCH", 2)
+
+    @job(**{option: lambda row: row["id"]})
+    def load(row: dict) -> None:
+        pass
+
+    rows = [({"id": number},) for number in range(5)]
+    with pytest.raises(KeyError):
+        jobs.enqueue_many(load, [*rows, ({},)])
+    assert jobs.counts() == []
+
+    hook = hooks.on_send(lambda work: work.headers.update(tenant="ada"), kinds=["job"])
+    try:
+        handles = jobs.enqueue_many(load, iter(rows))
+    finally:
+        hooks.remove(hook)
+    assert [tuple(handle.info().args) for handle in handles] == rows
+    stored = jobs._with_producer(lambda producer: producer.table.read_many([handle.id for handle in handles]))
+    assert [one.record.headers for one in stored.values()] == [{"tenant": "ada"}] * 5
