@@ -4,7 +4,8 @@ asyncpg knows some of libpq's parameters, and sends the others to the server as 
 translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks.
 As in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables. The
 exceptions are ``options`` and PGHOSTADDR, which would lead existing deployments away from their tables. They give a
-warning, and apply only to an alias of Django.
+warning, and apply only to an alias of Django. So does PGCONNECT_TIMEOUT, without a warning: for a URL, the default is
+``Config.connect_timeout``.
 See https://www.postgresql.org/docs/current/libpq-connect.html.
 
 No message of this module quotes a URL: one that cannot be parsed may have its password anywhere.
@@ -148,6 +149,8 @@ def _parse_alias(rest: str, environ: Mapping[str, str]) -> DatabaseUrl:
     for key, variable in (("service", "PGSERVICE"), ("hostaddr", "PGHOSTADDR")):
         if environ.get(variable):
             given.setdefault(key, environ[variable])
+    if _SECONDS.fullmatch(environ.get("PGCONNECT_TIMEOUT", "")):
+        given.setdefault("connect_timeout", environ["PGCONNECT_TIMEOUT"])
     service = read_service(given["service"], service_files(environ)) if "service" in given else None
     given.setdefault("options", (service or {}).get("options") or environ.get("PGOPTIONS", ""))
     if not all("=" in part for part in query.split("&") if part):
@@ -202,8 +205,6 @@ def _parse_postgres(
     fallback = options.pop("fallback_application_name", "")
     if application := environ.get("PGAPPNAME") or fallback:
         options.setdefault("application_name", application)
-    if _SECONDS.fullmatch(environ.get("PGCONNECT_TIMEOUT", "")):
-        options.setdefault("connect_timeout", environ["PGCONNECT_TIMEOUT"])
     timeout, schema = options.pop("connect_timeout", "0"), options.pop("schema", "")
     if not _SECONDS.fullmatch(timeout):
         raise ConfigError("connect_timeout must be a number of seconds")

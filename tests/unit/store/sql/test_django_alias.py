@@ -99,6 +99,8 @@ def test_a_variable_that_would_move_the_tables_only_warns(monkeypatch, variable,
 
 
 @pytest.mark.parametrize(("value", "query", "timeout"), [("7", "", 7), ("7", "?connect_timeout=3", 3), ("x", "", None)])
-def test_pgconnect_timeout_is_the_default(monkeypatch, value, query, timeout):
+def test_pgconnect_timeout_is_the_default_only_for_an_alias(parse, monkeypatch, value, query, timeout):
+    before = parse_url(URL + query).connect_timeout
     monkeypatch.setenv("PGCONNECT_TIMEOUT", value)
-    assert parse_url(URL + query).connect_timeout == timeout
+    assert parse(f"django:default{query}").connect_timeout == timeout
+    assert parse_url(URL + query).connect_timeout == before
