@@ -310,6 +310,16 @@ HAS_STANDBY = _DURABLE
 """Whether a commit of this session waits for a standby."""
 
 
+def has_kept_plan(context: str) -> bool:
+    """Return whether an error of the procedure certainly came from a writer that had not left its plan to others.
+
+    ``context`` is the error's call stack, in which the names of routines are the same in every language. A follower
+    applies plans only inside ``clusterkit_follow``. Any other writer's plan is rolled back with its statement.
+    """
+    is_applying = any(f"clusterkit_{name}(" in context for name in ("commit", "assume", "add", "lead"))
+    return is_applying and "clusterkit_follow" not in context
+
+
 def create_sharing(prefix: str = "") -> str:
     """Return the statements that create the table and the routines. ``prefix`` is a quoted schema and a dot."""
     functions = (_ASSUME_DEFINITION, _LEAD_DEFINITION, _FOLLOW_DEFINITION)

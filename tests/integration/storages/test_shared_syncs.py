@@ -3,6 +3,8 @@
 import asyncio
 import logging
 from dataclasses import replace
+from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -185,6 +187,31 @@ async def test_a_write_that_times_out_in_the_line_is_not_applied_later(postgres,
         await asyncio.gather(*tasks)
         await group.stores[2].put("later", 1)
         assert await group.stored() == {"later": 1}
+
+
+@pytest.mark.parametrize("is_lone", [False, True])
+async def test_a_cancelled_write_that_has_left_no_plan_has_not_happened(five, monkeypatch, is_lone):
+    """The server ends a statement in the same way at its ``statement_timeout``. The next attempt is refused."""
+    monkeypatch.setattr("clusterkit.store.sql.postgres._LONE", 600 if is_lone else 0)
+    store = five.stores[0]
+    for write in (partial(store.put, value=1), partial(store.put, value=1, version=""), store.increment):
+        await store.put("seat", 0)
+        async with five.line(write("bad")) as tasks:
+            await five.admin.execute(f"SELECT pg_cancel_backend({five.pids[0]})")
+            await five.until(f"SELECT NOT EXISTS (SELECT FROM pg_locks WHERE pid = {five.pids[0]})")
+        with pytest.raises(StoreError) as refused:
+            await tasks[0]
+        assert refused.value.executed == "no"
+
+
+async def test_a_follower_that_is_cancelled_while_it_fetches_its_answer_may_have_happened(five):
+    await five.admin.execute("""
+        CREATE FUNCTION interrupt() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE query_canceled; END $$;
+        CREATE TRIGGER interrupt AFTER DELETE ON clusterkit_waiting FOR EACH ROW EXECUTE FUNCTION interrupt()""")
+    async with five.line(*five.seated(), five.stores[2].put("key", 1)) as tasks:
+        five.nodes[2].database._batches._settle = AsyncMock(side_effect=StoreError("no further attempt"))
+    *_, error = await asyncio.gather(*tasks, return_exceptions=True)
+    assert (error.executed, await five.stored()) == ("maybe", {"key": 1})
 
 
 @pytest.mark.parametrize("timeout", ["ours", "lock_timeout"])
