@@ -395,10 +395,10 @@ class GenServer:
 
 
 def running(actor: GenServer) -> Process:
-    """Return the `Process` that runs an actor. Raises `UsageError` if it has not been started."""
+    """Return the `Process` that runs an actor. Raises `UsageError` unless it is running."""
     process: Process | None = actor._clusterkit_process  # noqa: SLF001 - of this module
     if process is None:
-        raise UsageError(f"{type(actor).__name__} is not started: `await node.start(actor)` first")
+        raise UsageError(f"{type(actor).__name__} is not started, or has stopped: `await node.start(actor)` first")
     return process
 
 
