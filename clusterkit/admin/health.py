@@ -81,17 +81,22 @@ async def ask_status(
         _copies(session), _jobs(session), asyncio.gather(*map(report, members))
     )
     answered = [{**member, **reply} for member, reply in zip(members, reports, strict=True)]
-    jobs = _of_jobs(counts, outboxes, Thresholds(**thresholds).job, any(reply.get("django") for reply in reports))
+    is_django = any(reply.get("django") for reply in reports)
+    jobs = _of_jobs(counts or [], outboxes or [], Thresholds(**thresholds).job, is_django)
+    if counts is None and copies is not None and copies.get("unavailable") == 0:  # else the stores' row explains it
+        jobs = _row("jobs", "warn", "unknown: they were not counted in time", jobs["problems"] if jobs else ())
     return judge(ring, session.name, answered, copies, jobs, options)
 
 
-async def _jobs(session: Session) -> tuple[list[Fields], list[Fields]]:
-    """Return the counts of the jobs, and the outboxes. If the store is silent, its own row says so."""
+async def _jobs(session: Session) -> tuple[list[Fields] | None, list[Fields] | None]:
+    """Return the counts of the jobs, and the outboxes; None for an answer that is late."""
 
-    async def ask(field: str, *request: Any) -> list[Fields]:
+    async def ask(field: str, *request: Any) -> list[Fields] | None:
         try:
             return list((await until(deadline, session.call_newer(*request)))[field])
-        except Exception:  # noqa: BLE001 - also a ring of an older release
+        except TimeoutError:
+            return None
+        except Exception:  # noqa: BLE001 - the row of the stores says why, or it is a ring of an older release
             return []
 
     deadline = now() + min(_ALL, session.left * _PART)

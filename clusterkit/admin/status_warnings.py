@@ -26,6 +26,7 @@ from clusterkit.store.ring import RingBackend
 _BURST = 1.0  # seconds for which a subscriber's queue may be more than half full
 _LIBRARIES = ("asyncio", "clusterkit", "contextlib")  # their frames do not say where a handler waits
 _MAX_TRACED = 32  # handlers whose position is looked up
+_UNPLANNED = 90.0  # seconds; a dispatcher looks at a schedule that it cannot run once a minute
 _LOSSES = {
     "dropped": "its queue was full; read faster, or subscribe with a higher limit",
     "disconnected": "its queue was full, so it was disconnected",
@@ -161,18 +162,26 @@ class LingeringJobs(Row):
 
 
 class FailingJobs(Row):
-    """Attempts of jobs that have failed on this node, and jobs that it has failed because their workers were lost."""
+    """Attempts that have failed on this node, jobs whose workers it found lost, and schedules that it cannot run."""
 
     name = "job failures"
 
     def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
         """List the recent failures by job name, each with the latest error."""
         jobs = LazyJobs.of(self._node).used
-        for seen in jobs._table.failures if jobs else ():  # noqa: SLF001 - hidden from programs
+        if jobs is None:
+            return
+        table = jobs._table  # noqa: SLF001 - hidden from programs
+        for obstacle in table.unplanned:
+            if obstacle.at >= now() - _UNPLANNED:
+                what = f"cannot run schedules such as {obstacle.text!r}"
+                yield Problem(what, obstacle.kind, harmless=True, command=("jobs", "schedules"))
+        for seen in table.failures:
             name, is_final = seen.kind
             if seen.at >= since:
                 what = f"{name} failed" if is_final else f"{name} failed and was to be retried"
-                command = ("jobs", "list", f"--state={'failed' if is_final else 'scheduled'}", f"--name={name}")
+                state = ["--state=failed"] if is_final else []  # a retried job may be in any state by now
+                command = ("jobs", "list", *state, f"--name={name}")
                 yield Problem(what, seen.text, seen.count, seen.at, harmless=True, command=command)
 
 

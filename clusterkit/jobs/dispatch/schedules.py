@@ -61,7 +61,6 @@ from clusterkit.runtime import entropy, gather_all, in_batches, now, wall_time
 
 logger = logging.getLogger("clusterkit.jobs")
 
-_LEFT = "this member leaves the schedule %r to the others: %s"
 _FORGET_AFTER = 7 * 86_400.0  # seconds since the first occurrence for which nobody declared the schedule
 _MIN_UPTIME = 600.0  # seconds, so that members which are starting after a long downtime can declare their schedules
 _RECHECK = 60.0  # seconds after which a schedule that waits for something other than a time is looked at anyway
@@ -178,7 +177,7 @@ class Schedules:
         try:
             step = plan(stored, declared.newest, declared.since, wall, is_busy=False)
         except ConfigError as error:  # this member lacks cronsim or the time zone
-            self._warn(_LEFT, name, error)
+            self._leave(name, error)
             return wall + _RECHECK
         if step.record is None:
             self._set_free(name)
@@ -211,12 +210,16 @@ class Schedules:
                     wake_at = await self._advance(name, declared, mirror.workers(), turn, began)
             except (ConfigError, ValueUnreadable) as error:  # the store has a newer record than the mirror
                 if declared is not None:
-                    self._warn(_LEFT, name, error)
+                    self._leave(name, error)
             except ClusterError:
                 self._agenda.put(name, wall_time())  # behind the others, which would otherwise never get their turn
                 raise
             wake_at = wake_at if wake_at < inf else wall_time() + _RECHECK
         self._agenda.put(name, wake_at)
+
+    def _leave(self, name: str, error: Exception) -> None:
+        self._table.unplanned.add(str(error), now(), text=name)
+        self._warn("this member leaves the schedule %r to the others: %s", name, error)
 
     def _warn(self, text: str, name: str, detail: object) -> None:
         if self._warnings.setdefault(name, WarningLimit()).allows(text):

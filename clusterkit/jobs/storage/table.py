@@ -95,6 +95,11 @@ class JobTable:
         """The latest attempts that have failed, by job name and whether no retry follows. For ``status``."""
         return Tally(_MAX_FAILING)
 
+    @cached_property
+    def unplanned(self) -> Tally[str]:
+        """The errors that keep this member from running schedules, each with the name of one. For ``status``."""
+        return Tally(_MAX_FAILING)
+
     def note_failure(self, record: JobRecord) -> None:
         """Count a failed attempt, given the record that was written for it."""
         self.failures.add((record.name, record.state == FAILED), now(), text=record.error)

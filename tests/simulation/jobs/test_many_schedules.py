@@ -200,3 +200,22 @@ async def test_schedules_that_cannot_be_read_hold_up_no_others(monkeypatch):
         monkeypatch.setattr(ScheduleTable, "read", fail_for_some)
         await asyncio.sleep(80)
         assert {name for name, _ in runs} == {name for name in names if int(name) % 3}
+
+
+async def test_status_warns_while_a_worker_cannot_run_a_saved_schedule(monkeypatch):
+    def warnings():
+        return [(problem.what, problem.why) for problem in FailingJobs(sim["a"]).problems(now() - 1, Thresholds())]
+
+    def lacking(*_, **__):
+        raise ConfigError("it lacks cronsim")
+
+    async with SimCluster(1) as sim:
+        await sim["a"].jobs.save_schedule("nightly", note, "0 3 * * *")
+        with monkeypatch.context() as patch:
+            patch.setattr(schedules, "plan", lacking)
+            sim["a"].jobs.work(note)
+            for _ in range(10):
+                await asyncio.sleep(29)
+                assert warnings() == [("cannot run schedules such as 'nightly'", "it lacks cronsim")]
+        await asyncio.sleep(100)
+        assert warnings() == []

@@ -260,3 +260,23 @@ def test_a_django_site_is_told_its_own_worker_command(name, is_django, command, 
     counts = {"name": name, "waiting": 1, "workers": [], "oldest_id": None, "unserved": unserved}
     [found] = job_problems([counts], 300, is_django=is_django)
     assert command in found["why"]
+
+
+@pytest.mark.parametrize(("unavailable", "expected"), [(0, ["warn"]), (1, [])])
+def test_late_counts_of_jobs_are_a_warning_unless_the_stores_explain_them(unavailable, expected):
+    class Busy(Asked):
+        async def call(self, command, *args):
+            if command == "jobs":
+                await asyncio.sleep(60)
+            if command == "store":
+                return {"used": True, "unavailable": unavailable, "waiting_for": ["b"], "can_stop": not unavailable}
+            return await super().call(command, *args)
+
+        call_newer = call
+
+    async def play():
+        return await ask_status(Busy(1), 600.0)
+
+    told = simulate(play)
+    assert [row["state"] for row in told["rows"] if row["name"] == "jobs" and "unknown" in row["text"]] == expected
+    assert (told["well"], told["attention"]) == (not unavailable, [])
