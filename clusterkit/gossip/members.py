@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Any
+from typing import Any, ClassVar
 
 from clusterkit.core.event_queue import Lagged as Lagged  # noqa: PLC0414 - all events of members are imported from here
 from clusterkit.core.identity import NodeId
@@ -127,17 +127,32 @@ class MemberUpdated:
     member: Member
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, init=False)
 class RingChanged:
     """Keys have new owners: ``moved`` is their share of all keys, from 0 to 1.
 
-    ``before`` and ``after`` are the hash rings of all members, as `GossipRing.snapshot` returns them. They take no part
-    in comparisons, and are empty in an event that a program has made without them.
+    ``before`` and ``after`` are the hash rings of all members, as `GossipRing.snapshot` returns them. They are not
+    fields, so comparisons and ``asdict`` leave them out. They are empty in an event that was made without them.
     """
 
     moved: float
-    before: HashRing[NodeId] = field(default_factory=HashRing, kw_only=True, compare=False, repr=False)
-    after: HashRing[NodeId] = field(default_factory=HashRing, kw_only=True, compare=False, repr=False)
+    _rings: ClassVar[tuple[HashRing[NodeId], HashRing[NodeId]]]  # each event has its own, which is not a field
+
+    def __init__(
+        self, moved: float, *, before: HashRing[NodeId] | None = None, after: HashRing[NodeId] | None = None
+    ) -> None:
+        rings = tuple(HashRing() if ring is None else ring for ring in (before, after))
+        vars(self).update(moved=moved, _rings=rings)
+
+    @property
+    def before(self) -> HashRing[NodeId]:
+        """The hash ring before the change."""
+        return self._rings[0]
+
+    @property
+    def after(self) -> HashRing[NodeId]:
+        """The hash ring after the change."""
+        return self._rings[1]
 
 
 MemberEvent = MemberJoined | MemberUp | MemberSuspect | MemberDown | MemberLeft | MemberRemoved | MemberUpdated

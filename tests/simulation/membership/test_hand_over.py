@@ -1,6 +1,7 @@
 """A node that leaves or closes stops being chosen, and lets its program hand over. Snapshots of the hash ring."""
 
 import asyncio
+from dataclasses import asdict
 
 import pytest
 
@@ -245,6 +246,7 @@ async def test_each_event_has_the_rings_before_and_after_it():
     assert sorted(left.before.nodes, key=str) == members  # with the new incarnation of b
     assert left.moved == left.before.diff(left.after).fraction
     assert left == RingChanged(left.moved)
+    assert asdict(left) == {"moved": left.moved}  # so a program can log it as JSON
     assert hash(left) == hash(RingChanged(left.moved))
     assert repr(left) == f"RingChanged(moved={left.moved})"
     assert RingChanged.__match_args__ == ("moved",)

@@ -1,9 +1,11 @@
 """The events emitted when a member changes: each change is reported once, in a consistent order."""
 
+import copy
 from dataclasses import replace
 
 import pytest
 
+from clusterkit import HashRing
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import (
     Lagged,
@@ -106,3 +108,9 @@ def test_members_and_events_go_into_sets_whatever_their_metadata() -> None:
     assert {ALIVE, tagged, replace(ALIVE)} == {ALIVE, tagged}
     assert hash(tagged) == hash(replace(tagged, meta={"rack": {"row": 4}, "tags": ["db", "ssd"]}))
     assert len({MemberUp(tagged), MemberUp(tagged), MemberDown(tagged)}) == 2
+
+
+def test_a_ring_change_keeps_its_rings_in_a_copy_and_has_empty_ones_by_default() -> None:
+    ring = HashRing(["a"])
+    change = copy.copy(RingChanged(1.0, after=ring))
+    assert (len(change.before), change.after) == (0, ring)
