@@ -67,6 +67,14 @@ def _is_failure(record: logging.LogRecord) -> bool:
     return record.name == logger.name and hasattr(record, "outcome")
 
 
+def own_line(text: str, level: str | int | None) -> str:
+    """Return a line about the worker's start or stop.
+
+    It has the time only with ``--log-level``, because programs that start a worker without it read the first words.
+    """
+    return text if level is None else with_time(text)
+
+
 class WorkerOutput:
     """Prints with ``write``. Use it as a context manager, after `log_to_console`.
 
@@ -99,8 +107,8 @@ class WorkerOutput:
         return True
 
     def say(self, text: str) -> None:
-        """Print a line about the worker's start or stop. It has no time, because programs read its first words."""
-        self._write(one_line(text))
+        """Print a line about the worker's start or stop."""
+        self._write(own_line(one_line(text), self._level))
 
     def attempt_ended(self, measured: Mapping[str, float], job: Mapping[str, Any]) -> None:
         """Print the line of an attempt, given its event ``clusterkit.job.stop``."""

@@ -13,16 +13,19 @@ from clusterkit.node import Node
 from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.worker import jobs_in, run_worker
-from clusterkit.sync.worker_output import log_to_console
+from clusterkit.sync.worker_output import log_to_console, own_line
 
 
 def run_jobs(plan: StartPlan, modules: Sequence[str], *, reload: bool, **options: Any) -> None:
     """Run a worker until it stops. ``options`` are those of `run_worker`. Raises `Failure`."""
 
+    def say_own(text: str) -> None:
+        say(own_line(text, options["log_level"]))
+
     async def prepare(node: Node) -> None:
-        serve_metrics(node, plan)
+        serve_metrics(node, plan, say_own)
         if not plan.is_group:
-            await join(node, plan)
+            await join(node, plan, say_own)
 
     if not plan.is_group:
         check_dialable(plan.address)

@@ -183,7 +183,7 @@ async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
     say(f"left after {now() - start:.2f} s")
 
 
-def serve_metrics(node: Node, plan: StartPlan) -> None:
+def serve_metrics(node: Node, plan: StartPlan, say: Callable[[str], None] = say) -> None:
     """Serve the metrics, if the plan asks for it."""
     if plan.metrics is not None:
         from clusterkit.metrics import serve  # an optional extra
@@ -307,7 +307,7 @@ async def _guarded(work: Awaitable[None], failed: "asyncio.Future[Failure | Clus
             failed.set_result(error)
 
 
-async def join(node: Node, plan: StartPlan) -> None:
+async def join(node: Node, plan: StartPlan, say: Callable[[str], None] = say) -> None:
     """Join the ring of the plan, and print the progress."""
     if plan.is_group:  # it has joined while it opened
         say(f"is in group {plan.ring}, with {', '.join(member.name for member in node.ring.nodes)}")
@@ -321,10 +321,10 @@ async def join(node: Node, plan: StartPlan) -> None:
         say(f"not joined: {error}")
         say("waiting for a seed, alone in the ring; Ctrl-C stops the node")
         return
-    _print_joined(node, plan)
+    _print_joined(node, plan, say)
 
 
-def _print_joined(node: Node, plan: StartPlan) -> None:
+def _print_joined(node: Node, plan: StartPlan, say: Callable[[str], None] = say) -> None:
     names = ", ".join(member.name for member in node.ring.nodes)
     me = node.id
     if len(node.ring) > 1:

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from clusterkit import Node
+from tests.conftest import COOKIE
 from tests.integration.contrib.test_django_command import PROJECT, WORKER, write
 from tests.integration.jobs.test_work_command import WORK
 from tests.integration.jobs.test_work_command import start as start  # noqa: PLC0414 - a fixture
@@ -75,7 +76,21 @@ async def test_attempts_and_the_log_have_a_time_and_each_failure_is_printed_once
     assert counts(worker) == expected, worker.lines
     untimed = [line for line in worker.lines if line and not (TIME.match(line) or line.startswith(OF_TRACEBACK))]
     assert not [line for line in untimed if "<" in line or "a detail" in line or "a warning" in line]
-    assert (untimed[0].split()[0], untimed[-1]) == ("worker", "stopped")  # programs read these
+    if options:
+        assert (untimed, worker.lines[-1].split()[1:]) == ([], ["stopped"])
+    else:
+        assert (untimed[0].split()[0], untimed[-1]) == ("worker", "stopped")  # programs read these
+
+
+@pytest.mark.parametrize("kind", ["command", "django"])
+async def test_with_a_log_level_the_lines_about_the_ring_and_the_metrics_have_a_time_too(start, kind):
+    write(PROJECT | {"shop/tasks.py": TASKS})
+    command = WORKER if kind == "django" else (*WORK, "shop.tasks", "--address", "one@127.0.0.1:0", "--ring", "shop")
+    options = "--burst", "--metrics", "127.0.0.1:0", "--log-level", "warning"
+    worker = await start(*command, *options, CLUSTERKIT_COOKIE=COOKIE)
+    assert (await worker.code(), worker.count("serves its metrics")) == (0, 1), worker.lines
+    untimed = [line for line in worker.lines if line and not TIME.match(line)]
+    assert all(line.startswith(("  File", "    ")) for line in untimed), untimed  # the stack of a slow loop's warning
 
 
 async def test_a_project_that_prints_its_log_gets_the_attempts_in_its_own_format(start):

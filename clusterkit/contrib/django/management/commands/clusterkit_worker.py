@@ -26,7 +26,7 @@ from clusterkit.sync.django_settings import project_settings
 from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.worker import path_of, run_worker
 from clusterkit.sync.worker_options import WORKER_OPTIONS, Option
-from clusterkit.sync.worker_output import log_to_console
+from clusterkit.sync.worker_output import log_to_console, own_line
 
 _ALL_JOBS = Option(("--all-jobs",), "Also run the jobs of tasks packages, and of every module that is imported.")
 _MODULES = Option(("modules",), "More modules whose jobs are to run.", "MODULE", repeats=True)
@@ -42,6 +42,7 @@ class Command(BaseCommand):
     _node: WorkerNode
     _reloader: Reloader | None = None
     _has_imported = False
+    _log_level: str | None = None
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
@@ -77,7 +78,7 @@ class Command(BaseCommand):
 
     def handle(self, *, queue: list[str], only: list[str], **options: Any) -> None:
         """Run the worker until it stops."""
-        shared = self._node.shared
+        shared, self._log_level = self._node.shared, options["log_level"]
         found = self._find(options["modules"], only, all_jobs=options["all_jobs"])
         self._has_imported = True
         connections.close_all()  # this thread needs none of those that the checks and imports have opened
@@ -90,7 +91,7 @@ class Command(BaseCommand):
             chosen |= {"queue": [*filter(is_queue_name, queue)], "default_queue": default}
             del chosen["reload"]
             log_to_console(options["log_level"], is_last_resort=True)
-            prepare = partial(self._node.prepare, self._say)
+            prepare = partial(self._node.prepare, self._say_own)
             run_worker(shared, jobs, only=only, say=self._say, prepare=prepare, reloader=self._reloader, **chosen)
 
     def _check_queues(
@@ -113,7 +114,7 @@ class Command(BaseCommand):
             text = (
                 f"note: --queue default leaves out the jobs {', '.join(left_out)}: add them with @job(queue='default')"
             )
-            self._say(one_line(text))
+            self._say_own(one_line(text))
         return "" if DEFAULT in of_tasks else DEFAULT
 
     def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
@@ -128,8 +129,11 @@ class Command(BaseCommand):
         pools = self._node.shared.declared.slots.values()
         running = {path_of(kind.function) for pool in pools for kind in pool.kinds if kind.function}
         for warning in found.warnings(running, is_decided=bool(only) or "all_jobs" in settings):
-            self.stderr.write(one_line(f"warning: {warning}"), self.style.WARNING)
+            self.stderr.write(own_line(one_line(f"warning: {warning}"), self._log_level), self.style.WARNING)
         return found
+
+    def _say_own(self, text: str) -> None:
+        self._say(own_line(text, self._log_level))
 
     def _say(self, line: str) -> None:
         self.stdout.write(line)
