@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
 
@@ -215,22 +216,30 @@ class AlarmClock:
         return True
 
     async def read(self, keys: Sequence[str], on_repeated: Callable[[], object] | None = None) -> list[Needed]:
-        """Read the alarms of some keys, wake them in time, and return the notices that they need.
+        """Read the alarms of some keys, wake them in time, and return the notices that they need, urgent ones first.
 
+        An alarm that comes near while the other keys are read may have no notice yet, so its key is read again.
         ``on_repeated`` is called for each key with a repeating alarm that has fired.
         """
-        needed: list[Needed] = []
-        sort_at = now() + RECHECK
+        needed: dict[str, Needed] = {}
+        distant: list[tuple[int, str]] = []  # a heap of the times and keys that are left to their notices
+        sort_at, horizon = now() + RECHECK, 0.0
         try:
             for start in range(0, len(keys), BATCH):
-                batch = keys[start : start + BATCH]
-                needed += filter(None, await asyncio.gather(*(self._read_one(key, on_repeated) for key in batch)))
+                batch, horizon = [*keys[start : start + BATCH]], wall_time() + HORIZON
+                while distant and distant[0][0] <= horizon:
+                    batch.append(heappop(distant)[1])
+                for need in filter(None, await asyncio.gather(*(self._read_one(key, on_repeated) for key in batch))):
+                    needed[need.key] = need
+                    if need.time + 1 > horizon:  # the time of a notice is rounded down
+                        heappush(distant, (need.time + 1, need.key))
                 if now() >= sort_at:  # waiting for the oldest must not hold up the others forever
                     self._sort(keys)
                     sort_at = now() + _RETRY
         finally:
             self._sort(keys)
-        return needed
+        # The clock has the near times already, so their notices can wait.
+        return sorted(needed.values(), key=lambda need: (need.time + 1 <= horizon, need.time))
 
     def _sort(self, keys: Sequence[str]) -> None:
         for key in self._unsorted.intersection(keys):  # the backlog puts them in order

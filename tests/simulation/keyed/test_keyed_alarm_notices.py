@@ -235,6 +235,28 @@ async def test_a_listing_for_other_positions_is_not_recorded(reads, monkeypatch)
         assert lateness(due) < 0.1
 
 
+@pytest.mark.parametrize(("slow_step", "key"), [("reading", "ada"), ("writing", "zoe")])
+async def test_a_long_check_does_not_delay_an_alarm_that_it_has_read(slow_step, key, monkeypatch):
+    owner, name = (SnapshotStore, "read") if slow_step == "reading" else (NoticeStore, "add_missing")
+    step = getattr(owner, name)
+
+    async def slow(self, subject, *rest):
+        if subject != key:
+            await asyncio.sleep(1)
+        return await step(self, subject, *rest)
+
+    async with SimCluster("a") as sim:
+        for number in range(20):
+            await save_as_an_earlier_release(sim["a"], f"distant {number}", wall_time() + DAY)
+        await save_as_an_earlier_release(sim["a"], key, due := wall_time() + FAR)
+        for module in (check, clock):
+            monkeypatch.setattr(module, "BATCH", 1)
+        monkeypatch.setattr(owner, name, slow)
+        sim["a"].actors(Timer)
+        await asyncio.sleep(due - wall_time() + 1)
+        assert lateness({key: due}) < 0.1
+
+
 async def test_an_alarm_that_has_left_no_trace_is_found_in_the_end(monkeypatch):
     monkeypatch.setattr(check, "BATCH", 8)
     async with actor_ring(Timer, "ab", idle_timeout=0.5) as sim:
@@ -301,6 +323,22 @@ async def test_a_few_distant_alarms_ring_even_if_no_notice_can_be_listed(monkeyp
         monkeypatch.setattr(NoticeStore, "until", fail)
         await asyncio.sleep(FAR + 1)
         assert lateness({"ada": due}) < 0.1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("members", "cut_off"), [("abc", "bc"), ("abcde", "de")])
+async def test_alarms_that_become_due_without_a_quorum_ring_once_it_is_back(members, cut_off):
+    async with actor_ring(Timer, members, idle_timeout=0.5) as sim:
+        timers, keys = sim["a"].actors(Timer), [f"key {number}" for number in range(20)]
+        await asyncio.sleep(6)  # until all members have their replicas
+        await asyncio.gather(*(timers[key].set(FAR) for key in keys))
+        sim.partition([name for name in members if name not in cut_off], *cut_off)
+        await asyncio.sleep(FAR + 1)
+        assert RUNG == []
+        sim.heal()
+        back = wall_time()
+        await asyncio.sleep(5)
+        assert lateness(dict.fromkeys(keys, back)) < 5
 
 
 async def change_alarms_during_crashes(seed):
