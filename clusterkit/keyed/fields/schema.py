@@ -23,6 +23,7 @@ from clusterkit.keyed.fields.overwrites import overwritten
 from clusterkit.keyed.fields.packing import StateField, StatePacker
 from clusterkit.keyed.fields.restoring import StateRestorer, checksums_of
 from clusterkit.keyed.fields.saved_values import is_same
+from clusterkit.keyed.fields.sizes import refuse_far_too_large
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.hints import class_hints, written_annotations
@@ -184,12 +185,16 @@ class Schema:
         except UnsupportedPayload as error:
             raise ConfigError(f"{owner} cannot be saved: {error}; {NOT_STATE_HINT}") from error
 
-    def pack(self, actor: Any, unknown: Mapping[str, Any], last: bytes = b"") -> bytes:
+    def pack(self, actor: Any, unknown: Mapping[str, Any], last: bytes = b"", *, maximum: int | None = None) -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
 
-        This runs after each message. It is much quicker if the fields are the same as in the ``last`` result.
+        This runs after each message. It is much quicker if the fields are the same as in the ``last`` result. Far
+        above a ``maximum``, it may raise `MessageTooLarge` instead. The caller must still check the size of the result.
         """
-        return self._packer.pack({name: getattr(actor, name) for name in self._names}, unknown, last)
+        values = {name: getattr(actor, name) for name in self._names}
+        if maximum is not None:
+            refuse_far_too_large(values, last, maximum)
+        return self._packer.pack(values, unknown, last)
 
     def load(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> Loaded:
         """Restore an actor's saved fields, and return what is needed to save it again. Raises as `restore` does."""

@@ -17,6 +17,7 @@ from clusterkit.errors import CallError, ClusterError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, Request
 from clusterkit.keyed.running.copies import as_received
 from clusterkit.values.codecs.base import SCALARS
+from clusterkit.values.payload import UNLIMITED
 from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
 
@@ -44,7 +45,9 @@ class ReplyGate:
             barrier = None if process.commit() else process.state.when_saved
         if type(value) not in SCALARS and (request.link is None or barrier):  # it may change with the state
             handler = type(process.actor).__handlers__.get(request.handler)
-            value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result, process.kernel)
+            codec = (handler.signature if handler else UNTYPED).result
+            maximum = UNLIMITED if request.link is None else process.kernel.max_message
+            value = as_received(value, "reply", codec, process.kernel, maximum)
         if barrier is None:
             process.kernel.reply(request, value)
         elif request.expects_reply:

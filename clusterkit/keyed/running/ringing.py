@@ -120,9 +120,8 @@ class AlarmRunner:
             method = self._process.actor.__alarms__.get(tag, "handle_info")
             kernel = self._process.kernel
             kernel.dead(kernel.id, f"{self._state.shown}.{method}", reason, "maybe", "alarm_failed")
-        is_mixed = (
-            self._saver.changes.unsaved() is Unsaved.MIXED
-        )  # another handler's change may have hidden the alarm's
+        # Another handler's change may have hidden the alarm's.
+        is_mixed = self._saver.changes.unsaved(any_size=False) is Unsaved.MIXED
         is_unchanged = self._state.replace_alarm(tag, alarm, following)
         continues = is_unchanged and not is_mixed and not issubclass(type(error), self._process.actor.crash_on)
         attempt = f"{attempts} of {limit}" if limit else attempts

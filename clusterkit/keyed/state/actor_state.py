@@ -153,10 +153,13 @@ class ActorState:
         """The state that was last captured or passed to the store."""
         return self._captured or Capture(self._latest.fields, dict(self._latest.alarms), self._deletes)
 
-    def peek(self) -> Capture | None:
-        """Return the current state, or None if it cannot be packed."""
+    def peek(self, *, any_size: bool = True) -> Capture | None:
+        """Return the current state, or None if it cannot be packed.
+
+        A handler may yet remove what is too large, so only without ``any_size`` may the size be a reason for None.
+        """
         try:
-            return self._capture()
+            return self._capture(any_size=any_size)
         except Exception:  # noqa: BLE001 - as in `save`
             return None
 
@@ -179,13 +182,14 @@ class ActorState:
         snapshot = from_fields(ActorSnapshot, (self._latest.saves, capture.fields, self._types, capture.alarms))
         self._persistence.store.check_size(snapshot)
 
-    def _capture(self) -> Capture:
+    def _capture(self, *, any_size: bool = False) -> Capture:
         schema = self._persistence.schema
         if self.is_deleted and self.alarms:  # the snapshot stays, without the state, until its jobs are enqueued
             return Capture(self._persistence.defaults, self.alarms.copy(), is_deleted=False)
         if len(self._actor.__dict__) != self._attributes:
             self._warn_of_strays()
-        fields = schema.pack(self._actor, self._unknown, (self._captured or self._latest).fields)
+        maximum = None if any_size or self.is_deleted else self._persistence.store.max_size
+        fields = schema.pack(self._actor, self._unknown, (self._captured or self._latest).fields, maximum=maximum)
         for warning in schema.take_warnings():
             logger.warning("%s", one_line(warning))
         return from_fields(Capture, (fields, self.alarms.copy(), self.is_deleted))
@@ -217,7 +221,7 @@ class ActorState:
         Return whether the actor's state still equals the saved state. If it does not, the actor must stop.
         """
         self.save_captured()
-        is_unchanged = (present := self.peek()) is not None and not self._differs(present)
+        is_unchanged = (present := self.peek(any_size=False)) is not None and not self._differs(present)
         self.alarms, self.is_deleted = dict(self._latest.alarms), self._deletes
         if self.alarms.get(tag) == alarm:  # otherwise a concurrent handler has changed it
             del self.alarms[tag]

@@ -133,9 +133,9 @@ class ChangeTracker:
         """Note that the whole state has been captured or saved."""
         self._unsaved, self._seen, self._had_others = Unsaved.CLEAN, None, self._has_others()
 
-    def unsaved(self) -> Unsaved:
-        """Return the condition of the state now. Call it during a turn."""
-        self._compare()
+    def unsaved(self, *, any_size: bool = True) -> Unsaved:
+        """Return the condition of the state now. Call it during a turn. ``any_size`` is for `ActorState.peek`."""
+        self._compare(any_size=any_size)
         return self._unsaved
 
     def step(self, steps: Steps[Any], advance: Callable[..., Any], *arguments: Any) -> Any:
@@ -185,7 +185,7 @@ class ChangeTracker:
         others = (task for task in self._tasks() if not (task.done() or task in self._own_tasks))
         return bool(process.handlers.open) or any(task not in (process.turn_task, ended) for task in others)
 
-    def _compare(self) -> None:
+    def _compare(self, *, any_size: bool = True) -> None:
         """Attribute the changes since the last comparison to the running step."""
         turn, author = self.process.current, self._author()
         assert turn is not None
@@ -196,7 +196,7 @@ class ChangeTracker:
         is_other = author is not None and author.started_by is not turn
         may_be_other = is_other or (author is None and self._had_others)
         self._had_others = self._has_others()
-        is_clean, present = self._unsaved is Unsaved.CLEAN, self._state.peek()
+        is_clean, present = self._unsaved is Unsaved.CLEAN, self._state.peek(any_size=any_size)
         former = self._state.newest if is_clean else self._seen
         if present is not None and former is not None and present.equals(former):
             return

@@ -154,7 +154,7 @@ class Saver:
         """Capture the state. A task may be halfway through a change, so one that cannot be saved is no error yet."""
         self.changes.has_stepped = False
         self._task_captured_at = self._process.kernel.now()
-        present = self.state.peek()
+        present = self.state.peek(any_size=False)
         if present is not None and self.state.keep(present):
             self.machine.captured_for_tasks()
             self.changes.note_saved()

@@ -54,6 +54,7 @@ class SnapshotStore:
         self._place = lru_cache(_RECENT_KEYS)(key_places(STATES + name, USUAL_COPIES))
         self._is_checked = False  # whether a read has passed the checks of a store's first operation
         self.ring_key = self._states.ring_key
+        self.max_size = stores.max_value
         self.gate: Callable[[OnOutcome, Outcome | BaseException], None] | None = None
         """If set, it gets each write's callback and outcome, and decides when the write counts as done."""
 

@@ -1,5 +1,6 @@
 """Text or bytes far above a limit is refused on every path before it is copied, since a copy may not fit in memory."""
 
+import asyncio
 import tracemalloc
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +15,8 @@ from clusterkit import (
     JobFailed,
     LoadFailed,
     MessageTooLarge,
+    NotSaved,
+    alarm,
     call,
     cast,
     current_job,
@@ -22,6 +25,7 @@ from clusterkit import (
 )
 from clusterkit.testing import SimCluster
 from tests.simulation.client.test_clients import client_of
+from tests.support.carts import actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation(seed=1)
 SIZE = 32 << 20
@@ -49,14 +53,19 @@ def value(request):
 
 
 @contextmanager
-def refused_without_a_copy(error=MessageTooLarge):
+def no_copy():
     tracemalloc.start()
     try:
-        with pytest.raises(error, match="at least") as caught:
-            yield caught
+        yield
         assert tracemalloc.get_traced_memory()[1] < SIZE // 2
     finally:
         tracemalloc.stop()
+
+
+@contextmanager
+def refused_without_a_copy(error=MessageTooLarge):
+    with no_copy(), pytest.raises(error, match="at least") as caught:
+        yield caught
 
 
 def sink_of(value):
@@ -103,6 +112,106 @@ async def test_messages_of_nodes_and_clients(value):
             async with ref.stream(sink.items) as items:
                 await anext(items)
         await ref.proxy.put("small")
+
+
+def keeper_of(value):
+    class Keeper(GenServer):
+        kept: Any = None
+        changes: int
+
+        @call
+        async def keep(self, *, delete: bool = False) -> None:
+            self.kept = value
+            if delete:
+                self.delete_state()
+
+        @call
+        async def change(self, *, tell: bool = False) -> Any:
+            self.changes += 1
+            return value if tell else self.changes
+
+        @call
+        async def hand_on(self) -> None:
+            self.enqueue_after_save("take", value)
+
+        @call
+        async def begin(self) -> None:
+            self.set_alarm(self.work, delay=0)
+
+        @alarm
+        async def work(self) -> None:
+            self.kept = value
+            await asyncio.sleep(10)
+            self.kept = None
+
+        @call
+        async def keep_later(self, way: str) -> None:
+            if way == "alarm":
+                self.set_alarm(self.keep_for_good, delay=0.1)
+            else:
+                self.create_task(self.keep_in_task())
+
+        @alarm
+        async def keep_for_good(self) -> None:
+            self.kept = value
+
+        async def keep_in_task(self) -> None:
+            await asyncio.sleep(0.1)
+            self.kept = value
+            await asyncio.sleep(1)
+
+        @call(concurrent=True)
+        async def is_working(self) -> bool:
+            return self.kept is not None
+
+    return Keeper
+
+
+@pytest.mark.parametrize("kind", ["text", "nested bytes", "bytearray", "message"])
+async def test_the_state_of_an_actor_by_key(kind):
+    keeper = keeper_of(VALUES[kind]())
+    async with actor_ring(keeper, "a") as sim:
+        ada = sim["a"].actors(keeper)["ada"]
+        await ada.change()
+        with refused_without_a_copy(NotSaved) as caught:
+            await ada.keep()
+        assert (caught.value.reason, await ada.change()) == ("invalid", 2)
+
+
+@pytest.mark.parametrize("way", ["alarm", "task"])
+async def test_a_state_that_an_alarm_or_a_task_has_changed(way, caplog):
+    keeper = keeper_of("x" * SIZE)
+    async with actor_ring(keeper, "a", alarm_attempts=1) as sim:
+        ada = sim["a"].actors(keeper)["ada"]
+        with no_copy():
+            await ada.keep_later(way)
+            await asyncio.sleep(2)
+        assert "at least" in caplog.text
+
+
+async def test_a_state_that_is_not_going_to_be_saved_may_have_any_size():
+    keeper = keeper_of("x" * (3 << 20))
+    async with actor_ring(keeper, "a") as sim:
+        ada = sim["a"].actors(keeper)["ada"]
+        await ada.begin()
+        await asyncio.sleep(1)
+        assert await asyncio.wait_for(ada.is_working(), 1)
+        await asyncio.sleep(10)
+        await ada.change()
+        await ada.keep(delete=True)
+        assert await ada.change() == 1
+
+
+async def test_replies_and_jobs_that_wait_for_a_save(value):
+    keeper = keeper_of(value)
+    async with actor_ring(keeper, "ab", CONFIG) as sim:
+        keepers = sim["a"].actors(keeper)
+        remote = keepers[key_owned_by(keepers, "b")]
+        with refused_without_a_copy():
+            await remote.change(tell=True)
+        assert await remote.change() == 2
+        with refused_without_a_copy():
+            await remote.hand_on()
 
 
 async def test_stores_caches_and_topics(value):
