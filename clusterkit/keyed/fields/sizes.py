@@ -29,7 +29,7 @@ def refuse_far_too_large(values: Mapping[str, Any], last: bytes, maximum: int) -
     """
     size, room, waiting = 0, MAX_PARTS, [*values.values()]
     for value in waiting:
-        kind = type(value)
+        kind: Any = type(value)
         if kind in _NUMBERS:
             continue
         if kind is str or kind is bytes or kind is bytearray:

@@ -7,6 +7,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import MessageTooLarge, register_type
+from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.fields.sizes import MAX_PARTS, refuse_far_too_large
 
 TEXT = "x" * (3 << 20)
@@ -55,6 +56,13 @@ def test_what_may_be_saved_or_has_been_saved_passes():
     refuse_far_too_large({"text": TEXT}, TEXT.encode(), MAXIMUM)
     with pytest.raises(MessageTooLarge):
         refuse_far_too_large({"text": TEXT, "more": "x"}, TEXT.encode(), MAXIMUM)
+
+
+def test_a_schema_refuses_only_if_it_is_given_a_maximum():
+    schema = Schema(Page, lambda: Page(""))
+    assert len(schema.pack(Page(TEXT), {})) > len(TEXT)
+    with pytest.raises(MessageTooLarge):
+        schema.pack(Page(TEXT), {}, maximum=MAXIMUM)
 
 
 def test_the_work_is_bounded_even_for_a_cycle():
