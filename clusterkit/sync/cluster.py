@@ -69,8 +69,11 @@ class Stores(Wrapper[StoreFactory]):
     export = blocking(StoreFactory.export)
 
 
-class _Features(Wrapper[C]):
-    """The methods that a node and a client share. None of them opens anything, except `open`, `run` and `once`."""
+class BlockingCluster(Wrapper[C]):
+    """The blocking methods that `Node`, `Client` and ``current_job().sync`` share.
+
+    None of them opens anything, except `open`, `run` and `once`.
+    """
 
     def __init__(self, source: Source[Any]) -> None:
         super().__init__(source, lambda cluster: cast("C", cluster))
@@ -149,7 +152,7 @@ class _Features(Wrapper[C]):
         return self.lock(name, timeout=timeout, wait=wait).run_once(job)
 
 
-class Node(_Features[node.Node]):
+class Node(BlockingCluster[node.Node]):
     """A member of a group, for synchronous code. It takes the settings and variables of `clusterkit.Node`.
 
     Create it at module level. It opens on first use in each process, even after a fork, and closes when the process exits.
@@ -271,7 +274,7 @@ def only_node() -> Node:
     )
 
 
-class Client(_Features[client.ClusterClient]):
+class Client(BlockingCluster[client.ClusterClient]):
     """A client of a cluster for synchronous code, as `connect` returns it.
 
     It connects when its ``with`` block begins, or else on first use in each process, even after a fork. It may be used from

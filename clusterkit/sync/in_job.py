@@ -15,7 +15,7 @@ from clusterkit.errors import ConfigError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.node import Node
 from clusterkit.sync import loop
-from clusterkit.sync.cluster import _Features
+from clusterkit.sync.cluster import BlockingCluster
 from clusterkit.sync.source import OwnClient, Pinned
 from clusterkit.transport.base import Network
 from clusterkit.transport.tcp import TcpNetwork
@@ -34,18 +34,14 @@ if TYPE_CHECKING:
             """The `Node` of the worker, for ``async`` code. With ``process=True`` it is a client."""
 
         @property
-        def sync(self) -> "BlockingCluster":
+        def sync(self) -> BlockingCluster[Any]:
             """The worker's jobs, stores, locks, topics and actors with blocking methods, for a plain ``def``."""
 
     def current_job(*, warn: bool = True) -> RunningJob:
         """Return the attempt in which the caller runs."""
 
 
-class BlockingCluster(_Features[Any]):
-    """The jobs, stores, locks, topics and actors of a job's worker, with the blocking methods of `clusterkit.sync`."""
-
-
-def blocking(node: Node, home: asyncio.AbstractEventLoop) -> BlockingCluster:
+def blocking(node: Node, home: asyncio.AbstractEventLoop) -> BlockingCluster[Any]:
     """Return a node that runs on the event loop ``home``, with blocking methods."""
     return BlockingCluster(Pinned(node, home))
 
@@ -70,7 +66,7 @@ class WorkerClient(Target):
         self._worker, self._address, self._network = worker, address, network
         self._client: ClusterClient | None = None
         self._source = OwnClient(lambda: ClusterClient(self, network))
-        self.blocking = BlockingCluster(self._source)
+        self.blocking: BlockingCluster[Any] = BlockingCluster(self._source)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Describe the client to a fresh interpreter, which reads the files for TLS itself. Raises `ConfigError`."""
