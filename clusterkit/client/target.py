@@ -5,7 +5,7 @@ it holds no connection to it afterwards. It never creates a SQLite file.
 """
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import NamedTuple
@@ -195,6 +195,26 @@ class Target:
             f"no member of {self} runs on this machine for this user{hint}."
             f" Start one with Node({self.group!r}), or give seeds= and a cookie for other machines"
         )
+
+
+class OneMember(Target):
+    """The target of a client that uses only one known member. It reads neither the environment nor a database.
+
+    ``candidates`` is called for each connection, because the member's key changes when its cookie is rotated.
+    """
+
+    def __init__(self, description: str, config: Config, candidates: Callable[[], Candidates]) -> None:
+        self.config, self.database, self.group = config, None, ""
+        self._seeds, self._discovers = (), False
+        self._description = description
+        self._candidates = candidates
+
+    def __str__(self) -> str:
+        return self._description
+
+    async def find(self, members: Sequence[str]) -> Candidates:  # noqa: ARG002 - no other member will do
+        """Return the addresses of the member."""
+        return self._candidates()
 
 
 def _group_seeds(seeds: Seeds, variables: Variables) -> Seeds:

@@ -11,18 +11,17 @@ blocking back end from the application's loop, and the member cannot answer whil
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from contextlib import AsyncExitStack, suppress
 from typing import cast
 
 from clusterkit.client.client import ClusterClient
-from clusterkit.client.target import Candidates, Target
+from clusterkit.client.target import Candidates, OneMember
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.producing.queue import JobQueue
-from clusterkit.kernel.kernel import Kernel
 from clusterkit.node import Node
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.detached import DetachedStores
@@ -38,21 +37,6 @@ _PREPARE_TIMEOUT = 5.0  # seconds by which the start of the application waits fo
 _POLL = 0.02  # seconds
 _RETRY = 1.0  # seconds
 _PROBE = "clusterkit.probe"  # the name of a store and a key that are only read
-
-
-class _OwnMember(Target):
-    """The target of a client that uses only the member in its own process."""
-
-    def __init__(self, member: Kernel) -> None:  # it has nothing to look up in the environment
-        self.config, self.database, self.group, self._seeds, self._discovers = member.config, None, "", (), False
-        self._member = member
-
-    def __str__(self) -> str:
-        return f"the member {self._member.id.name} in this process"
-
-    async def find(self, members: Sequence[str]) -> Candidates:  # noqa: ARG002
-        links, member = self._member.links, self._member.id
-        return dict.fromkeys([links.acceptor.own_address, (member.host, member.port)], (links.keys[0],))
 
 
 class Detached:
@@ -89,7 +73,13 @@ class Hosted:
 
     async def _connect(self) -> ClusterClient:
         kernel = self.node.kernel
-        return await ClusterClient(_OwnMember(kernel), kernel.links.acceptor.network).open()
+        links, member = kernel.links, kernel.id
+
+        def candidates() -> Candidates:
+            return dict.fromkeys([links.acceptor.own_address, (member.host, member.port)], (links.keys[0],))
+
+        target = OneMember(f"the member {member.name} in this process", kernel.config, candidates)
+        return await ClusterClient(target, links.acceptor.network).open()
 
     async def _detach(self) -> Detached:
         stores = await DetachedStores.open(self.node.kernel, cast("SqlBackend", self.node.store.backend))

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from clusterkit.client.client import ClusterClient
-from clusterkit.client.target import Candidates, Target
+from clusterkit.client.target import Candidates, OneMember
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
@@ -51,21 +51,15 @@ def child_client(worker: Kernel) -> "WorkerClient":
     return WorkerClient(worker.id, worker.config, worker.links.acceptor.own_address, worker.links.acceptor.network)
 
 
-class WorkerClient(Target):
-    """The connection of a job's process to its worker, which is opened on first use. It is also the client's target."""
+class WorkerClient:
+    """The connection of a job's process to its worker, which is opened on first use."""
 
     def __init__(self, worker: NodeId, config: Config, address: tuple[str, int], network: Network) -> None:
-        self.config, self.database, self.group, self._seeds, self._discovers = (
-            config,
-            None,
-            "",
-            (),
-            False,
-        )  # no look-ups
         self.key = b""
-        self._worker, self._address, self._network = worker, address, network
+        self._worker, self._config, self._address, self._network = worker, config, address, network
         self._client: ClusterClient | None = None
-        self._source = OwnClient(lambda: ClusterClient(self, network))
+        target = OneMember(f"the worker {worker.name}", config, self._candidates)
+        self._source = OwnClient(lambda: ClusterClient(target, network))
         self.blocking: BlockingCluster[Any] = BlockingCluster(self._source)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -75,12 +69,9 @@ class WorkerClient(Target):
             if tls.files is None:
                 raise ConfigError('a job with process="spawn" cannot be given an SSLContext: use TLS.from_files')
             files = tls.files.paths, tls.verify_names
-        return _load_client, (self._worker, self.config, self._address, *files)
+        return _load_client, (self._worker, self._config, self._address, *files)
 
-    def __str__(self) -> str:
-        return f"the worker {self._worker.name}"
-
-    async def find(self, members: Sequence[str]) -> Candidates:  # noqa: ARG002 - the process ends with its worker
+    def _candidates(self) -> Candidates:
         """Return the address on which the worker listens, and the one that it tells others."""
         return dict.fromkeys([self._address, (self._worker.host, self._worker.port)], (self.key,))
 
