@@ -1,4 +1,4 @@
-"""The member and the client of this process in each group, and the settings that their users have given."""
+"""`SharedGroup`, which owns the member and the client of this process in one group, and the table of all groups."""
 
 import asyncio
 import io
@@ -6,25 +6,22 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict, cast
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakSet, WeakValueDictionary
 
 from clusterkit.actors.process import Process
 from clusterkit.client.client import ClusterClient, new_client
-from clusterkit.client.target import Cookie
-from clusterkit.config import Config
 from clusterkit.core.redaction import Hidden, hides_variables
-from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.errors import ClusterError
 from clusterkit.gossip.detection import STALL_KEY
-from clusterkit.gossip.discovery import Seeds
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.declarations import Declarations
+from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.node import Node
 from clusterkit.settings.node import resolve_settings
 from clusterkit.settings.variables import warn_of_settings
@@ -32,79 +29,32 @@ from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.sync import loop
 from clusterkit.sync.django_settings import configured_backends
+from clusterkit.sync.group_settings import (
+    MAX_STALL,
+    Claim,
+    Offer,
+    User,
+    conflict,
+    contradiction,
+    current_site,
+    warn_of_second_member,
+    with_django_settings,
+)
+from clusterkit.sync.group_settings import Settings as Settings  # noqa: PLC0414 - imported from here
+from clusterkit.sync.group_settings import normalized as normalized  # noqa: PLC0414
 from clusterkit.sync.hosted import Hosted
 from clusterkit.sync.lazy import Lazy
 from clusterkit.sync.servers import may_fork_from_c
+from clusterkit.sync.source import Cluster, Moved
 from clusterkit.sync.workplace import Workplace
 from clusterkit.system.forks import run_in_children
-from clusterkit.transport.tls import TLS
 
 if TYPE_CHECKING:
     from clusterkit.jobs.working.worker import Worker
 
 logger = logging.getLogger("clusterkit.sync")
 
-MAX_STALL = 15
-"""Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter
-lock stops its loop, and the program cannot avoid that. A process that has ended is still noticed immediately."""
 _CLIENT_SETTINGS = frozenset({"seeds", "cookie", "tls", "config", "database"})
-
-
-class Settings(TypedDict, total=False):
-    """The keyword arguments of `Node`."""
-
-    listen: str | None
-    advertise: str | None
-    cookie: Cookie | None
-    tls: TLS | None
-    config: Config | None
-    state_dir: str | os.PathLike[str] | None
-    seeds: Seeds
-    database: str | None
-    ready: bool
-
-
-class Claim(Enum):
-    """How the settings of one user count in its group. Each test may create a new application."""
-
-    FIRM = auto()
-    """They apply, and another user with other values is refused."""
-    WEAK = auto()
-    """They apply, but a test's queue has stood in for the node, so another user with other values takes its place."""
-    NONE = auto()
-    """They were given during a test with such a queue, or were replaced. They apply if the user is used outside one."""
-
-
-class User(Protocol):
-    """A `clusterkit.sync.shared.SharedNode`, as its group sees it."""
-
-    may_block_loop: bool
-    has_opened: bool
-    settings: dict[str, Any]
-    claim: Claim
-
-
-class Offer:
-    """The settings of a lifespan, which apply to its group for as long as the lifespan exists."""
-
-    def __init__(self, settings: dict[str, Any]) -> None:
-        self.settings = normalized(
-            cast("Settings", {key: value for key, value in settings.items() if value is not None})
-        )
-        self._site = ""
-
-    def renew(self) -> None:
-        """Apply the settings to the group as this process finds it now."""
-        self._site = _site()
-
-    @property
-    def applies(self) -> bool:
-        """False in a test that has imported the application, and then chosen another folder for its groups."""
-        return self._site == _site()
-
-
-def _site() -> str:
-    return os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
 
 
 @dataclass
@@ -116,7 +66,10 @@ class _Standby:
 
 
 class SharedGroup:
-    """The node of one group, and those who use it."""
+    """Owns the member and the client of one group in this process, and knows the event loop on which the member runs.
+
+    The member is `node` on the background loop, or `hosted` while the lifespan of a web application shares its own.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -136,6 +89,51 @@ class SharedGroup:
         self._finishing: set[Lazy[Node]] = set()  # replaced nodes that still run jobs
         self._standby: _Standby | None = None
 
+    # -- where the member is
+
+    @property
+    def hosted(self) -> Hosted | None:
+        """The member, if it runs on the event loop of a web application instead of the background loop."""
+        return groups.host(self.name)
+
+    @property
+    def home(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop of the web application whose node is the member; None for the background loop."""
+        return None if (hosted := self.hosted) is None else hosted.home
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the member is open or opening in this process."""
+        return self.node.is_used or self.hosted is not None
+
+    @property
+    def opened(self) -> Node | None:
+        """The member, if it is open in this process."""
+        return self.node.opened if (hosted := self.hosted) is None else hosted.node
+
+    async def on_home(self) -> Node:
+        """Return the open member, on its own loop. Raises `Moved` on another loop, and what `Node.open` raises.
+
+        The process of a job gets the client instead. As a member it would run the program's ``work`` calls itself.
+        """
+        if IS_CHILD.is_set():
+            return cast("Node", await self.client.get())
+        if (hosted := self.hosted) is not None and hosted.is_current:
+            return hosted.node
+        if hosted is not None or not loop.is_current():
+            raise Moved(f"the node of {self.name!r} runs on another event loop")
+        return await self._own_member()
+
+    async def on_background_loop(self) -> Cluster:
+        """Do what `on_home` does for code that stays on the background loop, as a client of an application's member."""
+        if IS_CHILD.is_set():
+            return await self.client.get()
+        if (hosted := self.hosted) is not None:
+            return await hosted.client.get()
+        return await self._own_member()
+
+    # -- opening on the background loop
+
     def _new_node(self, settings: Hidden[dict[str, Any]]) -> Node:
         return (self.make or partial(Node, self.name))(**settings.value)
 
@@ -154,7 +152,7 @@ class SharedGroup:
         """Whether the node has not been used since `stand_by` opened it."""
         return self._standby is not None
 
-    async def member(self) -> Node:
+    async def _own_member(self) -> Node:
         """Return the node on the background loop, and open it or end its standby if necessary."""
         if self._standby is not None:
             await self.leave_former_site()
@@ -206,9 +204,9 @@ class SharedGroup:
     def _current_settings(self) -> Hidden[dict[str, Any]]:
         """Return the settings, including a lifespan's and those that Django has loaded since the last user was added."""
         with groups.lock:
-            self.settings = _with_django_settings(self.name, self.settings)
+            self.settings = with_django_settings(self.name, self.settings)
             offer = None if self.make else groups.offers.get(self.name)  # a command has settings of its own
-            is_offered = offer is not None and offer.applies and not _contradiction(self.settings, offer.settings)
+            is_offered = offer is not None and offer.applies and not contradiction(self.settings, offer.settings)
             return Hidden(self.settings | offer.settings if offer is not None and is_offered else self.settings)
 
     # -- for a lifespan
@@ -217,11 +215,11 @@ class SharedGroup:
     def settings_with(self, offer: Offer) -> Hidden[dict[str, Any]] | None:
         """Return the settings of a lifespan's member. None, with a warning, if the other users cannot share it."""
         with groups.lock:
-            self._forget_unused(_with_django_settings(self.name, {}) | offer.settings)
-            own = _with_django_settings(self.name, self.settings)
+            self._forget_unused(with_django_settings(self.name, {}) | offer.settings)
+            own = with_django_settings(self.name, self.settings)
         opened = self.opened_with.value if self.node.is_used and not self.is_in_standby else {}
-        if key := _contradiction(own, offer.settings) or _contradiction(opened, offer.settings):
-            _warn_of_second_member(self.name, key)
+        if key := contradiction(own, offer.settings) or contradiction(opened, offer.settings):
+            warn_of_second_member(self.name, key)
             return None
         return Hidden(opened | own | offer.settings)
 
@@ -297,12 +295,12 @@ class SharedGroup:
         if not self.node.is_used:
             home = asyncio.get_running_loop()
             self.node = Lazy(open_once, is_member=True)
-            self._standby = standby = _Standby(_site())
+            self._standby = standby = _Standby(current_site())
             await self.node.get()
 
     async def leave_former_site(self) -> None:
         """Close a node in standby if the process has chosen another folder for its groups, as each test may."""
-        if self._standby is not None and self._standby.site != _site():
+        if self._standby is not None and self._standby.site != current_site():
             await self.retire()
 
     # -- for the users
@@ -352,14 +350,14 @@ class SharedGroup:
 
     def add(self, user: User) -> None:
         """Add a user and its settings, under the lock of `groups`. Raises `ConfigError`."""
-        settings = _with_django_settings(self.name, user.settings)
+        settings = with_django_settings(self.name, user.settings)
         self._forget_unused(settings)
         self._make_way_for(settings)
         for key, value in settings.items():
             if key in self.settings and self.settings[key] != value:
-                raise _conflict(self.name, f"was given two different values of {key}=")
+                raise conflict(self.name, f"was given two different values of {key}=")
             if key not in self.settings and self.node.is_used and self.opened_with.value.get(key) != value:
-                raise _conflict(self.name, f"is already open without {key}=")
+                raise conflict(self.name, f"is already open without {key}=")
         added = settings.keys() - self.settings.keys()
         if added or not self.claimants():
             self._new_node(Hidden(self.settings | settings))  # reports invalid settings now, and opens nothing
@@ -385,7 +383,7 @@ def _unless_refused(node: Node) -> Node:
         theirs = other._settings  # noqa: SLF001
         may_be_same = theirs.database == own.database or {type(theirs.database), type(own.database)} == {PostgresUrl}
         if other.kernel.home.thread and theirs.address == own.address and not may_be_same:
-            raise _conflict(own.address, "has another database= in the lifespan")
+            raise conflict(own.address, "has another database= in the lifespan")
     return node
 
 
@@ -403,40 +401,6 @@ def _is_programs(process: Process) -> bool:
     return process.parent is None and not type(process.actor).__module__.startswith("clusterkit.")
 
 
-def _contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
-    """Return a setting in which two users differ. A database would hide the data in the other one's directory."""
-    for one, other in ((first, second), (second, first)):
-        if one.get("database") and "state_dir" in other and not other.get("database"):
-            return "database"
-    return next((key for key, value in first.items() if second.get(key, value) != value), "")
-
-
-def _warn_of_second_member(group: str, key: str) -> None:
-    warn_of_settings(
-        f"the lifespan of {group!r} and a back end or clusterkit.sync.Node differ in {key}=, so this process has two"
-        " members, and a blocking call from the event loop may time out. Give the setting only to the lifespan"
-    )
-
-
-def _with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
-    """Add the settings that the caches and channel layers of a Django project give to a group."""
-    merged = dict(settings)
-    for backend in configured_backends():
-        if backend.group == group:
-            given: Any = {key: value for key, value in backend.options.items() if key in Settings.__annotations__}
-            for key, value in normalized(given).items():
-                if merged.setdefault(key, value) != value:
-                    raise _conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
-    return merged
-
-
-def _conflict(group: str, problem: str) -> ConfigError:
-    return ConfigError(  # without the values, which may be secrets
-        f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
-        " clusterkit.sync.Node, to every back end and to the lifespan, or to only one of them"
-    )
-
-
 class _Groups:
     """All groups of this process. A forked child keeps their settings."""
 
@@ -448,7 +412,7 @@ class _Groups:
         """The nodes of lifespans, whether or not they are shared."""
         self.replaced: WeakSet[Node] = WeakSet()
         """The members that close, or have closed, while their users continue with another one."""
-        self._hosts: dict[str, tuple[Hosted, Hidden[dict[str, Any]]]] = {}
+        self._hosts: dict[str, Hosted] = {}  # not in `SharedGroup`, which ends when its last user closes
         self.renew_lock()
 
     def renew_lock(self) -> None:
@@ -461,20 +425,20 @@ class _Groups:
     def host(self, name: str) -> Hosted | None:
         """Return the member that an application of this process has in a group."""
         found = self._hosts.get(name)
-        return found[0] if found is not None and found[0].pid == os.getpid() else None
+        return found if found is not None and found.pid == os.getpid() else None
 
-    def share(self, name: str, hosted: Hosted, settings: Hidden[dict[str, Any]]) -> None:
+    def share(self, hosted: Hosted) -> None:
         """Let the users of a group use an application's member."""
         with self.lock:
-            self._hosts[name] = hosted, settings
-        if self.get(name).may_block_loop:
+            self._hosts[hosted.group] = hosted
+        if self.get(hosted.group).may_block_loop:
             hosted.want_storage_node()
 
-    def withdraw(self, name: str, hosted: Hosted) -> None:
+    def withdraw(self, hosted: Hosted) -> None:
         """Undo `share`."""
         with self.lock:
-            if self.host(name) is hosted:
-                del self._hosts[name]
+            if self.host(hosted.group) is hosted:
+                del self._hosts[hosted.group]
 
     def end_test(self) -> None:
         """Let the next test give other settings. A fixture may have created this one's application before its queue."""
@@ -487,25 +451,12 @@ class _Groups:
         """Prepare an application's member for a new user, or stop sharing it if it lacks the user's settings."""
         if (hosted := self.host(name)) is None:
             return
-        if key := next((key for key in settings if self._hosts[name][1].value.get(key) != settings[key]), ""):
+        if key := next((key for key in settings if hosted.settings.value.get(key) != settings[key]), ""):
             del self._hosts[name]
-            _warn_of_second_member(name, key)
+            warn_of_second_member(name, key)
         elif user.may_block_loop:
             hosted.want_storage_node()
 
 
 groups = _Groups()
 run_in_children(groups.renew_lock)
-
-
-def normalized(settings: Settings) -> dict[str, Any]:
-    """Return the settings that were given, in a form in which equal ones compare equal."""
-    if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
-        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
-    given: dict[str, Any] = {}
-    for key, value in settings.items():
-        if isinstance(value, list | tuple | Iterator):
-            given[key] = list(value)
-        else:
-            given[key] = os.fspath(value) if isinstance(value, os.PathLike) and key != "cookie" else value
-    return {key: value for key, value in given.items() if value is not None and (key, value) != ("seeds", [])}

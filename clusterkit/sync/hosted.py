@@ -14,11 +14,13 @@ import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from contextlib import AsyncExitStack, suppress
-from typing import cast
+from typing import Any, cast
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Candidates, OneMember
+from clusterkit.core.redaction import Hidden
 from clusterkit.errors import ClusterError, UsageError
+from clusterkit.gossip.detection import STALL_KEY
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.producing.queue import JobQueue
@@ -28,6 +30,7 @@ from clusterkit.store.detached import DetachedStores
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import DatabaseBackend, SqlBackend
 from clusterkit.sync import loop
+from clusterkit.sync.group_settings import MAX_STALL
 from clusterkit.sync.lazy import Lazy
 from clusterkit.system.loops import run_on
 
@@ -54,14 +57,16 @@ class Detached:
 
 
 class Hosted:
-    """The member of one lifespan. ``make_storage`` creates the storage node, if one is needed. Create it on the member's loop."""
+    """The member of one lifespan, with the ``settings`` that it was given. Create it on the member's loop."""
 
-    def __init__(self, node: Node, make_storage: Callable[[], Awaitable[Node]]) -> None:
+    def __init__(self, group: str, node: Node, settings: Hidden[dict[str, Any]]) -> None:
+        self.group = group
+        self.settings = settings
         self.node = node
         self.home = asyncio.get_running_loop()
         self.pid = os.getpid()
         self.client = Lazy(self._connect)
-        self.storage_node = Lazy(make_storage)
+        self.storage_node = Lazy(self._new_storage_node)
         self._detached = Lazy(self._detach)
         self._has_storage_node = False
         self._tasks = Tasks("lifespan")
@@ -80,6 +85,12 @@ class Hosted:
 
         target = OneMember(f"the member {member.name} in this process", kernel.config, candidates)
         return await ClusterClient(target, links.acceptor.network).open()
+
+    async def _new_storage_node(self) -> Node:
+        storage = await Node(self.group, **self.settings.value).open()
+        storage.ring.set_ready(True)  # the program cannot reach this node to say so
+        storage.ring.presence.put(STALL_KEY, MAX_STALL)
+        return storage
 
     async def _detach(self) -> Detached:
         stores = await DetachedStores.open(self.node.kernel, cast("SqlBackend", self.node.store.backend))

@@ -30,14 +30,14 @@ from typing import Any, cast
 from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.core.redaction import Hidden
 from clusterkit.errors import ClusterError
-from clusterkit.gossip.detection import STALL_KEY
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.node import Node
 from clusterkit.runtime import uninterrupted
 from clusterkit.settings.node import is_group_name, resolve_settings
 from clusterkit.store.ring import RingBackend
 from clusterkit.sync import loop
-from clusterkit.sync.groups import MAX_STALL, Offer, Settings, SharedGroup, groups, worker_of
+from clusterkit.sync.group_settings import Offer, Settings
+from clusterkit.sync.groups import SharedGroup, groups, worker_of
 from clusterkit.sync.hosted import Hosted
 from clusterkit.system.signals import also_at_signal
 
@@ -107,19 +107,13 @@ async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
             yield node
         return
 
-    async def open_storage_node() -> Node:
-        storage = await Node(name, **settings.value).open()
-        storage.ring.set_ready(True)  # the program cannot reach this node to say so
-        storage.ring.presence.put(STALL_KEY, MAX_STALL)
-        return storage
-
     node = Node(name, **settings.value)
-    hosted = Hosted(node, open_storage_node)
+    hosted = Hosted(name, node, settings)
     obstacle = await loop.arun(_make_way(group, settings)) if group.node.is_used else ""
     terminated = asyncio.Event()
     async with AsyncExitStack() as stack:
         stack.push_async_callback(uninterrupted(hosted.aclose))
-        stack.callback(groups.withdraw, name, hosted)
+        stack.callback(groups.withdraw, hosted)
         if group.may_block_loop and _give_up_replicas(node) and not obstacle:
             await hosted.open_storage_node()
         groups.applications.add(await stack.enter_async_context(node))
@@ -127,9 +121,9 @@ async def _open_shared(name: str, offer: Offer) -> AsyncIterator[Node]:
             await restore(node)
         if obstacle:
             logger.warning("this process stays two members of %r, because clusterkit.sync.Node %s", name, obstacle)
-        elif groups.host(name) is None:
-            groups.share(name, hosted, settings)
-            stack.push_async_callback(uninterrupted(_hand_back), name, hosted, settings, terminated)
+        elif group.hosted is None:
+            groups.share(hosted)
+            stack.push_async_callback(uninterrupted(_hand_back), hosted, terminated)
             stack.enter_context(also_at_signal(terminated.set, signals=[signal.SIGTERM]))
             if group.node.is_used:
                 await loop.arun(group.retire())
@@ -148,10 +142,11 @@ def _give_up_replicas(node: Node) -> bool:
     return True
 
 
-async def _hand_back(name: str, hosted: Hosted, settings: Hidden[dict[str, Any]], terminated: asyncio.Event) -> None:
+async def _hand_back(hosted: Hosted, terminated: asyncio.Event) -> None:
     """Prepare the background loop for the end of a lifespan's member."""
+    name, settings = hosted.group, hosted.settings
     group = groups.by_name.get(name)
-    if group is None or groups.host(name) is not hosted:
+    if group is None or group.hosted is not hosted:
         return
     if terminated.is_set():
         if group.has_replaced_nodes:
@@ -170,7 +165,7 @@ async def _reopen(group: SharedGroup, offer: Offer) -> None:
     """Give the member on the background loop the settings of a new lifespan, if it lacks some."""
     with suppress(ClusterError):  # the start of the lifespan tries again, and raises it
         await group.leave_former_site()
-        settings = None if group.make or groups.host(group.name) else group.settings_with(offer)
+        settings = None if group.make or group.hosted else group.settings_with(offer)
         if settings is not None and group.node.is_used:
             await _make_way(group, settings)
             await group.node.get()

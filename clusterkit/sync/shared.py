@@ -1,11 +1,11 @@
-"""The one node and the one client that a process has in each group, shared by `clusterkit.sync.Node` and all back ends."""
+"""`SharedNode`: what each `clusterkit.sync.Node` and each back end holds to use the `SharedGroup` of its group."""
 
 import asyncio
 import gc
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, TypeVar, Unpack
 
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.client.client import ClusterClient
@@ -14,16 +14,16 @@ from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.declarations import Declarations
-from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.node import Node
 from clusterkit.runtime import Tasks
 from clusterkit.sync import loop
-from clusterkit.sync.groups import MAX_STALL as MAX_STALL  # noqa: PLC0414 - imported from here
-from clusterkit.sync.groups import Claim, SharedGroup, groups, normalized
-from clusterkit.sync.groups import Settings as Settings  # noqa: PLC0414
-from clusterkit.sync.hosted import Hosted
+from clusterkit.sync.group_settings import MAX_STALL as MAX_STALL  # noqa: PLC0414 - imported from here
+from clusterkit.sync.group_settings import Claim, normalized
+from clusterkit.sync.group_settings import Settings as Settings  # noqa: PLC0414
+from clusterkit.sync.groups import SharedGroup, groups
 from clusterkit.sync.lazy import Lazy as Lazy  # noqa: PLC0414
-from clusterkit.sync.source import Cluster, Moved, Source
+from clusterkit.sync.source import Cluster, Source
+from clusterkit.sync.source import Moved as Moved  # noqa: PLC0414
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ class SharedNode(Source[Node]):
     `Claim` has the exceptions for tests.
     ``may_block_loop`` says that this user may be called from an event loop, which then waits for it.
 
-    While a web application of the group runs, the node is the application's: see `hosted`.
+    It keeps only this user's state. The node, the client and the choice of the event loop belong to the `SharedGroup`.
     """
 
     @hides_variables
@@ -59,7 +59,7 @@ class SharedNode(Source[Node]):
         self._make = make
         self._is_closed = False
         self._join()
-        if may_block_loop and (hosted := self.hosted) is not None:
+        if may_block_loop and (hosted := self._group.hosted) is not None:
             hosted.wait_until_settled()
 
     @hides_variables
@@ -81,14 +81,9 @@ class SharedNode(Source[Node]):
             self._group = groups.by_name[self.group] = group
 
     @property
-    def hosted(self) -> Hosted | None:
-        """The member, if it runs on the event loop of a web application instead of the background loop."""
-        return groups.host(self.group)
-
-    @property
     def home(self) -> asyncio.AbstractEventLoop | None:
-        """The event loop of the web application whose node is the member; None for the background loop."""
-        return None if (hosted := self.hosted) is None else hosted.home
+        """The event loop on which the member runs now; None for the background loop."""
+        return self._group.home
 
     def hold(self, block: object) -> None:
         """Keep the node on its loop while a ``with`` block uses it."""
@@ -99,27 +94,14 @@ class SharedNode(Source[Node]):
         self._group.blocks.discard(block)
 
     async def get(self) -> Node:
-        """Return the open node, on its own loop. Raises `Moved` on another loop, and what `Node.open` raises.
-
-        The process of a job gets the client instead. As a member it would run the program's ``work`` calls itself.
-        """
+        """Return what `SharedGroup.on_home` returns."""
         self._check_open()
-        if IS_CHILD.is_set():
-            return cast("Node", await self.client())
-        if (hosted := self.hosted) is not None and hosted.is_current:
-            return hosted.node
-        if hosted is not None or not loop.is_current():
-            raise Moved(f"the node of {self.group!r} runs on another event loop")
-        return await self._group.member()
+        return await self._group.on_home()
 
     async def node(self) -> Cluster:
-        """Do what `get` does for code that stays on the background loop, as a client of an application's member."""
+        """Return what `SharedGroup.on_background_loop` returns."""
         self._check_open()
-        if IS_CHILD.is_set():
-            return await self.client()
-        if (hosted := self.hosted) is not None:
-            return await hosted.client.get()
-        return await self._group.member()
+        return await self._group.on_background_loop()
 
     async def client(self) -> ClusterClient:
         """Return the connected client, which never joins the ring. On the background loop only.
@@ -132,19 +114,19 @@ class SharedNode(Source[Node]):
     @property
     def is_member(self) -> bool:
         """Whether the node is open or opening in this process."""
-        return self._group.node.is_used or self.hosted is not None
+        return self._group.is_member
 
     @property
     def is_open(self) -> bool:
         """Whether the node has opened in this process."""
-        return self._group.node.opened is not None or self.hosted is not None
+        return self._group.opened is not None
 
     @property
     def opened(self) -> Node | None:
         """The node, if it is open in this process and this user has not closed it. A test's queue hides it."""
         if self._is_closed or self.claim is Claim.NONE or isolation.current is not None:
             return None
-        return self._group.node.opened if (hosted := self.hosted) is None else hosted.node
+        return self._group.opened
 
     def member(self) -> Node:
         """Return the node that this process uses now, and block to open it if necessary."""
@@ -176,9 +158,8 @@ class SharedNode(Source[Node]):
         It replaces an earlier function with the same ``key``. An error is raised if it happens now, and else logged.
         """
         was_member = self.is_member
-        if (
-            hosted := self.hosted
-        ) is not None and hosted.is_current:  # as in a module that the application imports late
+        hosted = self._group.hosted
+        if hosted is not None and hosted.is_current:  # as in a module that the application imports late
             hosted.start(setup)
         elif was_member:
             self.run(setup)

@@ -1,0 +1,125 @@
+"""The settings that the users of a group give to its member, and when two of them contradict each other."""
+
+import os
+from collections.abc import Iterator
+from enum import Enum, auto
+from typing import Any, Protocol, TypedDict, cast
+
+from clusterkit.client.target import Cookie
+from clusterkit.config import Config
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.settings.variables import warn_of_settings
+from clusterkit.sync.django_settings import configured_backends
+from clusterkit.transport.tls import TLS
+
+MAX_STALL = 15
+"""Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter
+lock stops its loop, and the program cannot avoid that. A process that has ended is still noticed immediately."""
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of `Node`."""
+
+    listen: str | None
+    advertise: str | None
+    cookie: Cookie | None
+    tls: TLS | None
+    config: Config | None
+    state_dir: str | os.PathLike[str] | None
+    seeds: Seeds
+    database: str | None
+    ready: bool
+
+
+class Claim(Enum):
+    """How the settings of one user count in its group. Each test may create a new application."""
+
+    FIRM = auto()
+    """They apply, and another user with other values is refused."""
+    WEAK = auto()
+    """They apply, but a test's queue has stood in for the node, so another user with other values takes its place."""
+    NONE = auto()
+    """They were given during a test with such a queue, or were replaced. They apply if the user is used outside one."""
+
+
+class User(Protocol):
+    """A `clusterkit.sync.shared.SharedNode`, as its group sees it."""
+
+    may_block_loop: bool
+    has_opened: bool
+    settings: dict[str, Any]
+    claim: Claim
+
+
+class Offer:
+    """The settings of a lifespan, which apply to its group for as long as the lifespan exists."""
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self.settings = normalized(
+            cast("Settings", {key: value for key, value in settings.items() if value is not None})
+        )
+        self._site = ""
+
+    def renew(self) -> None:
+        """Apply the settings to the group as this process finds it now."""
+        self._site = current_site()
+
+    @property
+    def applies(self) -> bool:
+        """False in a test that has imported the application, and then chosen another folder for its groups."""
+        return self._site == current_site()
+
+
+def current_site() -> str:
+    """Return the folder that this process has chosen for its groups, if any."""
+    return os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+
+
+def normalized(settings: Settings) -> dict[str, Any]:
+    """Return the settings that were given, in a form in which equal ones compare equal."""
+    if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
+        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
+    given: dict[str, Any] = {}
+    for key, value in settings.items():
+        if isinstance(value, list | tuple | Iterator):
+            given[key] = list(value)
+        else:
+            given[key] = os.fspath(value) if isinstance(value, os.PathLike) and key != "cookie" else value
+    return {key: value for key, value in given.items() if value is not None and (key, value) != ("seeds", [])}
+
+
+def contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
+    """Return a setting in which two users differ. A database would hide the data in the other one's directory."""
+    for one, other in ((first, second), (second, first)):
+        if one.get("database") and "state_dir" in other and not other.get("database"):
+            return "database"
+    return next((key for key, value in first.items() if second.get(key, value) != value), "")
+
+
+def warn_of_second_member(group: str, key: str) -> None:
+    """Warn that a lifespan cannot share its member, because of the setting ``key``."""
+    warn_of_settings(
+        f"the lifespan of {group!r} and a back end or clusterkit.sync.Node differ in {key}=, so this process has two"
+        " members, and a blocking call from the event loop may time out. Give the setting only to the lifespan"
+    )
+
+
+def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
+    """Add the settings that the caches and channel layers of a Django project give to a group."""
+    merged = dict(settings)
+    for backend in configured_backends():
+        if backend.group == group:
+            given: Any = {key: value for key, value in backend.options.items() if key in Settings.__annotations__}
+            for key, value in normalized(given).items():
+                if merged.setdefault(key, value) != value:
+                    raise conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
+    return merged
+
+
+def conflict(group: str, problem: str) -> ConfigError:
+    """Return the error for settings that one member cannot have together."""
+    return ConfigError(  # without the values, which may be secrets
+        f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
+        " clusterkit.sync.Node, to every back end and to the lifespan, or to only one of them"
+    )
