@@ -1,13 +1,10 @@
 """Background jobs and cron for synchronous code."""
 
 import builtins
-import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from clusterkit.core.checks import Duration
-from clusterkit.core.contexts import contextmanager
-from clusterkit.errors import UsageError
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order, ScheduleOptions
 from clusterkit.jobs.declaring.definition import JobType, check_seconds
 from clusterkit.jobs.declaring.preparing import (
@@ -20,20 +17,18 @@ from clusterkit.jobs.producing import handle, queue
 from clusterkit.jobs.producing.destinations import Reach
 from clusterkit.jobs.producing.enqueueing import Request, enqueue_blocking
 from clusterkit.jobs.producing.producer import Producer
-from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.jobs.running.django import close_sqlite_connections
 from clusterkit.jobs.storage.adding import Added
 from clusterkit.runtime import machine_time
 from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, open_producer
-from clusterkit.sync.groups import groups
 from clusterkit.sync.shared import SharedNode
-from clusterkit.sync.source import Pinned, Source, Wrapper, blocking
+from clusterkit.sync.source import Source, Wrapper, blocking
 
 R = TypeVar("R")
 
-_PAUSE = 0.02  # seconds
+_SHORTEST_WAIT = 0.02  # seconds
 _DURABLE = Mode()
 
 
@@ -52,32 +47,17 @@ class JobHandle(Wrapper[handle.JobHandle[R]]):
         """Wait for the job and return its result. Raises `JobFailed`, `JobCancelled`, `JobExpired` and `TimeoutError`."""
         began, left = machine_time(), timeout
         while True:
-            with self._until_replaced() as pinned:
-                return pinned._run(lambda target: target.result(left))  # noqa: B023, SLF001 - it is called now
+            with self._source.until_replaced() as source:
+                return source.run(lambda cluster: self._make(cluster).result(left))  # noqa: B023 - it is called now
             if timeout is not None:
-                left = max(_PAUSE, check_seconds(timeout, "timeout") - (machine_time() - began))
+                left = max(_SHORTEST_WAIT, check_seconds(timeout, "timeout") - (machine_time() - began))
 
     def watch(self) -> Iterator[JobInfo]:
         """Yield the state of the job now and after each change, such as progress, until it has ended."""
         while True:
-            with self._until_replaced() as pinned:
-                yield from pinned._iterate(lambda target: target.watch(), 1)  # noqa: SLF001 - of this class
+            with self._source.until_replaced() as source:
+                yield from Wrapper(source, self._make)._iterate(lambda target: target.watch(), 1)  # noqa: SLF001
                 return
-
-    @contextmanager
-    def _until_replaced(self) -> Iterator[Wrapper[handle.JobHandle[R]]]:
-        """Use the present member. The block ends without an error if a lifespan's start or end closes that member."""
-        if not isinstance(self._source, SharedNode) or IS_CHILD.is_set():
-            yield self
-            return
-        member = self._source.member()
-        try:
-            yield Wrapper(Pinned(member, member.kernel.loop), self._make)
-        except (UsageError, RuntimeError):  # the member or its event loop is closed
-            loop.check_may_block()
-            if member not in groups.replaced or not member.why_not_ready:
-                raise
-            threading.Event().wait(_PAUSE)  # the next member may not have taken its place yet
 
     info = blocking(handle.JobHandle[Any].info)
     send = blocking(handle.JobHandle[Any].send)
@@ -121,7 +101,10 @@ class JobQueue(Wrapper[queue.JobQueue]):
         ]
 
     def _reach(self) -> Reach:
-        return Reach(self._with_producer, open_producer(self._source.opened))
+        node: Any = self._source.opened
+        producer = open_producer(node)
+        is_direct = producer is not None and self._source.allows_direct_use
+        return Reach(self._with_producer, producer, direct_store(node, STORE, _DURABLE) if is_direct else None)
 
     def _with_producer(self, work: Callable[[Producer], Awaitable[R]]) -> R:
         return self._run(lambda target: target.producer.arun(work))  # the queue of a test may be on another loop
@@ -192,11 +175,6 @@ class Jobs(JobQueue):
     def __init__(self, shared: SharedNode) -> None:
         super().__init__(shared)
         self._shared = shared
-
-    def _reach(self) -> Reach:
-        node = self._shared.opened
-        producer = open_producer(node)
-        return Reach(self._with_producer, producer, None if producer is None else direct_store(node, STORE, _DURABLE))
 
     def work(
         self,

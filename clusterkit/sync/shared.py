@@ -2,7 +2,8 @@
 
 import asyncio
 import gc
-from collections.abc import Awaitable, Callable, Coroutine, Hashable
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, Unpack
@@ -10,10 +11,12 @@ from typing import Any, TypeVar, Unpack
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import unreachable
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.declarations import Declarations
+from clusterkit.jobs.running.context import IS_CHILD
 from clusterkit.node import Node
 from clusterkit.runtime import Tasks
 from clusterkit.sync import loop
@@ -22,10 +25,12 @@ from clusterkit.sync.group_settings import Claim, normalized
 from clusterkit.sync.group_settings import Settings as Settings  # noqa: PLC0414
 from clusterkit.sync.groups import SharedGroup, groups
 from clusterkit.sync.lazy import Lazy as Lazy  # noqa: PLC0414
-from clusterkit.sync.source import Cluster, Source
+from clusterkit.sync.source import Cluster, Pinned, Source
 from clusterkit.sync.source import Moved as Moved  # noqa: PLC0414
 
 T = TypeVar("T")
+
+_PAUSE = 0.02  # seconds
 
 
 class SharedNode(Source[Node]):
@@ -38,6 +43,8 @@ class SharedNode(Source[Node]):
 
     It keeps only this user's state. The node, the client and the choice of the event loop belong to the `SharedGroup`.
     """
+
+    allows_direct_use = True
 
     @hides_variables
     def __init__(
@@ -128,12 +135,22 @@ class SharedNode(Source[Node]):
             return None
         return self._group.opened
 
-    def member(self) -> Node:
-        """Return the node that this process uses now, and block to open it if necessary."""
-        node = self.opened
-        if node is not None and self.has_opened and not self._group.is_in_standby:
-            return node
-        return self.run(lambda node: asyncio.sleep(0, node))
+    @contextmanager
+    def until_replaced(self) -> Iterator[Source[Node]]:
+        """Yield the present member. The block ends without an error if a lifespan's start or end closes that member."""
+        if IS_CHILD.is_set():
+            yield self
+            return
+        member = self.opened
+        if member is None or not self.has_opened or self._group.is_in_standby:
+            member = self.run(lambda node: asyncio.sleep(0, node))
+        try:
+            yield Pinned(member, member.kernel.loop)
+        except (UsageError, RuntimeError):  # the member or its event loop is closed
+            loop.check_may_block()
+            if member not in groups.replaced or not member.why_not_ready:
+                raise
+            threading.Event().wait(_PAUSE)  # the next member may not have taken its place yet
 
     async def node_or_client(self, may_serve: Callable[[], bool] = lambda: False) -> Node | ClusterClient:
         """Return the node if this process is a member, otherwise the client. If no member is running, become the first one.

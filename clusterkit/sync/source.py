@@ -11,6 +11,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeAlias, TypeVa
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.core.checks import Duration, check_seconds
+from clusterkit.core.contexts import contextmanager
 from clusterkit.core.redaction import Hidden
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
@@ -33,7 +34,10 @@ class Moved(UsageError):
 
 
 class Source(ABC, Generic[C_co]):
-    """Owns the way to a node or client of this process. Any thread and any event loop may `run` work with it."""
+    """The way to a node or client of this process. Any thread and any event loop may `run` work with it."""
+
+    allows_direct_use = False
+    """Whether `opened` is a node whose SQLite database the caller's thread may use: see `clusterkit.sync.direct`."""
 
     @property
     def home(self) -> asyncio.AbstractEventLoop | None:
@@ -54,6 +58,11 @@ class Source(ABC, Generic[C_co]):
 
     def release(self, block: object) -> None:
         """Undo `hold`."""
+
+    @contextmanager
+    def until_replaced(self) -> Iterator["Source[C_co]"]:
+        """Yield the source for a long wait. The block ends without an error if the member is replaced meanwhile."""
+        yield self
 
     def run(self, work: Callable[[C_co], Awaitable[T]], *, may_block_loop: bool = False) -> T:
         """Await ``work`` with the node or client on its loop, and block as `loop.run` does."""

@@ -19,7 +19,6 @@ from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.sql.direct import Mode
 from clusterkit.sync import loop
 from clusterkit.sync.direct import direct_store, finish
-from clusterkit.sync.shared import SharedNode
 from clusterkit.sync.source import Source, Stream, Wrapper, blocking
 
 R = TypeVar("R")
@@ -58,7 +57,7 @@ class Store(Wrapper[store.Store]):
         super().__init__(source, lambda cluster: cluster.store(name, copies=copies, merge=merge))
         self.name = name
         # With a rule for merging, the calls go through the node, which needs that rule for its exports.
-        self._shared = source if merge is None and isinstance(source, SharedNode) else None
+        self._is_direct = merge is None and source.allows_direct_use
 
     def __repr__(self) -> str:
         return f"<sync.Store {self.name!r}>"
@@ -69,12 +68,12 @@ class Store(Wrapper[store.Store]):
         retries = retry if isinstance(retry, EllipsisType) else check_retry(retry)
         other = copy(self)
         Wrapper.__init__(other, self._source, lambda cluster: self._make(cluster).with_(timeout=seconds, retry=retries))
-        other._shared = None  # noqa: SLF001 - a call in the calling thread would ignore these options
+        other._is_direct = False  # noqa: SLF001 - a call in the calling thread would ignore these options
         return other
 
     def _run_directly(self, work: Callable[[store.Store], Awaitable[R]], options: dict[str, Any]) -> R:
         is_plain = options.get("fence") is None and options.get("retry") is None and not options.get("stale")
-        node = self._shared.opened if is_plain and self._shared is not None else None
+        node: Any = self._source.opened if is_plain and self._is_direct else None
         if (target := direct_store(node, self.name, _DURABLE)) is None:
             return self._run(work)
         loop.check_may_block()
