@@ -1,8 +1,8 @@
 """clusterkit for synchronous code (docs/guides/sync.md): `Node` is a member, and `connect` returns a client.
 
 Each process has one background thread with an event loop. The classes here only hand calls over to the async classes of
-the same names, through a `Source`: the one object that knows their node or client, and its event loop. Read
-`clusterkit.sync.loop`, `clusterkit.sync.source` and `clusterkit.sync.cluster` first.
+the same names, through a `Source`. The member and the client of a group belong to its `SharedGroup`, which also knows
+the member's event loop. Read `clusterkit.sync.loop`, `clusterkit.sync.source` and `clusterkit.sync.groups` first.
 
 The back ends in `clusterkit.contrib` use this internal interface::
 

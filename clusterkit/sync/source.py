@@ -1,4 +1,4 @@
-"""`Source`, the one way to a node or client and its event loop, and the bases of the blocking wrappers that use it."""
+"""`Source`, the way to a node or client and its event loop, and the bases of the blocking wrappers that use it."""
 
 import asyncio
 import os
