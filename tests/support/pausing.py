@@ -79,6 +79,9 @@ def pause_at_random(tested, chance):
 
 
 def pause(process, seconds):
+    parent = process.parent()
+    if parent is not None and parent.name() == "nsenter":  # it would stop too, and wait for a signal of its own
+        return
     if process.status() != psutil.STATUS_STOPPED:
         process.send_signal(signal.SIGSTOP)
         try:
