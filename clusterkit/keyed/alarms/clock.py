@@ -4,6 +4,8 @@ It keeps the times of the next minutes, and only a few later ones. A running act
 of the other keys are found through their notices (`clusterkit.keyed.model.notices`), once a minute and whenever the
 holders change. A due key is woken again every second until a snapshot with a later time is saved.
 
+While the notices cannot be listed, because some partition has no quorum, it reads this member's own replicas instead.
+
 A key is woken immediately if its alarm is on time. Overdue ones and repeated attempts go through
 `clusterkit.keyed.model.backlog`.
 """
@@ -74,6 +76,7 @@ class AlarmClock:
         self._outdated = asyncio.Event()
         self._stale: list[Due] = []  # the notices of the last listing that should be moved or deleted
         self._has_stale = asyncio.Event()
+        self._scan_at = now() + RECHECK  # from when a failed listing is made up for by reading the replicas
 
     def follow(self, key: str, alarms: Mapping[str, Alarm]) -> None:
         """Set the wake-up of a running actor to the earliest of its saved alarms."""
@@ -201,7 +204,11 @@ class AlarmClock:
         """Read the times of this node's keys that have a notice for the next minutes. Return whether that succeeded."""
         until = wall_time() + HORIZON
         if (notices := await self._listing.own_notices(until, alone=alone)) is None:
+            if now() >= self._scan_at:
+                self._scan_at = now() + RECHECK
+                await self._scan_replicas()
             return False
+        self._scan_at = now() + HORIZON - RECHECK
 
         def is_expected(key: str) -> bool:
             return self._times.get(key, inf) <= until and key not in self._unsorted
@@ -214,6 +221,13 @@ class AlarmClock:
         self._stale = [due for due in notices if not is_expected(due.key) or counts[due.key] > 1]
         self._has_stale.set()
         return True
+
+    async def _scan_replicas(self) -> None:
+        """Take the times from the snapshots in this member's memory. An outdated one only wakes its key in vain."""
+        async for key, snapshot in self._store.own_snapshots():
+            if snapshot.alarms:
+                self._note_if_earlier(key, snapshot.alarms)
+                self._sort([key])
 
     async def read(self, keys: Sequence[str], on_repeated: Callable[[], object] | None = None) -> list[Needed]:
         """Read the alarms of some keys, wake them in time, and return the notices that they need, urgent ones first.
@@ -256,12 +270,15 @@ class AlarmClock:
             return None
         if on_repeated is not None and any(alarm.has_repeated for alarm in alarms.values()):
             on_repeated()
+        self._note_if_earlier(key, alarms)
+        return Needed(key, first, recorded)
+
+    def _note_if_earlier(self, key: str, alarms: Mapping[str, Alarm]) -> None:
+        """Note alarms that were read. Never postpone a key, because its actor may have saved since."""
         time = wall_time()
-        # Never postpone it: the actor may have saved during the read.
         is_earlier = min(alarm.wake_time(time) for alarm in alarms.values()) < self._times.get(key, inf)
         if is_earlier and self._keeps(key, alarms, time) and (at := self._note(key, alarms, time)) is not None:
             self._unsorted.add(key) if at <= time else self._arm(key, at, time)
-        return Needed(key, first, recorded)
 
     async def tidy(self) -> None:
         """Move or delete the notices that have turned out to be too early, until cancelled."""

@@ -29,7 +29,7 @@ from clusterkit.store.names import MAX_NAME
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome, outcome_of
-from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.protocol.placement import PARTITIONS, USUAL_COPIES, partition_of
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.store import item_of
@@ -39,6 +39,7 @@ from clusterkit.values.payload import decode_plain
 STATES, ALARMS, DUE = "clusterkit.actors.", "clusterkit.alarms.", "clusterkit.due."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
 _RECENT_KEYS = 256  # whose partitions are remembered, because each save needs it again
+_SCAN_BATCH = 256  # snapshots that are unpacked in one iteration of the loop
 SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
 
 
@@ -111,6 +112,21 @@ class SnapshotStore:
         self._stores.backend.operations["get", OK] += 1
         return outcome_of(entry, 0.0)
 
+    async def own_snapshots(self) -> AsyncIterator[tuple[str, ActorSnapshot]]:
+        """Iterate over the keys and snapshots in this member's replicas. That needs no quorum, so they may be old."""
+        prefix = f"{self._states.name}\0"
+        for index in range(PARTITIONS):
+            entries = self._stores.backend.own_entries(partition_of(USUAL_COPIES, index)) or {}
+            found = [(whole, entry.packed) for whole, entry in entries.items() if whole.startswith(prefix)]
+            for number, (whole, packed) in enumerate(found):
+                if number % _SCAN_BATCH == 0:
+                    await asyncio.sleep(0)
+                try:
+                    snapshot = unpack_snapshot(decode_plain(packed))
+                except ValueError:  # its actor reports that when it is called
+                    continue
+                yield whole.removeprefix(prefix), snapshot
+
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
         """Start replacing one version of a snapshot, when the indexes need no change. Raises `MessageTooLarge`."""
         self._stores.backend.submit(self._operation(key, snapshot, version), self._timeout, callback)
@@ -126,7 +142,8 @@ class SnapshotStore:
             removals.append(partial(self._remove_entry, key, (await self._index.item(key)).version))
 
         async def read_notice(time: int) -> None:
-            removals.append(partial(self.notices.remove, await self.notices.read(key, time)))
+            with suppress(NoQuorum):  # a leftover notice costs only a read
+                removals.append(partial(self.notices.remove, await self.notices.read(key, time)))
 
         before: list[Awaitable[Any]] = [read_notice(time) for time in sorted(plan.remove)]
         if plan.add is not None:

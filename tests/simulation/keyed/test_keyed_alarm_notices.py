@@ -334,11 +334,29 @@ async def test_alarms_that_become_due_without_a_quorum_ring_once_it_is_back(memb
         await asyncio.gather(*(timers[key].set(FAR) for key in keys))
         sim.partition([name for name in members if name not in cut_off], *cut_off)
         await asyncio.sleep(FAR + 1)
-        assert RUNG == []
+        early = {key for key, _ in RUNG}
+        assert len(early) < (len(keys) if len(members) == 5 else 1)  # of five members, some keys keep a quorum
         sim.heal()
         back = wall_time()
         await asyncio.sleep(5)
-        assert lateness(dict.fromkeys(keys, back)) < 5
+        RUNG[:] = [(key, at) for key, at in RUNG if key not in early]
+        assert lateness(dict.fromkeys(set(keys) - early, back)) < 5
+
+
+@pytest.mark.slow
+async def test_a_partition_without_a_quorum_does_not_hold_back_the_alarms_of_the_others():
+    async with actor_ring(Timer, "abcde", idle_timeout=0.5) as sim:
+        timers, keys = sim["a"].actors(Timer), [f"key {number}" for number in range(20)]
+        await asyncio.sleep(6)  # until all members have their replicas
+        due = dict(zip(keys, await asyncio.gather(*(timers[key].set(2 * FAR) for key in keys)), strict=True))
+        sim.partition([*"abc"], "d", "e")
+        await asyncio.sleep(2 * FAR + 1)
+        first = dict(reversed(RUNG))
+        reads = await asyncio.gather(*map(store_of(sim["a"]).read, keys), return_exceptions=True)
+        available = [key for key, read in zip(keys, reads, strict=True) if not isinstance(read, NoQuorum)]
+        assert 0 < len(available) < len(keys)
+        assert all(first[key] < due[key] + 1 for key in available)
+        sim.heal()
 
 
 async def change_alarms_during_crashes(seed):
