@@ -22,9 +22,8 @@ from clusterkit.store.protocol.placement import PARTITIONS, ring_key_of
 SERVER_PREFIX = "clusterkit.actors."
 # The values of a holder's entry. Releases up to 0.4.0 have True in place of the first.
 _WRITES_NOTICES, _NO_DATABASE = 3, 2
-_GRACE = (
-    3.0  # seconds for the other holders to notice an outage that affects them too, or for this one to notice its end
-)
+# Seconds for the other holders to notice an outage that affects them too, or for this one to notice its end:
+_GRACE = 3.0
 
 
 class ActorOwners:

@@ -69,9 +69,7 @@ class ActorState:
         self._key = key
         self._written = written
         self._version = ""
-        self._notice: int | None = (
-            None  # the entry `RECORDED` of the last snapshot that was read or passed to the store
-        )
+        self._notice: int | None = None  # `RECORDED` in the last snapshot that was read or passed to the store
         self._is_new = False  # whether the store was found to have no snapshot, and none has been submitted since
         self._attributes = 0  # how many attributes the actor had at the last save
         self._unknown: Mapping[str, Any] = {}

@@ -95,9 +95,7 @@ class ChangeTracker:
         self._on_crash = on_crash
         self._turn: Request | None = None  # to which the following attributes apply
         self._unsaved = Unsaved.CLEAN
-        self._seen: Capture | None = (
-            None  # the state at the last comparison, unless it was clean or could not be packed
-        )
+        self._seen: Capture | None = None  # at the last comparison, unless the state was clean or could not be packed
         self._is_alarm = self._is_threaded = False
         self._had_others = False  # whether others may have run since the last comparison
         self._step: Step | None = None

@@ -118,9 +118,7 @@ class Connections:
         self._all: WeakSet[Connection] = WeakSet()
         self._idle: list[Connection] = []
         self._in_use = 0
-        self._spare: asyncio.Task[None] | None = (
-            None  # opens a connection in the background; no other is begun meanwhile
-        )
+        self._spare: asyncio.Task[None] | None = None  # opens a connection in the background, one at a time
         self._news = asyncio.Event()  # a connection has become idle, or the task has ended
         self._places = asyncio.Semaphore(_CONNECTIONS)
         self._closing = Tasks("connections")
