@@ -11,12 +11,13 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from operator import itemgetter
 from typing import Any
 
 from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import NoQuorum, StoreError
-from clusterkit.runtime import on_beat
+from clusterkit.runtime import now, on_beat
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
 from clusterkit.store.client.watch import Watcher, deliver
 from clusterkit.store.protocol.entries import Term, from_fields
@@ -28,6 +29,7 @@ from clusterkit.system.timer import ResettableTimer
 logger = logging.getLogger("clusterkit.store")
 
 _POLL = 0.5  # seconds between two reads of the log that no member has asked for
+_POLL_AFTER_REST = 0.25  # seconds after a rest for which the log is read at its pace, without news from others
 _PART = 0  # a database is one partition with one term
 _TERM = Term(0, "", "")
 
@@ -106,6 +108,8 @@ class Feed:
 
     def __init__(self, database: Database, prefix: str, on_unused: Callable[[], object]) -> None:
         self.is_closed = False
+        self.is_polling = False
+        """Whether it reads the log so often that other members need not tell it of their commits."""
         self.news = asyncio.Event()
         """Set it when the log may have new changes."""
         self._database = database
@@ -162,12 +166,15 @@ class Feed:
             raise
         watcher.add_page(page)
 
-    async def follow(self, may_rest: Callable[[], bool] = bool) -> None:
+    async def follow(
+        self, may_rest: Callable[[], bool] = bool, on_polling: Callable[[], object] = lambda: None
+    ) -> None:
         """Read the log whenever there is news, and every `_POLL` seconds, until the feed is closed.
 
-        It rests after a read if its only watcher asks for that, and it ``may_rest``.
+        It rests after a read if its only watcher asks for that, and it ``may_rest``. Changes are frequent then, so for
+        a while it reads after each such interval without being told. ``on_polling`` reports a change of `is_polling`.
         """
-        warnings = WarningLimit()
+        warnings, interval, polls_until = WarningLimit(), _POLL, -inf
         self._poll()
         while True:
             await self.news.wait()
@@ -180,9 +187,27 @@ class Feed:
             except (NoQuorum, StoreError) as error:
                 if warnings.allows():
                     logger.warning("the watchers of store %r are waiting: %s", self._prefix[:-1], error)
-            if len(self._watchers) == 1 and (watcher := next(iter(self._watchers))).rest:
-                rest, watcher.rest = watcher.rest, 0.0
-                await asyncio.sleep(rest if may_rest() else 0)
+            asked = self._take_rest()
+            rest = asked if asked and may_rest() else 0.0
+            if rest:
+                interval, polls_until = rest, now() + _POLL_AFTER_REST
+            if self.is_polling != (now() < polls_until) and not self.is_closed:
+                self.is_polling = not self.is_polling
+                on_polling()
+            if asked:
+                await asyncio.sleep(rest)
+            if rest:
+                self.news.set()
+            elif self.is_polling and not self.is_closed:
+                self._timer.call_later(interval, partial(self._poll, is_due=True))
+
+    def _take_rest(self) -> float:
+        if len(self._watchers) != 1:
+            return 0.0
+        watcher = next(iter(self._watchers))
+        rest: float = watcher.rest
+        watcher.rest = 0.0
+        return rest
 
     def _poll(self, *, is_due: bool = False) -> None:
         if is_due:

@@ -222,3 +222,47 @@ async def test_jobs_that_arrive_during_a_rest_run_after_it(site, monkeypatch):
     await asyncio.gather(*(producer.jobs.enqueue(site.plain, number) for number in (1, 2)))
     assert [await asyncio.wait_for(site.ran.get(), 10) for _ in range(2)] == [1, 2]
     assert any(states.count("running") == 2 for states in site.commits)
+
+
+async def begin_polling(site, monkeypatch, producer):
+    """Let the dispatcher rest once, and wait until the producer has heard that it polls."""
+    rests = [0.01]
+    monkeypatch.setattr(Pace, "rest_after", lambda _, jobs, *__, **___: rests.pop() if jobs and rests else 0.0)
+    await site.run(site.plain, producer)
+    await eventually(lambda: not producer.store.backend._awaited)
+
+
+async def test_a_dispatcher_that_polls_finds_new_jobs_without_being_woken(site, monkeypatch):
+    monkeypatch.setattr(feed, "_POLL_AFTER_REST", NEVER)
+    producer, woken = await producer_of(site), []
+    await begin_polling(site, monkeypatch, producer)
+    monkeypatch.setattr(producer.store.backend, "_wake_others", lambda nodes, _: woken.extend(nodes))
+    for _ in range(3):
+        await site.run(site.plain, producer)
+    assert not woken
+    assert producer.store.backend.is_watched("clusterkit.jobs")  # so that its writes still go into the log
+
+
+async def test_a_dispatcher_stops_polling_when_jobs_are_rare_and_is_woken_again(site, monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(feed, "now", lambda: clock[0])
+    producer = await producer_of(site)
+    await begin_polling(site, monkeypatch, producer)
+    clock[0] += feed._POLL_AFTER_REST
+    await eventually(lambda: producer.store.backend._awaited)
+    for _ in range(3):
+        await site.run(site.plain, producer)
+
+
+async def test_a_job_runs_that_was_enqueued_before_its_producer_heard_that_the_polling_had_ended(site, monkeypatch):
+    clock, producer = [0.0], await producer_of(site)
+    monkeypatch.setattr(feed, "now", lambda: clock[0])
+    await begin_polling(site, monkeypatch, producer)
+    presence, announcements = site.node.ring.presence, []
+    publish = presence._publish
+    monkeypatch.setattr(presence, "_publish", announcements.append)
+    clock[0] += feed._POLL_AFTER_REST
+    await eventually(lambda: announcements)
+    await producer.jobs.enqueue(site.plain, 2)
+    publish(announcements[-1])
+    assert await asyncio.wait_for(site.ran.get(), 10) == 2
