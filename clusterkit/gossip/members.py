@@ -9,6 +9,7 @@ one of `MemberDown`, `MemberLeft` and `MemberRemoved` before the `MemberUp` of t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from types import MappingProxyType
 from typing import Any, ClassVar
 
@@ -135,6 +136,8 @@ class RingChanged:
     fields, so comparisons and ``asdict`` leave them out. They are empty in an event that was made without them.
     """
 
+    __slots__ = ("_rings", "moved")
+
     moved: float
     _rings: ClassVar[tuple[HashRing[NodeId], HashRing[NodeId]]]  # each event has its own, which is not a field
 
@@ -142,7 +145,11 @@ class RingChanged:
         self, moved: float, *, before: HashRing[NodeId] | None = None, after: HashRing[NodeId] | None = None
     ) -> None:
         rings = tuple(HashRing() if ring is None else ring for ring in (before, after))
-        vars(self).update(moved=moved, _rings=rings)
+        object.__setattr__(self, "moved", moved)
+        object.__setattr__(self, "_rings", rings)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return partial(type(self), before=self.before, after=self.after), (self.moved,)
 
     @property
     def before(self) -> HashRing[NodeId]:
