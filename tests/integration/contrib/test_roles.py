@@ -19,6 +19,7 @@ from clusterkit.contrib.socketio import Manager
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.sync.servers import runs_web_server
 from clusterkit.testing.ports import hold_port
+from tests.integration.support.dead_port import DEAD_ADDRESS
 from tests.support.nodes import COOKIE, QUICK, eventually
 
 
@@ -66,9 +67,9 @@ async def test_the_variable_overrides_the_setting(group, monkeypatch):
         await is_member(Access(group, "member", lambda: True))
 
 
-async def test_a_command_does_not_start_a_ring_of_its_own_when_the_seeds_are_unreachable(group, unused_tcp_port):
+async def test_a_command_does_not_start_a_ring_of_its_own_when_the_seeds_are_unreachable(group):
     with pytest.raises(NodeDown):
-        await is_member(Access(group, None, lambda: False, seeds=[f"127.0.0.1:{unused_tcp_port}"], cookie=COOKIE))
+        await is_member(Access(group, None, lambda: False, seeds=[DEAD_ADDRESS], cookie=COOKIE))
 
 
 async def test_a_request_that_is_under_way_when_the_last_member_stops_is_served_by_this_process(group, database):

@@ -12,6 +12,7 @@ from clusterkit import AlreadyInRing, Config, Node, NoQuorum
 from clusterkit.disk.local_group import LocalGroup, running_nodes
 from clusterkit.gossip import addresses, group
 from clusterkit.runtime import resolve
+from clusterkit.testing.ports import hold_port
 from tests.support.nodes import COOKIE, eventually
 
 BRIEF = Config(call_timeout=0.5)
@@ -26,8 +27,8 @@ def folder(tmp_path, monkeypatch):
 
 @pytest.fixture
 def port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
+    with hold_port("0.0.0.0") as held:  # on each loopback address
+        yield held.getsockname()[1]
 
 
 @pytest.fixture

@@ -14,12 +14,14 @@ from typing import Any
 import pytest
 
 from clusterkit.core.identity import parse_host_port
+from clusterkit.testing.ports import hold_port
 from clusterkit.transport.base import Stream
 from clusterkit.transport.tcp import TcpListener, TcpNetwork, TcpStream
 from tests.certificates import Authority
 from tests.conftest import eventually
 
 DEADLINE = 30.0
+EVERY_ADDRESS = "0.0.0.0"  # a port that is free on one loopback address may be in use on another
 
 
 def sockets() -> int:
@@ -101,7 +103,8 @@ def black_hole(address: str, port: int) -> Iterator[None]:
 
 async def test_a_name_whose_first_address_never_answers_connects_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     resolves(monkeypatch, "127.0.0.2", "127.0.0.1")
-    listener = await TcpNetwork().listen("127.0.0.1", 0, lambda stream: stream.abort())
+    with hold_port(EVERY_ADDRESS) as held:
+        listener = await TcpNetwork().listen("127.0.0.1", held.getsockname()[1], lambda stream: stream.abort())
     before = sockets()
     with black_hole("127.0.0.2", listener.port):
         async with asyncio.timeout(60):  # the system itself would wait for two minutes
@@ -168,8 +171,8 @@ async def test_listening_on_a_non_local_address_fails_without_a_leak() -> None:
 
 async def test_one_address_in_use_leaves_none_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     resolves(monkeypatch, "127.0.0.1", "127.0.0.2")
-    with socket.create_server(("127.0.0.2", 0)) as taken:
-        port = taken.getsockname()[1]
+    with hold_port(EVERY_ADDRESS) as held, socket.create_server(("127.0.0.2", held.getsockname()[1])):
+        port = held.getsockname()[1]
         before = sockets()
         with pytest.raises(OSError, match=r"127\.0\.0\.2: address already in use"):
             await TcpNetwork().listen("two.test", port, lambda stream: stream.abort())
