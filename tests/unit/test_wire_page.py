@@ -22,6 +22,7 @@ from clusterkit.actors import signals
 from clusterkit.admin.client import Client
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.views import package_version
+from clusterkit.config import Config, Timers
 from clusterkit.gossip.messages import pack
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.kernel import mailbox, monitors, pushback, turns
@@ -585,7 +586,8 @@ async def test_example_client_is_refused_with_a_wrong_cookie(node: Node) -> None
 
 async def test_example_client_runs_as_a_program() -> None:
     cookie = "the cookie of the wire page"
-    async with Node("node-a@127.0.0.1:0", cookie=cookie) as node, asyncio.timeout(60):
+    config = Config(timers=Timers(suspicion_least=120.0, suspicion_most=240.0))  # a busy machine stalls the program
+    async with Node("node-a@127.0.0.1:0", cookie=cookie, config=config) as node, asyncio.timeout(60):
         await node.ring.join("prod")
         command = sys.executable, CLIENT, node.id.address, "prod"
         process = await asyncio.create_subprocess_exec(*command, env={"CLUSTERKIT_COOKIE": cookie}, stdout=PIPE)

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from clusterkit import GenServer, Mailbox, Node, NoSuchServer, Stop, call, cast
+from clusterkit.kernel import deadlocks
 from clusterkit.runtime import in_thread
 from clusterkit.wire.messages import Op
 from tests.conftest import eventually
@@ -202,7 +203,11 @@ async def test_cancelled_calls_are_not_started(node: Node) -> None:
     await talk(node, script)
 
 
-async def test_call_chain_passes_through_a_peer_and_detects_a_cycle(node: Node) -> None:
+async def test_call_chain_passes_through_a_peer_and_detects_a_cycle(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deadlocks, "_INTERVAL", 60.0)  # or the node asks again if the guest's thread answers late
+    monkeypatch.setattr(deadlocks, "_REQUEST_TIMEOUT", 60.0)
     worker = serial_of(node, "worker")
 
     def script(guest: Guest) -> None:

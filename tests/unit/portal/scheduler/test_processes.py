@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -316,12 +317,20 @@ def test_no_descendant_process_outlives_its_worker(opened: Callable[[], WorkerPr
     assert not is_running(*daemon)
 
 
+def count_armed(pid: int) -> int:
+    """Count the descriptors of a process for which the kernel sends a signal."""
+    count = 0
+    for path in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with suppress(FileNotFoundError):  # it was closed meanwhile
+            count += bool(int(path.read_text().partition("flags:")[2].split()[0], 8) & os.O_ASYNC)
+    return count
+
+
 @linux
 def test_the_kernel_kills_the_tree_of_a_keeper_that_is_killed(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
     daemon, worker = start_daemon(processes, ""), processes.running["a"]
-    descriptors = Path(f"/proc/{worker.keeper[0]}/fd")
-    until(lambda: len(list(descriptors.iterdir())) >= 8)  # the standard ones, the lease, and a pipe for each group
+    until(lambda: count_armed(worker.keeper[0]) >= 4)  # both ends of a pipe for each group
     os.kill(worker.keeper[0], signal.SIGKILL)
     until(lambda: not is_running(*daemon) and not is_running(worker.pid, worker.started))
     until(lambda: processes.take_ended() == {"a": -signal.SIGKILL})
