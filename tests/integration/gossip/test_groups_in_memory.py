@@ -110,4 +110,4 @@ async def test_a_member_that_the_program_has_removed_stays_out(workers, caplog):
     assert (removed.ring.id, node.ring.nodes) == ("", [node.id])
     assert "does not rejoin by itself" in caplog.text
     await removed.ring.join("shop")
-    assert await removed.store("carts").get("ada") == 1
+    assert await removed.store("carts").with_(timeout=TIMEOUT).get("ada") == 1

@@ -1,6 +1,7 @@
 """Joining, leaving, dying and coming back over real TCP, in one process."""
 
 import asyncio
+import socket
 from contextlib import suppress
 from typing import Any
 
@@ -55,16 +56,23 @@ def states(node: Node) -> dict[str, str]:
     return {member.node.name: str(member.state) for member in node.ring.members}
 
 
-async def crash(node: Node) -> None:
-    """Simulate a crash: close the sockets without notifying any peer."""
-    kernel = node.kernel
-    links = kernel.links
-    assert links.acceptor.listener is not None
-    await links.acceptor.listener.aclose()
-    links.leaving = True
-    for link in list(links):
-        await link.forget("crashed")
-    await links.tasks.aclose()
+@pytest.fixture
+def crash():
+    """Simulate a crash: close the sockets without notifying any peer. No other program gets the node's port."""
+
+    async def crash(node: Node) -> None:
+        links = node.kernel.links
+        assert links.acceptor.listener is not None
+        await links.acceptor.listener.aclose()
+        reserved.bind((node.id.host, node.id.port))
+        links.leaving = True
+        for link in list(links):
+            await link.forget("crashed")
+        await links.tasks.aclose()
+
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        yield crash
 
 
 async def test_five_nodes_joined_through_one_seed_all_know_each_other(start_node: NodeFactory) -> None:
@@ -207,7 +215,7 @@ async def test_a_leaving_node_is_removed_immediately_and_can_rejoin(start_node: 
     assert await ref.call(Counter.count) == 0  # actors live on
 
 
-async def test_a_crash_is_detected_and_calls_fail_with_node_down(start_node: NodeFactory) -> None:
+async def test_a_crash_is_detected_and_calls_fail_with_node_down(start_node: NodeFactory, crash) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     await b.start(Counter(), name="counter")
@@ -225,7 +233,7 @@ async def test_a_crash_is_detected_and_calls_fail_with_node_down(start_node: Nod
     assert isinstance(after.value, ConnectionError)
 
 
-async def test_a_restarted_node_has_a_new_incarnation_and_receives_queued_casts(start_node: NodeFactory) -> None:
+async def test_a_restarted_node_has_a_new_incarnation_and_receives_queued_casts(start_node: NodeFactory, crash) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     old = b.id
@@ -251,7 +259,7 @@ async def test_a_restarted_node_has_a_new_incarnation_and_receives_queued_casts(
         assert not dead
 
 
-async def test_unacknowledged_casts_to_a_crashed_node_become_dead_letters(start_node: NodeFactory) -> None:
+async def test_unacknowledged_casts_to_a_crashed_node_become_dead_letters(start_node: NodeFactory, crash) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     dead: list[DeadLetter] = []
@@ -270,7 +278,7 @@ async def test_unacknowledged_casts_to_a_crashed_node_become_dead_letters(start_
     undo()
 
 
-async def test_ping_returns_the_round_trip_time_or_raises_for_a_down_node(start_node: NodeFactory) -> None:
+async def test_ping_returns_the_round_trip_time_or_raises_for_a_down_node(start_node: NodeFactory, crash) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     assert 0 <= await a.ping("b") < 5

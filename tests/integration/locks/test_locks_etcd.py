@@ -9,8 +9,8 @@ import pytest
 from clusterkit import ClusterError, Config, LockTimeout, Node, NoQuorum
 from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.registers import Versioned
-from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
+from tests.integration.support.dead_port import DEAD_ADDRESS
 from tests.support.etcd import run_etcd
 
 TIMEOUT = 60.0  # seconds
@@ -66,9 +66,7 @@ async def test_two_nodes_exclude_each_other(etcd: str) -> None:
 
 
 async def test_an_etcd_that_does_not_answer_is_an_error() -> None:
-    with hold_port() as nobody:
-        address = f"http://127.0.0.1:{nobody.getsockname()[1]}"
-    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=Config(etcd=address)) as node:
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=Config(etcd=f"http://{DEAD_ADDRESS}")) as node:
         await node.ring.join("test")
         with pytest.raises(NoQuorum, match="does not answer"):
             async with node.lock("report", wait=0):

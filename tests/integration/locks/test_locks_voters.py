@@ -12,6 +12,7 @@ import pytest
 
 from clusterkit import Config, LockTimeout, Node, NoQuorum
 from clusterkit.errors import ConfigError
+from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 
 HUNG = 60.0  # seconds
@@ -21,16 +22,17 @@ CONFIG = Config(
 
 
 class Voters:
-    """Three voters in this process, each with a folder."""
+    """Three voters in this process, each with a folder, and a port that stays reserved while it is down."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
         self.folder = folder
+        self.ports = {name: stack.enter_context(hold_port()).getsockname()[1] for name in "abc"}
         self.nodes: dict[str, Node] = {}
         self.addresses: dict[str, str] = {}
 
     async def start(self, *names: str) -> None:
         for name in names:
-            address = f"{name}@{self.addresses.get(name, '127.0.0.1:0')}"
+            address = f"{name}@127.0.0.1:{self.ports[name]}"
             node = Node(address, cookie=COOKIE, config=CONFIG, state_dir=self.folder / name)
             self.nodes[name] = await node.open()
             await node.ring.join("test", [at for other, at in self.addresses.items() if other != name], alone=True)
@@ -49,7 +51,7 @@ class Voters:
 @pytest.fixture
 async def voters(tmp_path: Path) -> AsyncIterator[Voters]:
     async with AsyncExitStack() as stack:
-        found = Voters(tmp_path)
+        found = Voters(tmp_path, stack)
         stack.push_async_callback(lambda: found.stop(*found.nodes))
         await found.start("a", "b", "c")
         yield found
@@ -95,7 +97,7 @@ async def test_a_voter_that_lost_its_disk_does_not_vote_until_it_is_admitted(vot
 
 async def test_the_first_start_waits_for_all_voters(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
-        voters = Voters(tmp_path)
+        voters = Voters(tmp_path, stack)
         stack.push_async_callback(lambda: voters.stop(*voters.nodes))
         await voters.start("a", "b")
         async with asyncio.timeout(HUNG):

@@ -60,8 +60,12 @@ async def cancel_everywhere(use, check=lambda: None):
 
 
 def is_listening(port):
+    """Return whether this process listens on a port. Another one may have taken the port as soon as it was free."""
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        if probe.connect_ex(("127.0.0.1", port)) != 0:
+            return False
+    own = psutil.Process().net_connections("tcp")
+    return any(each.status == psutil.CONN_LISTEN and each.laddr.port == port for each in own)
 
 
 async def test_a_cancelled_node_releases_its_port_directory_and_group_slot(tmp_path, monkeypatch):

@@ -7,6 +7,9 @@ import pytest
 
 from clusterkit import ConfigError, MemberJoined, MemberUp, MemberUpdated, Node, sync, web
 from tests.conftest import eventually
+from tests.integration.support.web_servers import isolate_group
+
+isolate_group = pytest.fixture(autouse=True)(isolate_group)
 
 
 def owners(node: Node) -> set[str]:
