@@ -134,6 +134,8 @@ async def test_a_role_without_create_uses_what_ddl_has_made(make_cache, postgres
 async def test_the_table_stays_near_the_size_and_other_stores_keep_their_entries(make_cache, postgres, url):
     cache, other = make_cache(max_size=2_000_000), make_cache(store="pages2")
     other.set("k", 1)
+    # While autovacuum works on the table, a sweep skips its own vacuum.
+    postgres.sql("ALTER TABLE clusterkit_disposable SET (autovacuum_enabled = false)", database_name(url))
     for number in range(200):
         cache.set_many({f"k{number}/{part}": os.urandom(1_000 * (part + 1)) for part in range(8)})
     assert int(postgres.sql("SELECT pg_total_relation_size('clusterkit_disposable')", database_name(url))) < 3_000_000

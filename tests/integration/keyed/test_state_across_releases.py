@@ -148,6 +148,7 @@ def released(tmp_path_factory):
 
 def run(release, folder, *arguments):
     environment = os.environ | {"PYTHONPATH": f"{release}{os.pathsep}{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
+    environment["CLUSTERKIT_LOCAL_DIR"] = str(folder / "local")  # or it would meet any other "shop" on this machine
     command = [sys.executable, *arguments]
     done = subprocess.run(
         command, cwd=folder, env=environment, capture_output=True, text=True, timeout=240, check=False

@@ -15,6 +15,7 @@ import pytest
 
 from clusterkit import AuthFailed, Client, Node, NodeDown
 from clusterkit.testing import Processes
+from clusterkit.testing.ports import hold_port
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.security import rotation_app
 from tests.integration.security.rotation_app import RING, Busy, begin, enter
@@ -165,9 +166,10 @@ class Three:
         self.nodes: dict[str, Node] = {}
         self.busy: dict[str, Busy] = {}
         self._stack = stack
+        self._ports = {name: stack.enter_context(hold_port()).getsockname()[1] for name in NAMES}
 
     async def start(self, name: str, cookies: list[str]) -> None:
-        port = self.nodes[name].id.port if name in self.nodes else 0
+        port = self._ports[name]
         node = await self._stack.enter_async_context(Node(f"{name}@127.0.0.1:{port}", cookie=cookies, config=QUICK))
         await enter(node, [self.nodes[other].id.address for other in others(name) if other in self.nodes])
         self.nodes[name] = node

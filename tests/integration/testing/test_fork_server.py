@@ -23,8 +23,8 @@ PROGRAMS = {
     "terminated": "import os, signal; os.kill(os.getpid(), signal.SIGTERM)",
     "signal handlers": "import signal; print([(each, signal.getsignal(each)) for each in signal.valid_signals()])",
     "threads and exit handlers": (
-        "import atexit, threading, time; atexit.register(print, 'last');"
-        "threading.Thread(target=lambda: (time.sleep(0.05), print('thread'))).start(); print('main')"
+        "import atexit, threading, time; atexit.register(print, 'last'); print('main');"
+        "threading.Thread(target=lambda: (time.sleep(0.05), print('thread'))).start()"
     ),
     "descriptors": "import os; print(sorted(each for each in os.listdir('/proc/self/fd') if int(each) < 3))",
     "streams": "import sys; print(sys.stdout.encoding, sys.stderr.errors, sys.stdout.line_buffering, file=sys.stderr)",

@@ -31,6 +31,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.runtime import now
 from clusterkit.testing import ChaosProxy, Child, Plan, Processes
 from clusterkit.testing.history import History
+from clusterkit.testing.ports import hold_port
 from tests.conftest import eventually
 from tests.integration.support.cpu_waits import cpu_wait_time
 from tests.integration.transport.cast_app import Behind
@@ -162,26 +163,24 @@ async def cast_on(node: Node, told: Told, sender: str, enough: asyncio.Event) ->
 
 @dataclass
 class Victim:
-    """The process that is killed; ``address`` is its port, or that of the proxy before it."""
+    """The process that is killed. It listens at ``listen``, and is dialled at ``address``: there or at a proxy."""
 
     processes: Processes
-    proxy: ChaosProxy | None
     address: str
+    listen: str
     peer: str
 
     async def start(self, *, dials: bool = False) -> Child:
         """Begin its next life: it dials its peer, or waits to be dialled."""
         argument = {
             "address": f"a@{self.address}",
-            "listen": self.address if self.proxy is None else "127.0.0.1:0",
+            "listen": self.listen,
             "seeds": [self.peer] if dials else [],
             "ledgers": SENDERS,
             "timeout": START,
         }
         child = await self.processes.start("a", f"{serve.__module__}:{serve.__name__}", argument)
-        if self.proxy is not None:
-            self.proxy.target = "127.0.0.1", (await child.reported("listening", timeout=START))["listening"]
-        self.address = NodeId.parse((await child.reported("node", timeout=START))["node"]).address
+        await child.reported("node", timeout=START)
         return child
 
 
@@ -191,9 +190,11 @@ async def stage(way: Way, told: Told) -> AsyncIterator[tuple[Node, Victim, list[
     cookie = os.urandom(32).hex()
     async with AsyncExitStack() as stack:
         processes = await stack.enter_async_context(Processes(environment={"CLUSTERKIT_COOKIE": cookie}))
-        proxies = [ChaosProxy("127.0.0.1", 0, seed=seed) for seed in ((0, 1) if way.plan else ())]
+        port = stack.enter_context(hold_port()).getsockname()[1]  # so that nobody takes it between two lives
+        listen = f"127.0.0.1:{port}"
+        proxies = [ChaosProxy("127.0.0.1", port, seed=seed) for seed in ((0, 1) if way.plan else ())]
         addresses = [f"127.0.0.1:{(await stack.enter_async_context(each)).port}" for each in proxies]
-        mine, its = addresses or ("127.0.0.1:0", "127.0.0.1:0")
+        mine, its = addresses or ("127.0.0.1:0", listen)
 
         def told_port(port: int) -> None:
             for proxy in proxies[:1]:
@@ -204,7 +205,7 @@ async def stage(way: Way, told: Told) -> AsyncIterator[tuple[Node, Victim, list[
         )
         told.listen(await stack.enter_async_context(node))
         await node.ring.join("kill")
-        yield node, Victim(processes, proxies[1] if proxies else None, its, node.id.address), proxies
+        yield node, Victim(processes, its, listen, node.id.address), proxies
 
 
 async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) -> list[Life]:
