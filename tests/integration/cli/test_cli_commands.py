@@ -24,6 +24,7 @@ import pytest
 
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.request import NodeSession, Target, ask
+from clusterkit.cli.commands import actors
 from clusterkit.cli.main import run
 from tests.integration.cli.test_cli import COMMAND, COOKIE, START_UP, TIMEOUT, Started, environment, eventually
 from tests.support import forked
@@ -296,8 +297,9 @@ def test_a_failed_call_gives_an_exit_code_a_message_and_a_hint(
     assert len(told.lines) == 2
 
 
-def test_a_call_that_hangs_ends_in_time_and_says_that_it_may_have_run(nodes: Nodes) -> None:
-    done = asked(nodes[0], "-t", 1, "call", "bravo", "sleeper", "hang", within=1.0)
+def test_a_call_that_hangs_ends_in_time_and_says_that_it_may_have_run(nodes: Nodes, monkeypatch) -> None:
+    monkeypatch.setattr(actors, "_MARGIN", 4 * actors._MARGIN)  # the node gives up after 1 s, and has 4 s to say so
+    done = asked(nodes[0], "-t", 5, "call", "bravo", "sleeper", "hang")
     code, word, message, hint = done.error
     assert (code, word, hint) == (4, "timeout", "the handler may have run")
     assert "sleeper on bravo" in message

@@ -278,8 +278,9 @@ def _three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Started]]:
     """Three nodes with an actor, a service and a cache each, that agree."""
     folder = tmp_path_factory.mktemp("three")
     app = ("--app", "tests.integration.cli.cli_app:main")
-    alpha = Started(folder, "alpha", *app)
-    nodes = [alpha, *(Started(folder, name, "--seed", alpha.address, *app) for name in ("bravo", "charlie"))]
+    patient = {"CLUSTERKIT_WATCHDOG": "600"}  # or `status` would fail for ten minutes after one pause of a second
+    alpha = Started(folder, "alpha", *app, **patient)
+    nodes = [alpha, *(Started(folder, name, "--seed", alpha.address, *app, **patient) for name in ("bravo", "charlie"))]
     try:
         for node in nodes:
             node.says("app runs")

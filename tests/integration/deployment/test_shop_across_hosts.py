@@ -146,6 +146,7 @@ async def test_the_containers_of_the_compose_file_form_one_cluster(tmp_path):
     environment = {"CLUSTERKIT_COOKIE": COOKIE, "POSTGRES_PASSWORD": PASSWORD}
     workload, database = read_compose(SHOP / "compose.yaml", environment)
     assert database["POSTGRES_PASSWORD"] == PASSWORD
+    workload.variables["CLUSTERKIT_WATCHDOG"] = "600"  # or one pause of a second would fail `status` for ten minutes
     names = ["3f4e8a1c9b27", "a81d05c6e4f3", "7c2b9e60d1a5"]  # Docker names a host after its container's id
     assert workload.replicas == len(names)
     async with run_platform(tmp_path, containers=3) as platform:

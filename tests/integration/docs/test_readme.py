@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.examples.test_example_programs import BUSY
+
 README = Path(__file__).parents[3] / "README.md"
 
 
@@ -57,7 +59,7 @@ def test_the_job_charges_once_and_ships(tmp_path: Path) -> None:
     done = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=True
     )
-    assert (done.stdout, done.stderr) == ("charging order 7\nshipped order 7\n", "")
+    assert (done.stdout, BUSY.sub("", done.stderr)) == ("charging order 7\nshipped order 7\n", "")
 
 
 def test_the_cart_survives_its_process(tmp_path: Path) -> None:

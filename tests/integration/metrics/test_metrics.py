@@ -242,7 +242,11 @@ async def test_node_up_is_zero_while_the_event_loop_is_blocked(
         finally:
             ends.set()
 
-    text, _ = await asyncio.gather(in_thread(read), ref.call(Till.hang, hangs, ends))  # the call blocks at once
+    async def hang() -> None:
+        await asyncio.sleep(0.05)  # a tick or more: starting the thread may take so long that it is blamed instead
+        await ref.call(Till.hang, hangs, ends)
+
+    text, _ = await asyncio.gather(in_thread(read), hang())
     assert {name: found for (name, _), found in values(text).items()} == {"clusterkit_node_up": 0}
     await eventually(lambda: a.stats()["loop_stalls"])
     found = values(generate_latest(registry).decode())

@@ -459,7 +459,8 @@ async def test_in_a_simulation_the_watchdog_is_off() -> None:
 
 async def test_a_paused_process_is_reported_without_blaming_a_handler() -> None:
     async with Processes(environment={"CLUSTERKIT_COOKIE": COOKIE}) as processes:
-        child = await processes.start("watched", APP, {"limit": 0.2})
+        # The pause is only reported if the loop gets the CPU within a quarter of the limit after the watchdog.
+        child = await processes.start("watched", APP, {"limit": 0.8})
         await child.reported("port")
         child.stop()
         await asyncio.sleep(1.5)

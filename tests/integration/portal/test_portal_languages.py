@@ -11,6 +11,7 @@ import pytest
 from clusterkit import LocalStore
 from clusterkit.portal import Portal
 from clusterkit.runtime import in_thread
+from tests.integration.support.dead_port import DEAD_ADDRESS
 
 FOLDER = Path(__file__).parents[3] / "examples" / "portal"
 HUNG = 240.0  # seconds
@@ -46,5 +47,5 @@ async def test_a_client_in_another_language_reads_and_writes_keys(compiler: str,
         done = await client("set", "", "x")
         assert done.returncode == 1
         assert "a key has 1 to 1,024 bytes, not 0" in done.stderr
-    done = await client("get", "answer")
-    assert (done.returncode, done.stderr) == (1, f"no Portal at {portal.address}\n")
+    done = await run(tmp_path, *RUN[compiler], *DEAD_ADDRESS.split(":"), "get", "answer")
+    assert (done.returncode, done.stderr) == (1, f"no Portal at {DEAD_ADDRESS}\n")

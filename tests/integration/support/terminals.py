@@ -72,13 +72,16 @@ class Terminal:
         """The output so far, without escape sequences."""
         return _ESCAPES.sub("", _PARTIAL_ESCAPE.sub("", self.raw) if _PARTIAL_ESCAPE.search(self.raw) else self.raw)
 
-    def _read(self) -> None:
+    def _read(self) -> bool:
+        """Read some output, at most 4 KiB on Linux, and return whether there was any."""
         with contextlib.suppress(OSError):
             found = self._decoder.decode(os.read(self._ours, 65536))
             self.raw += found
             for _ in range(found.count(_CURSOR_QUERY)):
                 os.write(self._ours, b"\x1b[1;1R")
             self._news.set()
+            return bool(found)
+        return False
 
     async def _is(self, *, raw: bool) -> None:
         """Wait until the terminal is in raw mode, or in canonical mode if ``raw`` is false."""
@@ -132,7 +135,8 @@ class Terminal:
         async with asyncio.timeout(timeout):
             while (code := self.process.poll()) is None:
                 await asyncio.sleep(0.01)
-        self._read()
+        while self._read():
+            pass
         return code
 
     @property
