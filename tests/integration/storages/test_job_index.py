@@ -115,7 +115,8 @@ async def test_a_dispatcher_reloads_when_the_update_of_another_member_has_made_a
     assert (await dispatchers.update(takes_due=True), dispatchers.needs_reload) == ([], True)
 
 
-async def test_other_writes_move_the_index_only_before_the_log_is_trimmed(database):
+async def test_other_writes_move_the_index_only_before_the_log_is_trimmed(database, monkeypatch):
+    monkeypatch.setattr("clusterkit.store.sql.backend._TIDY", 3_600)  # only the test tidies
     [node] = await database.start()
     await node.jobs.submit("mail")
     await node.jobs.counts()

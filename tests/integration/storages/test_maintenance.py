@@ -12,7 +12,7 @@ from clusterkit.store.sql.postgres_tables import ddl
 from tests.integration.storages.released_member import CONFIG, RELEASE, Account, Shop, released_member
 from tests.integration.support.store_members import unpack_release
 from tests.support.distant import Distant
-from tests.support.nodes import COOKIE, eventually
+from tests.support.nodes import COOKIE, QUICK, eventually
 from tests.support.postgres import PASSWORD, database_name
 
 pytestmark = pytest.mark.slow
@@ -240,7 +240,7 @@ def role(postgres, storage, monkeypatch):
 
 
 async def visit(url, group="shop"):
-    async with Node(group, database=url, config=CONFIG) as node:
+    async with Node(group, database=url, config=QUICK) as node:
         return await node.store("s").increment("count")
 
 

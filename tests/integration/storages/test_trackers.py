@@ -325,7 +325,8 @@ async def test_only_the_applications_statements_make_spans(group, postgres):
 async def test_only_the_applications_statements_reach_sentry(group, postgres):
     url = postgres.new_database()
     with sentry(AsyncPGIntegration(), traces_sample_rate=1.0) as events:
-        async with Node(group, database=url) as node:
+        config = Config(call_timeout=60, watchdog=None)  # its warning on a busy machine would be sent too
+        async with Node(group, database=url, config=config) as node:
             await use_everything(node)
             await own_query(url)
         sentry_sdk.capture_message("look")

@@ -59,7 +59,8 @@ async def test_a_watch_has_the_state_and_then_each_change(start_node: NodeFactor
         await store.put("bob", 2)
         await store.delete("ada")
         expected = [KeyPut("alan", {"age": 41}, version), KeyDeleted("ada")]
-        assert sorted(map(str, await read(changes, KeyDeleted("ada")))) == sorted(map(str, expected))
+        async with asyncio.timeout(SOON):  # the changes of different partitions come in any order
+            assert sorted([str(await anext(changes)) for _ in expected]) == sorted(map(str, expected))
         await store.put("ant", 1, ttl=0.05)
         assert KeyDeleted("ant", expired=True) in await read(changes, KeyDeleted("ant", expired=True))
         assert Resynced() not in await read(other, Synced())

@@ -5,8 +5,8 @@ import signal
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ import pytest
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE, QUICK, eventually
 
 PATIENT = replace(QUICK, call_timeout=60.0, drain_timeout=60.0)  # the machine may be busy
@@ -27,12 +28,12 @@ from pathlib import Path
 from clusterkit import Node
 from tests.support.nodes import COOKIE, QUICK
 
-async def main(directory, seed):
-    node = await Node("c@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=Path(directory)).open()
+async def main(directory, seed, port):
+    node = await Node(f"c@127.0.0.1:{port}", cookie=COOKIE, config=QUICK, state_dir=Path(directory)).open()
     await node.ring.join("shop", [seed])
     carts = node.store("carts")
     await carts.put("from c", 1)
-    print(node.id.port, flush=True)
+    print("ready", flush=True)
     await asyncio.Event().wait()
 
 asyncio.run(main(*sys.argv[1:]))
@@ -40,16 +41,21 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.fixture
-async def start(tmp_path: Path) -> AsyncIterator[Start]:
+def ports() -> Iterator[dict[str, int]]:
+    """A port for each name, which no other program gets while its node is stopped."""
+    with ExitStack() as stack:
+        yield {name: stack.enter_context(hold_port()).getsockname()[1] for name in "abcd"}
+
+
+@pytest.fixture
+async def start(tmp_path: Path, ports: dict[str, int]) -> AsyncIterator[Start]:
     """Start a node with a state directory, on its former port, in a ring with the given ones."""
-    ports: dict[str, int] = {}
     async with AsyncExitStack() as stack:
 
-        async def start(name: str, *seeds: Node, port: int = 0, config: Config = PATIENT) -> Node:
-            address = f"{name}@127.0.0.1:{port or ports.get(name, 0)}"
+        async def start(name: str, *seeds: Node, config: Config = PATIENT) -> Node:
+            address = f"{name}@127.0.0.1:{ports[name]}"
             node = Node(address, cookie=COOKIE, config=config, state_dir=tmp_path / name)
             await stack.enter_async_context(node)
-            ports[name] = node.id.port
             await node.ring.join("shop", [seed.id.address for seed in seeds])
             return node
 
@@ -105,18 +111,18 @@ async def test_all_members_stop_and_start_again_with_all_values(start: Start) ->
 
 
 async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
-    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start: Start, ports: dict[str, int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = await start("a")
     b = await start("b", a)
     with subprocess.Popen(
-        [sys.executable, "-c", CHILD, str(tmp_path / "c"), a.id.address],
+        [sys.executable, "-c", CHILD, str(tmp_path / "c"), a.id.address, str(ports["c"])],
         cwd=Path(__file__).parents[3],
         stdout=subprocess.PIPE,
         text=True,
     ) as child:
         assert child.stdout is not None
-        port = int(await asyncio.to_thread(child.stdout.readline))
+        assert await asyncio.to_thread(child.stdout.readline) == "ready\n"
         await fill(a, 1)
         child.send_signal(signal.SIGKILL)
     await a.store("carts").put(KEYS[0], 2)
@@ -128,7 +134,7 @@ async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
         return await answer(self, replica, request)
 
     monkeypatch.setattr(StoreMember, "answer", count)
-    c = await start("c", a, port=port)
+    c = await start("c", a)
     copies = member(c).replicas
     assert any(replica.entries for replica in copies.values())  # before others sent anything
     await eventually(lambda: {part: replica.last for part, replica in copies.items()} == tips(a, b, c))

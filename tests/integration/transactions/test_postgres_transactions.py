@@ -288,7 +288,8 @@ async def test_a_role_without_create_is_told_what_to_run(url, postgres):
             with pytest.raises(StoreError, match="store ddl --outbox"):
                 await commit(jobs, limited, 1)
         command = ["-m", "clusterkit", "store", "ddl", "--outbox", "--schema", "public", "--grant", f"web_{name}"]
-        query(url, forked.run([sys.executable, *command], capture_output=True, text=True, timeout=60).stdout)
+        printed = forked.run([sys.executable, *command], capture_output=True, text=True, timeout=60).stdout
+        await asyncio.to_thread(query, url, printed)  # it may have to wait for a lock of the node
         assert await (await commit(node.jobs, limited, 2)).result(60) == 2
         with pytest.raises(ConfigError, match="may not insert"):
             await commit(node.jobs, url.replace("//app:", f"//other_{name}:"), 3)
@@ -312,7 +313,7 @@ async def test_it_continues_after_a_restart_of_the_server_and_after_the_table_wa
             await asyncio.to_thread(lambda: (server.stop(), server.start()))
             assert await (await commit(node.jobs, url, 2)).result(60) == 2
             await drained(url)
-            query(url, "DROP TABLE clusterkit_outbox")
+            await asyncio.to_thread(query, url, "DROP TABLE clusterkit_outbox")  # the node may hold a lock on it
             assert await (await commit(node.jobs, url, 3)).result(60) == 3
 
 
