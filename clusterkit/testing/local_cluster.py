@@ -15,6 +15,7 @@ afterwards.
 import asyncio
 import tempfile
 from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
@@ -23,6 +24,7 @@ from clusterkit.core.checks import Duration, to_seconds
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import now, uninterrupted
+from clusterkit.testing import ports
 from clusterkit.testing.lock_service import LockService
 from clusterkit.testing.sim_cluster import App, NotSettled, disagreement, names
 
@@ -47,6 +49,7 @@ class LocalCluster:
         self._config = config
         self._nodes: dict[str, Node] = {}
         self._ports: dict[str, int] = {}
+        self._held = ExitStack()
         self._locks = LockService()
         self._folder: tempfile.TemporaryDirectory[str] | None = None
 
@@ -108,8 +111,17 @@ class LocalCluster:
                 raise NotSettled(f"no agreement after {timeout:g} s: {why}")
             await asyncio.sleep(_POLL)
 
+    def _hold_ports(self) -> None:
+        """Reserve the nodes' ports, so that no other program gets one while its node is stopped."""
+        if not ports.AVAILABLE:
+            return
+        for name in self.names:
+            if name not in self._ports:
+                self._ports[name] = self._held.enter_context(ports.hold_port()).getsockname()[1]
+
     async def __aenter__(self) -> Self:
         try:
+            self._hold_ports()
             for name in self.names:
                 await self.start(name)
             await self.settle()
@@ -128,6 +140,7 @@ class LocalCluster:
                 for name in list(self._nodes):
                     group.create_task(self.stop(name, drain=drain))
         finally:
+            self._held.close()
             if self._folder is not None:
                 self._folder.cleanup()
                 self._folder = None

@@ -1,11 +1,12 @@
 """`LocalCluster` and `ProcessCluster`: real sockets, real processes, the product's own nodes."""
 
 import asyncio
+import socket
 
 import pytest
 
 from clusterkit import CallError, Node, UsageError
-from clusterkit.testing import LocalCluster, ProcessCluster
+from clusterkit.testing import LocalCluster, ProcessCluster, ports
 from tests.integration.support.cluster_app import Witness, start
 from tests.support.nodes import eventually
 
@@ -28,6 +29,16 @@ async def test_a_restarted_local_node_keeps_its_port_with_a_new_incarnation() ->
         assert after.incarnation > before.incarnation
         await cluster.settle()
         assert await cluster["a"].ref(Witness, "witness", on="b").call(Witness.run, 6) == 6
+
+
+@pytest.mark.skipif(not ports.AVAILABLE, reason="only Linux lets a node listen on a reserved port")
+async def test_the_port_of_a_stopped_local_node_stays_reserved() -> None:
+    async with asyncio.timeout(DEADLINE), LocalCluster(1) as cluster:
+        port = cluster["a"].id.port
+        await cluster.stop("a")
+        with socket.socket() as other, pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", port))
+        assert (await cluster.start("a")).id.port == port
 
 
 async def test_a_stopped_local_node_leaves_the_ring_and_cannot_be_accessed() -> None:
