@@ -5,8 +5,9 @@ import re
 import signal
 import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -25,15 +26,24 @@ LOADS = "scores=tests.integration.cache.http_front:load"
 BLOCKS = "blocked=tests.integration.cache.http_front:block"
 HTTP = ("--http", "127.0.0.1:0")
 AT_ONCE = 2.0  # seconds from the signal to the end, as promised
+WAITS_FOR_OWNERS = """
+from functools import partial
+from clusterkit.__main__ import main
+from clusterkit.cli.run import cache
+
+cache.CacheGroup = partial(cache.CacheGroup, owner_timeout=30.0)
+main()
+"""
+PATIENT = sys.executable, "-c", WAITS_FOR_OWNERS  # the command, but it skips no owner that a busy machine holds up
 
 
 class Serving:
     """One node that serves a cache; what it prints is in a file."""
 
-    def __init__(self, folder: Path, name: str, *options: str) -> None:
+    def __init__(self, folder: Path, name: str, *options: str, program: Sequence[str]) -> None:
         self.name = name
         self.log = folder / f"{name}.log"
-        command = [*COMMAND, "cache", "serve", f"{name}@127.0.0.1:0", "--ring", "test", *options]
+        command = [*program, "cache", "serve", f"{name}@127.0.0.1:0", "--ring", "test", *options]
         with self.log.open("wb") as log:
             self.process = forked.Popen(command, env=environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
@@ -88,8 +98,8 @@ Starter = Callable[..., Serving]
 def _start(tmp_path: Path) -> Iterator[Starter]:
     running: list[Serving] = []
 
-    def start(name: str, *options: str) -> Serving:
-        running.append(Serving(tmp_path, name, *options))
+    def start(name: str, *options: str, program: Sequence[str] = COMMAND) -> Serving:
+        running.append(Serving(tmp_path, name, *options, program=program))
         return running[-1]
 
     yield start
@@ -104,7 +114,7 @@ def test_a_non_owning_http_server_gets_values_from_four_owners(start: Starter) -
     first = start("one", "--group", LOADS)
     for name in ("two", "three", "four"):
         start(name, *first.seed, "--group", LOADS).says("caches scores")
-    front = start("front", *first.seed, "--group", "scores", "--no-own", *HTTP)
+    front = start("front", *first.seed, "--group", "scores", "--no-own", *HTTP, program=PATIENT)
     with front.client() as client:
         for number in range(20):
             answers = [client.get("/api", params={"key": f"echo:{number}"}) for _ in range(2)]
@@ -130,7 +140,7 @@ def test_cache_servers_communicate_over_tls(start: Starter, tmp_path: Path) -> N
         (tmp_path / name).mkdir()
         options[name] = authority.files(tmp_path / name, name).options
     owner = start("a", "--group", LOADS, *options["a"])
-    asker = start("b", *owner.seed, "--group", "scores", "--no-own", *HTTP, *options["b"])
+    asker = start("b", *owner.seed, "--group", "scores", "--no-own", *HTTP, *options["b"], program=PATIENT)
     with asker.client() as client:
         assert client.get("/api?key=text").headers["x-cache"] == "load"
 

@@ -19,7 +19,8 @@ pytestmark = pytest.mark.slow
 PROJECT = Path(__file__).with_name("celery_project")
 PROGRAMS = re.findall(r"^def (check_\w+)", (PROJECT / "programs.py").read_text(encoding="utf-8"), re.MULTILINE)
 WORKERS = {
-    "celery": "celery -A api.app worker --concurrency 2 -Q default,mail --without-mingle --without-gossip",
+    # With two processes, a retry may fail in one before the other stores the state RETRY, which then stays forever.
+    "celery": "celery -A api.app worker --concurrency 1 -Q default,mail --without-mingle --without-gossip",
     "adapter": "clusterkit jobs work tasks --group shop --database sqlite:///jobs.db --queue default --queue mail",
 }
 

@@ -291,7 +291,8 @@ def look():
 
 
 @needs_tasks
-async def test_a_task_runs_in_a_fresh_interpreter_with_django_set_up(project):
+async def test_a_task_runs_in_a_fresh_interpreter_with_django_set_up(project, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_WATCHDOG", "none")  # its warnings of a busy machine would be in the output
     with Path("shop/settings.py").open("a") as file:
         file.write('TASKS["fresh"] = {"BACKEND": BACKEND, "OPTIONS": {**GROUP, "process": "spawn"}}\n')
     with Path("shop/tasks.py").open("a") as file:

@@ -64,6 +64,11 @@ async def running(lifespan):
         yield state["node"]
 
 
+def without_stalls(caplog):
+    """Return the log records, except the warnings of the watchdog, which a busy machine causes."""
+    return [record for record in caplog.records if record.name != "clusterkit.watchdog"]
+
+
 @storages("memory", "directory", "sqlite", "postgres")
 @pytest.mark.parametrize(
     "order", ["created first", "used first", "used before the settings", "created in the lifespan"]
@@ -271,7 +276,7 @@ async def test_different_settings_still_work_with_a_warning(group, database, cap
         assert await (limits or make()).incr("visitor", 60) == 1
         assert await node.store("limits").get("fixed/visitor") == 1
         assert node.config.call_timeout == 21
-    [warning] = [record for record in caplog.records if "lifespan" in record.getMessage()]
+    [warning] = [record for record in without_stalls(caplog) if "lifespan" in record.getMessage()]
     assert (warning.levelno, "config=" in warning.getMessage()) == (logging.WARNING, True)
 
 
@@ -316,7 +321,7 @@ async def test_early_data_reaches_the_database_although_this_process_never_start
             "fixed/known": 7,
         }
     assert limits.incr("early", 3_600) == 2
-    [warning] = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+    [warning] = [record.getMessage() for record in without_stalls(caplog) if record.levelno >= logging.WARNING]
     assert "1 of the keys" in warning
 
 

@@ -348,10 +348,11 @@ async def test_a_thread_that_freezes_its_worker_is_named(node, caplog):
 
 
 async def test_threads_take_shorter_turns_only_while_they_compute(node):
-    usual = sys.getswitchinterval()
+    usual, all_started = sys.getswitchinterval(), threading.Barrier(20)
 
     @job(retries=0)
     def compute() -> None:
+        all_started.wait(WAIT)  # a job that starts after the others have ended would never get shorter turns
         deadline = time.monotonic() + WAIT
         while sys.getswitchinterval() > usual / 10 and time.monotonic() < deadline:
             pass

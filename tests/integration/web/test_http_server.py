@@ -10,6 +10,7 @@ import pytest
 
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.errors import ListenError
+from clusterkit.testing import ports
 
 
 async def answer(scope: Any, receive: Any, send: Any) -> None:
@@ -86,9 +87,10 @@ async def test_a_port_in_use_is_a_listen_error() -> None:
             await HttpServer(answer, "127.0.0.1", port).start()
 
 
-async def test_a_request_that_ends_within_the_grace_is_answered() -> None:
-    app = Hanging()
-    server = HttpServer(app, "127.0.0.1", 0)
+async def test_a_request_that_ends_within_the_grace_is_answered(request: pytest.FixtureRequest) -> None:
+    app, held = Hanging(), ports.hold_port()  # so that no other program listens there when the server has stopped
+    request.addfinalizer(held.close)
+    server = HttpServer(app, "127.0.0.1", held.getsockname()[1] if ports.AVAILABLE else 0)
     port = await server.start()
     try:
         async with httpx.AsyncClient(trust_env=False) as client, asyncio.TaskGroup() as tasks:
