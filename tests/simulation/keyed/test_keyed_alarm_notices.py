@@ -359,6 +359,30 @@ async def test_a_partition_without_a_quorum_does_not_hold_back_the_alarms_of_the
         sim.heal()
 
 
+@pytest.mark.parametrize("change", ["earlier", "cancel"])
+async def test_a_save_succeeds_although_the_notice_that_it_replaces_has_no_quorum(change, monkeypatch):
+    async def without_quorum(_store, key, time):
+        unread.append((key, time))
+        raise NoQuorum("the partition of this notice has no quorum")
+
+    async with actor_ring(Timer, "a") as sim:
+        ada, unread, due = sim["a"].actors(Timer)["ada"], [], {}
+        await ada.set(2 * FAR)
+        [former] = await notices(sim["a"])
+        with monkeypatch.context() as patch:
+            patch.setattr(NoticeStore, "read", without_quorum)
+            if change == "earlier":
+                due["ada"] = await ada.set(FAR)
+            else:
+                await ada.cancel()
+        assert former in unread
+        assert former in await notices(sim["a"])
+        await asyncio.sleep(3 * FAR)
+        assert dict(RUNG) == pytest.approx(due, rel=0, abs=1)
+        assert len(RUNG) == len(due)
+        assert await notices(sim["a"]) == []
+
+
 async def change_alarms_during_crashes(seed):
     random, keys = Random(seed), [f"key {number}" for number in range(12)]
     async with actor_ring(Timer, "abcdz", idle_timeout=0.3) as sim:
