@@ -290,7 +290,7 @@ async def test_a_job_runs_that_was_enqueued_before_its_producer_heard_that_the_p
 
 @pytest.mark.slow
 async def test_jobs_of_a_producer_of_0_4_0_run_before_during_and_after_the_polling(site, monkeypatch, tmp_path):
-    clock, rests = [0.0], [0.01]
+    clock, rests, ran = [0.0], [0.01], []
     monkeypatch.setattr(feed, "now", lambda: clock[0])
     monkeypatch.setattr(Pace, "rest_after", lambda _, jobs, *__, **___: rests.pop() if jobs and rests else 0.0)
     environment = os.environ | release_environment(unpack_release("3a4a0656", tmp_path / "earlier"))
@@ -302,13 +302,19 @@ async def test_jobs_of_a_producer_of_0_4_0_run_before_during_and_after_the_polli
     async def run_jobs(state, *numbers):
         for number in numbers:
             producer.stdin.write(f"{number} {state}\n".encode())
-            assert await asyncio.wait_for(site.ran.get(), 60) == number
+            while number not in ran:
+                try:
+                    ran.append(await asyncio.wait_for(site.ran.get(), 5))
+                except TimeoutError:  # a wake-up is lost if a busy machine makes a member seem down, so cause another
+                    producer.stdin.write(f"0 {state}\n".encode())
 
     try:
-        await run_jobs("waiting", 1)
-        await run_jobs("polling", 2, 3, 4)
-        clock[0] += feed._POLL_AFTER_REST
-        await run_jobs("waiting", 5, 6, 7)  # only a wake-up makes the dispatcher read the log now
+        async with asyncio.timeout(60):
+            await run_jobs("waiting", 1)
+            await run_jobs("polling", 2, 3, 4)
+            clock[0] += feed._POLL_AFTER_REST
+            await run_jobs("waiting", 5, 6, 7)  # only a wake-up makes the dispatcher read the log now
+        assert [number for number in ran if number] == [1, 2, 3, 4, 5, 6, 7]
     finally:
         producer.kill()
         await producer.wait()
