@@ -25,6 +25,7 @@ from clusterkit.core.checks import (
     convert_timedeltas,
     optional_seconds,
 )
+from clusterkit.core.text import quoted
 from clusterkit.errors import ConfigError
 from clusterkit.values.payload import UNLIMITED, decode, encode_stored
 
@@ -83,7 +84,7 @@ def checked_key(key: object) -> str:
     if type(key) is str and key.isascii() and 0 < len(key) <= MAX_KEY:
         return key
     if not isinstance(key, str) or not 1 <= len(key) <= MAX_KEY:
-        raise ConfigError(f"invalid key {key!r:.80}: it must be a str of 1 to {MAX_KEY} bytes")
+        raise ConfigError(f"invalid key {quoted(key)}: it must be a str of 1 to {MAX_KEY} bytes")
     try:
         size = len(key.encode())
     except UnicodeEncodeError:

@@ -11,6 +11,7 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Self
 
+from clusterkit.core.text import quoted
 from clusterkit.errors import AddressError, ConfigError
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -22,13 +23,13 @@ _AUTOMATIC = 0x3FFFF0  # the low bits that mark the fence of an automatic remova
 def check_name(name: str, what: str = "node name") -> str:
     """Return ``name`` if it is valid. Otherwise raise a `ConfigError` that says what is wrong with it."""
     if not isinstance(name, str):
-        raise ConfigError(f"{what} must be a str, not {type(name).__name__}: {name!r}")
+        raise ConfigError(f"{what} must be a str, not {type(name).__name__}: {quoted(name)}")
     if NAME.fullmatch(name):
         return name
     if not name:
         raise ConfigError(f"{what} is empty: it needs 1 to 64 of A-Z a-z 0-9 . _ -")
     if len(name) > 64:
-        raise ConfigError(f"{what} has {len(name)} characters, the maximum is 64: {name!r}")
+        raise ConfigError(f"{what} has {len(name)} characters, the maximum is 64: {quoted(name)}")
     bad = next(char for char in name if not NAME.fullmatch(char))
     raise ConfigError(f"{what} {name!r} has {bad!r} in it: allowed are A-Z a-z 0-9 . _ -")
 

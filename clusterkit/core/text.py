@@ -3,6 +3,8 @@
 _JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
 _SPACES = "\u00a0\u2009\u202f\u3000"  # no-break, thin and ideographic
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
+_QUOTED = 80  # characters
+_PIECE = 1 << 16  # characters that are encoded at a time
 
 
 def is_visible(char: str) -> bool:
@@ -22,6 +24,28 @@ def one_line(text: str) -> str:
     'bad thing?[2J'
     """
     return without_controls(" ".join(text.split()))
+
+
+def quoted(value: object) -> str:
+    """Return the start of a value's ``repr``. Unlike ``{value!r:.80}``, it does not copy long text or bytes first.
+
+    >>> quoted("ada"), len(quoted(bytes(1_000)))
+    ("'ada'", 80)
+    """
+    if isinstance(value, str | bytes | bytearray) and len(value) > _QUOTED:
+        value = value[:_QUOTED]
+    return repr(value)[:_QUOTED]
+
+
+def utf8_size(text: str) -> int:
+    """Return the size of a string in UTF-8, without copying a long one as a whole. Raises `UnicodeEncodeError`.
+
+    >>> utf8_size("café")
+    5
+    """
+    if len(text) <= _PIECE:
+        return len(text.encode())
+    return sum(len(text[start : start + _PIECE].encode()) for start in range(0, len(text), _PIECE))
 
 
 def span(seconds: float | None) -> str:

@@ -17,9 +17,10 @@ from inspect import isawaitable
 from typing import Any
 
 from clusterkit.core.identity import NodeId
+from clusterkit.core.text import quoted
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.members import Member
-from clusterkit.gossip.replication.packing import MAX_META
+from clusterkit.gossip.replication.packing import MAX_META, encode_meta
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.values.payload import decode_without_messages, encode
 
@@ -80,7 +81,11 @@ class Presence:
     def announce(self, key: str, value: Any) -> None:
         """Set one of the user's values; None removes it."""
         if not isinstance(key, str) or key.startswith(_RESERVED):
-            raise ConfigError(f"invalid metadata key {key!r}: it must be a str that does not begin with {_RESERVED!r}")
+            raise ConfigError(
+                f"invalid metadata key {quoted(key)}: it must be a str that does not begin with {_RESERVED!r}"
+            )
+        if len(key) > MAX_META and value is not None:
+            raise UsageError(f"the key {quoted(key)} has {len(key)} characters; all metadata may have {MAX_META} bytes")
         self.put(key, value)
 
     def put(self, key: str, value: Any) -> None:
@@ -91,7 +96,7 @@ class Presence:
         """Set several values in one change of the ring."""
         key = next(iter(values))
         meta = {name: kept for name, kept in {**self.meta, **values}.items() if kept is not None}
-        packed = encode(meta, "meta") if meta else b""
+        packed = encode_meta(meta) if meta else b""
         if packed and encode(decode_without_messages(packed)) != packed:
             raise UnsupportedPayload(
                 f"{key!r} contains a message class, which other members may not know", path=f"meta[{key!r}]"

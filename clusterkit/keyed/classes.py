@@ -12,7 +12,7 @@ from clusterkit.actors.gen_server import LATER_METHODS, GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.parameters import signature_of
 from clusterkit.core.checks import Duration
-from clusterkit.core.text import one_line
+from clusterkit.core.text import one_line, quoted, utf8_size
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.actors import Actors, proxy_class
 from clusterkit.keyed.alarms.clock import FailingAlarm
@@ -271,8 +271,10 @@ class ActorClasses:
 
 def check_class_name(name: str) -> str:
     """Validate and return the name of a class of actors by key. Raises `ConfigError`."""
-    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= MAX_CLASS_NAME:
-        raise ConfigError(f"invalid name for an actor class {name!r:.80}: pass a name= of 1 to {MAX_CLASS_NAME} bytes")
+    if not isinstance(name, str) or not name.isprintable() or not 0 < utf8_size(name) <= MAX_CLASS_NAME:
+        raise ConfigError(
+            f"invalid name for an actor class {quoted(name)}: pass a name= of 1 to {MAX_CLASS_NAME} bytes"
+        )
     return name
 
 

@@ -21,7 +21,7 @@ from clusterkit.actors.handlers import call, cast
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.core.checks import Duration, check_seconds, check_type
-from clusterkit.core.text import is_visible
+from clusterkit.core.text import is_visible, quoted
 from clusterkit.errors import ClusterError, ConfigError, StateError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
@@ -393,6 +393,8 @@ class Locks(LockFactory):
 def _check_name(name: str) -> str:
     if not isinstance(name, str):
         fault = f"it is of type {type(name).__name__}"
+    elif len(name) > MAX_NAME:
+        fault = f"it has {len(name):,} characters"
     elif not name.isprintable() and (bad := [char for char in name if not is_visible(char)]):
         fault = f"it contains {bad[0]!r}"
     elif not 1 <= len(name.encode()) <= MAX_NAME:
@@ -400,7 +402,7 @@ def _check_name(name: str) -> str:
     else:
         return name
     raise ConfigError(
-        f"invalid lock name {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text, but {fault}"
+        f"invalid lock name {quoted(name)}: it must have 1 to {MAX_NAME} bytes of printable text, but {fault}"
     )
 
 

@@ -23,10 +23,12 @@ from sortedcontainers import SortedDict
 from clusterkit.core.checks import check_count
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.identity import NodeId
+from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.gossip.members import Member
+from clusterkit.gossip.replication.packing import encode_meta
 from clusterkit.values.message_types import sent_type_of
-from clusterkit.values.payload import decode, encode
+from clusterkit.values.payload import decode
 
 META_KEY = "clusterkit.services"
 MAX_NAME = 64  # bytes of a module or resource
@@ -116,9 +118,9 @@ class ServiceNode:
 def check_text(text: Any, what: str) -> str:
     """Return a name that can be announced; raises `ConfigError` for an invalid one."""
     if not isinstance(text, str):
-        raise ConfigError(f"{what} must be a str, not {type(text).__name__}: {text!r}")
+        raise ConfigError(f"{what} must be a str, not {type(text).__name__}: {quoted(text)}")
     if not _is_text(text):
-        raise ConfigError(f"invalid {what} {text!r}: it must be 1 to {MAX_NAME} bytes of printable text")
+        raise ConfigError(f"invalid {what} {quoted(text)}: it must be 1 to {MAX_NAME} bytes of printable text")
     return text
 
 
@@ -133,14 +135,14 @@ def check_requirements(requirements: Iterable[str]) -> tuple[str, ...]:
 
 
 def check_meta(meta: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return metadata as other nodes will read it; raises `ConfigError`, `UnsupportedPayload`.
+    """Return metadata as other nodes will read it; raises `ConfigError`, `UnsupportedPayload`, `UsageError`.
 
     Messages are refused, because a node that does not know their type could not read any metadata of this one.
     """
     if meta is not None and not isinstance(meta, Mapping):
-        raise ConfigError(f"meta must be a mapping of names to values, not {meta!r}")
+        raise ConfigError(f"meta must be a mapping of names to values, not {quoted(meta)}")
     plain = dict(meta or {})
-    packed = encode(plain, "meta")
+    packed = encode_meta(plain)
     if _has_message(plain):
         raise UnsupportedPayload("meta contains a message class: only plain values can be announced", path="meta")
     read: dict[str, Any] = decode(packed, "meta")
@@ -156,7 +158,7 @@ def _has_message(value: Any) -> bool:
 
 
 def _is_text(text: str) -> bool:
-    return text.isprintable() and 0 < len(text.encode()) <= MAX_NAME
+    return text.isprintable() and 0 < utf8_size(text) <= MAX_NAME
 
 
 # -- announcements

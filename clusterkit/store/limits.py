@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from clusterkit.core.checks import Duration, check_seconds
+from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ConfigError, MessageTooLarge, ValueUnreadable
 from clusterkit.values.payload import PayloadError, decode, encode_stored
 from clusterkit.values.signatures import UNTYPED
@@ -19,15 +20,15 @@ def check_key(key: str) -> str:
     'ada'
     """
     if not isinstance(key, str):
-        raise ConfigError(f"a key is a str, not {type(key).__name__}: {key!r:.80}")
+        raise ConfigError(f"a key is a str, not {type(key).__name__}: {quoted(key)}")
     if key.isascii() and 1 <= len(key) <= MAX_KEY:
         return key
     try:
-        size = len(key.encode())
+        size = utf8_size(key)
     except UnicodeEncodeError as error:
-        raise ConfigError(f"invalid key {key!r:.80}: it is not valid Unicode text") from error
+        raise ConfigError(f"invalid key {quoted(key)}: it is not valid Unicode text") from error
     if not 1 <= size <= MAX_KEY:
-        raise ConfigError(f"a key has 1 to {MAX_KEY:,} bytes, not {size:,}: {key!r:.80}")
+        raise ConfigError(f"a key has 1 to {MAX_KEY:,} bytes, not {size:,}: {quoted(key)}")
     return key
 
 
@@ -38,7 +39,7 @@ def check_keys(keys: Iterable[str]) -> list[str]:
     ['bob', 'ada']
     """
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
-        raise ConfigError(f"keys is {keys!r:.80}: it must be a list of keys")
+        raise ConfigError(f"keys is {quoted(keys)}: it must be a list of keys")
     return list(dict.fromkeys(map(check_key, keys)))
 
 
@@ -52,14 +53,14 @@ def pack_many(values: Mapping[str, Any], maximum: int = MAX_VALUE) -> dict[str, 
 def check_prefix(prefix: str) -> str:
     """Validate and return a key prefix. The empty prefix matches all keys."""
     if not isinstance(prefix, str):
-        raise ConfigError(f"a prefix is a str, not {type(prefix).__name__}: {prefix!r:.80}")
+        raise ConfigError(f"a prefix is a str, not {type(prefix).__name__}: {quoted(prefix)}")
     return prefix
 
 
 def check_watched(prefix: str, key: str | None) -> str:
     """Validate the arguments of a watch, and return the key, or else the prefix."""
     if key is not None and prefix:
-        raise ConfigError(f"a watch takes a prefix or a key, not both: {prefix!r:.80} and key={key!r:.80}")
+        raise ConfigError(f"a watch takes a prefix or a key, not both: {quoted(prefix)} and key={quoted(key)}")
     return check_prefix(prefix) if key is None else check_key(key)
 
 
@@ -71,7 +72,9 @@ def check_ttl(ttl: Duration | None) -> float | None:
 def check_version(version: str | None) -> str | None:
     """Validate and return the version that a write expects, or None for any version."""
     if version is not None and not isinstance(version, str):
-        raise ConfigError(f"version is {version!r:.80}: pass the version of an item, or None to overwrite any version")
+        raise ConfigError(
+            f"version is {quoted(version)}: pass the version of an item, or None to overwrite any version"
+        )
     return version
 
 

@@ -3,6 +3,7 @@
 A pattern has at least one ``*``, which matches any run of characters, even an empty one. Other characters are literal.
 """
 
+from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ArgumentError, ConfigError
 
 MAX_NAME = 1_024  # bytes
@@ -17,11 +18,13 @@ def check_topic(name: str) -> str:
     'room:42'
     """
     if not isinstance(name, str):
-        raise ConfigError(f"a topic name must be a str, not {type(name).__name__}: {name!r}")
+        raise ConfigError(f"a topic name must be a str, not {type(name).__name__}: {quoted(name)}")
+    if name.isascii() and 1 <= len(name) <= MAX_NAME:
+        return name
     try:
-        size = len(name.encode())
+        size = utf8_size(name)
     except UnicodeEncodeError:
-        raise ConfigError(f"topic name {name!r} is not valid Unicode text") from None
+        raise ConfigError(f"topic name {quoted(name)} is not valid Unicode text") from None
     if not 1 <= size <= MAX_NAME:
         raise ConfigError(f"a topic name must have 1 to {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
     return name
@@ -36,11 +39,11 @@ def check_subscriber(name: str | None) -> str | None:
     if name is None:
         return None
     if not isinstance(name, str):
-        raise ArgumentError(f"name is {name!r}: a subscriber's name must be a str")
+        raise ArgumentError(f"name is {quoted(name)}: a subscriber's name must be a str")
     try:
-        size = len(name.encode())
+        size = utf8_size(name)
     except UnicodeEncodeError:
-        raise ArgumentError(f"the name of subscriber {name!r} is not valid Unicode text") from None
+        raise ArgumentError(f"the name of subscriber {quoted(name)} is not valid Unicode text") from None
     if size > MAX_NAME:
         raise ArgumentError(f"a subscriber's name may have at most {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
     return name

@@ -26,8 +26,10 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
+from clusterkit.errors import MessageTooLarge, UsageError
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
+from clusterkit.values.payload import encode
 
 MAX_META = 4_096
 MAX_WEIGHT = 1_000
@@ -38,6 +40,14 @@ _Key = TypeVar("_Key")
 _Siblings = Mapping[Dot, Entry]
 
 # -- packing
+
+
+def encode_meta(meta: dict[str, Any]) -> bytes:
+    """Pack metadata. Raises `UsageError` without a copy if it is far above `MAX_META`; the caller checks the rest."""
+    try:
+        return encode(meta, "meta", maximum=MAX_META)
+    except MessageTooLarge as error:
+        raise UsageError(str(error)) from None
 
 
 class _Table:

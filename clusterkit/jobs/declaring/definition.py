@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple, TypeVar, overload
 
 from clusterkit.actors.parameters import signature_of
 from clusterkit.core.checks import Duration
+from clusterkit.core.text import quoted
 from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.declaring.fingerprints import fingerprint_of
@@ -289,8 +290,8 @@ def _check_key(function: Any, key: Any, option: str) -> None:
 
 def check_name(name: str, what: str, limit: int = MAX_NAME) -> str:
     """Return a name or an id. Raises `ConfigError` unless it is printable text of a limited size."""
-    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= limit:
-        raise ConfigError(f"invalid {what} {name!r:.80}: it must be printable text of 1 to {limit} bytes")
+    if not isinstance(name, str) or len(name) > limit or not name.isprintable() or not 0 < len(name.encode()) <= limit:
+        raise ConfigError(f"invalid {what} {quoted(name)}: it must be printable text of 1 to {limit} bytes")
     return str.__str__(name)
 
 
@@ -529,7 +530,7 @@ def job_type(function: Any) -> JobType:
         if inspect.iscoroutine(function):
             function.close()
             raise ConfigError(f"give the function and its arguments separately, as in ({function.__name__}, ...)")
-        raise ConfigError(f"{function!r:.80} is not a job: decorate the function with @job")
+        raise ConfigError(f"{quoted(function)} is not a job: decorate the function with @job")
     if inspect.ismethod(function):
         raise ConfigError(f"{function.__name__} is a method: a job is a function, since the object cannot be stored")
     if marked.function is not function:  # a decorator above @job has copied the mark, and must run too

@@ -17,6 +17,7 @@ from uuid import UUID  # noqa: TID251 - only the class
 
 from msgpack import ExtType, unpackb
 
+from clusterkit.core.text import quoted
 from clusterkit.errors import UsageError
 
 UniqueBy = bool | str | Callable[..., object]
@@ -74,7 +75,7 @@ def _text_of(value: object) -> str:
     if isinstance(value, tuple | list):
         return short_text(repr([*map(_text_of, value)]))
     raise TypeError(
-        f"a unique_key is {value!r:.80}: it must be text, a whole number, a UUID, a date or a tuple of them"
+        f"a unique_key is {quoted(value)}: it must be text, a whole number, a UUID, a date or a tuple of them"
     )
 
 

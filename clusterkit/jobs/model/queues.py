@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
+from clusterkit.core.text import quoted
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.records import QUEUE, JobRecord, queue_in
 from clusterkit.jobs.model.transitions import require
@@ -33,7 +34,7 @@ def check_queue(name: str) -> str:
     """Return the name of a queue. Raises `ConfigError`."""
     if not is_queue_name(name):
         hint = "; give several queues one by one" if isinstance(name, str) and "," in name else ""
-        raise ConfigError(f"invalid queue {name!r:.80}: it must have 1 to 100 letters, digits or any of _.:/@-{hint}")
+        raise ConfigError(f"invalid queue {quoted(name)}: it must have 1 to 100 letters, digits or any of _.:/@-{hint}")
     return str.__str__(name)
 
 

@@ -4,18 +4,22 @@ import asyncio
 import tracemalloc
 from contextlib import contextmanager
 from dataclasses import dataclass
+from inspect import isawaitable
 from typing import Any
 
 import pytest
 
 from clusterkit import (
+    ArgumentError,
     CacheGroup,
     Config,
+    ConfigError,
     GenServer,
     JobFailed,
     LoadFailed,
     MessageTooLarge,
     NotSaved,
+    UsageError,
     alarm,
     call,
     cast,
@@ -255,3 +259,43 @@ async def test_jobs(value):
         for way in ("step", "child", "result"):
             with refused_without_a_copy(JobFailed):
                 await (await jobs.enqueue(give, way)).result()
+
+
+@pytest.mark.parametrize("unit", ["x", "é", b"x"])
+async def test_keys_names_and_metadata(unit):
+    async def load(_key):
+        return 1
+
+    long, sink, is_text = unit * SIZE, sink_of(None), isinstance(unit, str)
+    async with SimCluster(["a"]) as sim:
+        node = sim["a"]
+        store, cache, sinks = node.store("files"), CacheGroup(node, "files", load), node.actors(sink, name="sinks")
+        jobs = node.jobs
+        refusals = [
+            (ConfigError, lambda: node.store(long)),
+            (ConfigError, lambda: store.put(long, 1)),
+            (ConfigError, lambda: store.get_many([long])),
+            (ConfigError, lambda: CacheGroup(node, long, load)),
+            (ConfigError, lambda: cache.get(long)),
+            (ConfigError, lambda: jobs.enqueue(long)),
+            (ConfigError, lambda: jobs.enqueue("take", id=long)),
+            (ConfigError, lambda: jobs.submit("take", queue=long)),
+            (ConfigError, lambda: node.topic(long)),
+            (ArgumentError, lambda: node.topic("news").subscribe(name=long)),
+            (ConfigError, lambda: node.start(sink(), name=long)),
+            (ConfigError, lambda: node.actors(sink, name=long)),
+            (ConfigError, lambda: sinks[long]),
+            (ConfigError, lambda: node.lock(long)),
+            (UsageError, lambda: node.ring.announce("notes", [long])),
+            (UsageError if is_text else ConfigError, lambda: node.ring.announce(long, 1)),
+            (ConfigError, lambda: node.services.register("sink", long)),
+            (UsageError, lambda: node.services.register("sink", "files", meta={"notes": long})),
+        ]
+        if not is_text:  # text of any length is a valid unique key
+            refusals.append((TypeError, lambda: jobs.submit("take", unique_key=long)))
+        for error, attempt in refusals:
+            with no_copy(), pytest.raises(error) as caught:
+                if isawaitable(result := attempt()):
+                    await result
+            assert caught.type is error
+            assert len(str(caught.value)) < 300

@@ -31,6 +31,16 @@ def test_metadata_is_published_only_when_it_changes() -> None:
     assert (presence.meta, presence.packed, told[-1]) == ({}, b"", b"")
 
 
+def test_metadata_that_is_far_too_large_is_rejected_before_it_is_packed() -> None:
+    presence, long = Presence(pytest.fail), "x" * (2 << 20)
+    with pytest.raises(UsageError, match="at least 2,097,152 bytes"):
+        presence.announce("large", long)
+    with pytest.raises(UsageError, match="2097152 characters"):
+        presence.announce(long, 1)
+    presence.announce(long, None)
+    assert presence.meta == {}
+
+
 def test_invalid_metadata_is_rejected_and_changes_nothing() -> None:
     told: list[bytes] = []
     presence = Presence(told.append)
