@@ -139,7 +139,8 @@ class SnapshotStore:
         removals: list[Callable[[], Awaitable[None]]] = []
 
         async def read_entry() -> None:
-            removals.append(partial(self._remove_entry, key, (await self._index.item(key)).version))
+            with suppress(NoQuorum):  # a leftover entry costs only a read
+                removals.append(partial(self._remove_entry, key, (await self._index.item(key)).version))
 
         async def read_notice(time: int) -> None:
             with suppress(NoQuorum):  # a leftover notice costs only a read

@@ -356,6 +356,8 @@ async def test_a_partition_without_a_quorum_does_not_hold_back_the_alarms_of_the
         available = [key for key, read in zip(keys, reads, strict=True) if not isinstance(read, NoQuorum)]
         assert 0 < len(available) < len(keys)
         assert all(first[key] < due[key] + 1 for key in available)
+        await asyncio.sleep(20)  # an alarm whose end cannot be saved would run again
+        assert sorted(key for key, _ in RUNG if key in available) == sorted(available)
         sim.heal()
 
 
