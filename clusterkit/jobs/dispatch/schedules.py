@@ -219,7 +219,7 @@ class Schedules:
 
     def _leave(self, name: str, error: Exception) -> None:
         self._table.unplanned.add(str(error), now(), text=name)
-        self._warn("this member leaves the schedule %r to the others: %s", name, error)
+        self._warn("the schedule %r does not run while this member is the dispatcher: %s", name, error)
 
     def _warn(self, text: str, name: str, detail: object) -> None:
         if self._warnings.setdefault(name, WarningLimit()).allows(text):
