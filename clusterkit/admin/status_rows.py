@@ -11,6 +11,7 @@ from clusterkit.admin.views import AdminNode
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.core.text import span
 from clusterkit.kernel.events import STILL_TRIED, ActorStopped, DeadLetter
+from clusterkit.kernel.losses import is_internal
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.keyed.holder import shown_key
 from clusterkit.runtime import now, wall_time
@@ -132,7 +133,7 @@ class FailingCalls(Row):
 
 
 class DeadLetters(Row):
-    """Undeliverable messages."""
+    """Undeliverable messages of the program."""
 
     name = "dead letters"
     fine = "none"
@@ -145,7 +146,7 @@ class DeadLetters(Row):
     def _died(self, letter: DeadLetter) -> None:
         is_for_interrupted_command = letter.target == "reply" and letter.node.name.startswith(CLIENT_PREFIX)
         is_retried_alarm = letter.reason.endswith(STILL_TRIED)  # `failing_alarms` lists it for as long as it fails
-        if not (is_for_interrupted_command or is_retried_alarm):
+        if not (is_for_interrupted_command or is_retried_alarm or is_internal(letter.target)):
             reason = _without_run(letter.reason)
             self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 

@@ -26,6 +26,11 @@ _Kind = tuple[str, str, str]  # the node, the actor with its handler, and the co
 _OTHERS: _Kind = ("any node", "other actors", "")
 
 
+def is_internal(target: str) -> bool:
+    """Return whether a message is the library's own. Its sender repeats it or raises, or its receiver also polls."""
+    return target.startswith(_OWN)
+
+
 @dataclass(slots=True)
 class _Tally:
     """The losses of one kind since its last line in the log."""
@@ -46,7 +51,7 @@ class LossLog:
 
     def add(self, node: str, target: str, code: str, reason: str, count: int = 1) -> None:
         """Log or count messages for ``target`` on ``node``."""
-        if target.startswith(_OWN):
+        if is_internal(target):
             return
         kind = (node, target, code)
         if kind not in self._tallies and len(self._tallies) >= _MAX_KINDS:

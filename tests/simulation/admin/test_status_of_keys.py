@@ -10,6 +10,7 @@ from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.status_rows import MAX_KINDS, Crashes, DeadLetters
 from clusterkit.admin.status_warnings import StuckHandlers
 from clusterkit.cli.commands.actors import show_class
+from clusterkit.kernel.address import Address
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -79,6 +80,20 @@ async def test_the_dead_letters_of_a_key_share_a_line_for_each_reason(node):
     given_up, crashed = row.problems(0, Thresholds())
     assert given_up.what == crashed.what == "message to Order['ada'].fail"
     assert given_up.count + crashed.count == 40
+
+
+async def test_status_lists_the_lost_messages_of_the_program_and_not_those_of_the_library():
+    async with SimCluster(2) as sim:
+        row, kernel = DeadLetters(sim["a"]), sim["a"].kernel
+        sim.partition("a", "b")
+        for name in ("clerk", "clusterkit.database"):
+            await kernel.cast(Address(sim["b"].id, name), "wake", (1,), {}, 1.0)
+        sim.crash("b")
+        sim.heal()
+        await sim.restart("b")
+        await asyncio.sleep(5)
+        assert kernel.dead_letters["session_ended"] == 2
+        assert [problem.what for problem in row.problems(0, Thresholds())] == ["message to clerk.wake on b"]
 
 
 async def test_stuck_keys_are_shown_before_busy_ones(node):
