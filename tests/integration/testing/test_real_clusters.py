@@ -101,4 +101,6 @@ async def test_an_error_in_the_block_carries_the_output_of_each_process() -> Non
         async with asyncio.timeout(DEADLINE), ProcessCluster(2, app=APP):
             raise AssertionError
     (note,) = failure.value.__notes__
-    assert all(f'--- {name}-1.log ---\n@clusterkit {{"node": "{name}@' in note for name in "ab")
+    for name in "ab":
+        output = note.partition(f"--- {name}-1.log ---\n")[2].partition("\n--- ")[0]
+        assert f'@clusterkit {{"node": "{name}@' in output

@@ -8,7 +8,7 @@ import asyncio, asyncio.tasks
 for name in ("_enter_task", "_leave_task"):
     vars(asyncio.tasks).pop(name, None)
 
-from clusterkit import CallTimeout, GenServer, call
+from clusterkit import CallTimeout, Config, GenServer, call
 from clusterkit.kernel import waiter
 from clusterkit.testing import LocalCluster
 
@@ -30,7 +30,7 @@ async def is_cancelled(work):
 
 async def main():
     assert waiter.USES_FUTURES
-    async with LocalCluster(2) as cluster:
+    async with LocalCluster(2, config=Config(watchdog=None)) as cluster:  # it would warn of a busy machine
         a, b = cluster.running
         await a.start(Echo(), name="echo")
         for node in (a, b):
