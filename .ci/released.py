@@ -48,7 +48,7 @@ def check_interface(release: Path) -> bool:
 
 
 def replace_private_names(release: Path) -> None:
-    """Change the lines of the release's tests that reach for a private name which is gone."""
+    """Change the lines of the release's tests that reach for a private name which is gone, or fail by chance."""
     for name, replacements in PLAN["replaced"].items():
         text = (release / name).read_text(encoding="utf-8")
         for old, new in replacements.items():
