@@ -7,9 +7,11 @@ from typing import Any
 import msgpack
 import pytest
 
+from clusterkit.errors import UsageError
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.gossip.replication.packing import (
+    encode_meta,
     pack_change,
     pack_claim,
     pack_clock,
@@ -124,3 +126,10 @@ def test_error_message_stays_short_for_a_huge_invalid_value() -> None:
     with pytest.raises(ValueError, match=re.escape("expected a number from 1 to 65535")) as failed:
         unpack_change(changed(pack_change(CHANGE), (*SIBLING, 6), "x" * 10_000))
     assert len(str(failed.value)) < 200
+
+
+def test_metadata_is_packed_unless_it_is_far_too_large() -> None:
+    assert msgpack.unpackb(encode_meta({"zone": "north"})) == {"zone": "north"}
+    with pytest.raises(UsageError, match="at least 2,097,152 bytes") as caught:
+        encode_meta({"notes": "x" * (2 << 20)})
+    assert caught.type is UsageError
