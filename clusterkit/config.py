@@ -250,7 +250,7 @@ class Config:
 
     drain_timeout: Seconds = Seconds(10.0)
     """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages. If that
-    is not enough, the actors get two more seconds for their ``terminate``."""
+    is not enough, the actors get half as long again for their ``terminate``, and at least 2.35 s."""
 
     job_drain_timeout: Seconds = Seconds(20.0)
     """Seconds that a graceful stop first waits for running jobs. The rest are requeued, and that attempt does not count.

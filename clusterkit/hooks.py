@@ -151,7 +151,8 @@ def is_tracing(name: str) -> bool:
 
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:
     """Run the `on_send` hooks around a block, which gets the headers to send. Raises `UsageError` for invalid ones."""
-    return _Entered((*hooks, Registered(_check)), work) if (hooks := SENDING.get(work.kind)) else nullcontext({})
+    hooks = SENDING.get(work.kind)
+    return _Entered((*hooks, Registered(_check)), work) if hooks else nullcontext(work.headers)
 
 
 def running(

@@ -6,47 +6,59 @@ actor crashes.
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from clusterkit.actors.dispatch import Dispatcher, own_cancellation
-from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NoReply, Stop
+from clusterkit.actors.signals import ENDS_ALL
 from clusterkit.core.trackers import isolated
 from clusterkit.errors import ClusterError
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.cancellation import TaskBody, has_request
+from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import CALL, CAST, Request
-from clusterkit.kernel.turns import AMBIENT
+from clusterkit.kernel.turns import AMBIENT, OWN_INBOX
 from clusterkit.runtime import Tasks
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
-
-if TYPE_CHECKING:
-    from clusterkit.actors.process import Process
 
 R = TypeVar("R")
 
 
 class BackgroundTasks:
-    """The tasks of one actor, and the calls that they answer."""
+    """The tasks of one actor, and the calls that they answer. The three functions are methods of its `Process`."""
 
-    def __init__(self, process: "Process", handlers: Dispatcher, tasks: Tasks) -> None:
-        self.tasks = Tasks(f"actor/{process.mailbox.shown}", tasks, logged=False)
+    def __init__(
+        self,
+        kernel: Endpoint,
+        mailbox: Inbox,
+        handlers: Dispatcher,
+        tasks: Tasks,
+        watch: Callable[..., Coroutine[Any, Any, Any]],
+        fail: Callable[[BaseException], None],
+        kill: Callable[[], None],
+    ) -> None:
+        self.tasks = Tasks(f"actor/{mailbox.shown}", tasks, logged=False)
+        self.tasks.context = tasks.context.copy()
+        self.tasks.context.run(OWN_INBOX.set, mailbox)
         self.running: dict[Request, asyncio.Task[Any]] = {}
         """The task of each request that is handled in a task (even if it has the turn) or whose reply is deferred."""
         self.since: dict[Request, float] = {}
         """The loop time at which each of these tasks began."""
         self.on_stop: dict[object, Callable[[bool], None]] = {}
         """For each open stream, what ends it when the actor is asked to stop. It is told whether the actor drains."""
-        self._process = process
+        self._kernel = kernel
+        self._mailbox = mailbox
+        self._watch, self._fail, self._kill = watch, fail, kill
         self._handlers = handlers
-        self._cancellable: dict[Request, asyncio.Task[Any]] = {}
+        self._cancellable: dict[object, Request] = {}  # by `Request.call_id`
 
     def spawn(self, work: Coroutine[Any, Any, R], name: str, *, is_task: bool = False) -> asyncio.Task[R]:
         """Run a task. If it fails, the actor crashes. ``is_task`` is for `GenServer.create_task`."""
         context = isolated(self.tasks.context) if is_task else None  # a handler gets its scope when it runs
         if asyncio.iscoroutine(work):  # otherwise asyncio raises its usual error
-            work = TaskBody(self._process.watch(work, is_task=is_task), self._process.kernel.loop)
+            work = TaskBody(self._watch(work, is_task=is_task), self._kernel.loop)
         task = self.tasks.spawn(work, name, context)
         task.add_done_callback(self.note_failure)
         return task
@@ -54,9 +66,9 @@ class BackgroundTasks:
     def note_failure(self, task: asyncio.Task[Any]) -> None:
         """Crash the actor if the task failed. Otherwise wake the actor."""
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._process.fail(error)
+            self._fail(error)
         else:
-            self._process.mailbox.wake()
+            self._mailbox.wake()
 
     def end_streams(self, *, drain: bool) -> None:
         """End the open streams, so that they do not hold up the stop of the actor."""
@@ -74,12 +86,12 @@ class BackgroundTasks:
     def hold(self, request: Request, task: asyncio.Task[Any], *, cancellable: bool) -> None:
         """Track the task that answers a request. A cancellable task is cancelled at the request's deadline."""
         self.running[request] = task
-        self.since[request] = self._process.kernel.loop.time()
+        self.since[request] = self._kernel.loop.time()
         expiry = None
         if cancellable:
-            self._cancellable[request] = task
+            self._cancellable[request.call_id] = request
             if request.deadline is not None:
-                expiry = self._process.kernel.loop.call_at(request.deadline, self._cancel, request)
+                expiry = self._kernel.loop.call_at(request.deadline, self._cancel, request)
         task.add_done_callback(lambda done: self._task_done(request, done, expiry))
 
     def _task_done(self, request: Request, task: asyncio.Task[Any], expiry: asyncio.TimerHandle | None) -> None:
@@ -90,37 +102,35 @@ class BackgroundTasks:
         if task in self._handlers.given_up:
             self._handlers.given_up.discard(task)
         elif task.cancelled() or task.exception() is not None:
-            self._fail_unanswered(request, killed=task.cancelled() and not self._process.mailbox.closing)
+            self._fail_unanswered(request, killed=task.cancelled() and not self._mailbox.closing)
         self.running.pop(request, None)
         self.since.pop(request, None)
-        self._cancellable.pop(request, None)
+        self._cancellable.pop(request.call_id, None)
         request.holder = None
-        self._process.mailbox.wake()
+        self._mailbox.wake()
 
     def _fail_unanswered(self, request: Request, *, killed: bool) -> None:
         """Fail the call of a task that did not reply. If user code cancelled the task, the actor is killed."""
-        process = self._process
-        self._handlers.open.pop(request, None)
-        text = f"{process.mailbox.shown} {'was cancelled' if killed else 'stopped'}"
-        process.kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
+        self._handlers.open.pop(request.call_id, None)
+        text = f"{self._mailbox.shown} {'was cancelled' if killed else 'stopped'}"
+        self._kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
         if killed:
-            process.kill()
+            self._kill()
 
     def give_up(self, link: Link | None, number: int, call: Call | None) -> None:
         """Cancel the task of a call whose caller gave up, if it is cancellable."""
-        for request in list(dict.fromkeys([*self.running, *self._handlers.open])):
-            if not request.expects_reply or request.link is not link:
-                continue
-            if request.call is call if link is None else request.number == number:
-                self._handlers.open.pop(request, None)
-                self._cancel(request)
+        call_id = (link.session, number) if link is not None else call and call.request
+        self._handlers.open.pop(call_id, None)
+        if call_id in self._cancellable:
+            self._cancel(self._cancellable[call_id])
 
     def _cancel(self, request: Request) -> None:
-        if request.expects_reply and (task := self._cancellable.get(request)) is not None:
+        if request.expects_reply and request.call_id in self._cancellable:
+            task = self.running[request]
             request.expects_reply = False
-            self._process.kernel.counters["cancelled"] += 1
+            self._kernel.counters["cancelled"] += 1
             self._handlers.given_up.add(task)
-            self._handlers.open.pop(request, None)
+            self._handlers.open.pop(request.call_id, None)
             task.cancel()
 
     # -- deferred replies
@@ -134,7 +144,7 @@ class BackgroundTasks:
 
     async def _deferred(self, request: Request, work: Coroutine[Any, Any, Any]) -> None:
         handlers = self._handlers
-        request.holder = self._process
+        request.holder = self._mailbox.holder
         AMBIENT.set(request)
         try:
             kind = {CALL: "call", CAST: "cast"}.get(request.kind, "info")

@@ -1,9 +1,12 @@
 """Capabilities: features that every node has, such as the service registry and the command server.
 
-To add one, write a class whose constructor takes a `Host` and that has an ``aclose`` method. Register it in the body of
+To add one, write a class whose constructor takes a `Host` and adds its steps to `Host.close_plan`. Register it in
 `clusterkit.node.Node` with a line such as ``topic = Provided(Topics)``. Then ``node.topic`` is that node's `Topics`.
 A class that is given as ``"module:name"`` is imported only when a node is created, which keeps importing `Node` quick.
 A `Shortcut` exposes a method of the capability as a method of the node.
+
+Capabilities are created when the node opens, in the order in which `Node` declares them. The node accepts connections
+once the actors that they spawned have started. Those actors stop last, after the program's actors.
 """
 
 from collections.abc import Callable
@@ -11,23 +14,11 @@ from functools import wraps
 from inspect import getattr_static, isfunction
 from pkgutil import resolve_name
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
 from clusterkit.actors.host import Host
 
-
-class Capability(Protocol):
-    """One node's part of a cluster-wide feature.
-
-    Capabilities are created when the node opens, in the order in which `Node` declares them. The node accepts
-    connections once the actors that they spawned have started. Those actors stop last, after the program's actors.
-    """
-
-    async def aclose(self) -> None:
-        """Shut down. Called in reverse order of creation when the node starts to close, while all actors still run."""
-
-
-C = TypeVar("C", bound=Capability)
+C = TypeVar("C")
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_actor_name
 from clusterkit.actors.ref import Ref
-from clusterkit.actors.supervision_events import ChildSpec, Key, Restart
+from clusterkit.actors.supervision.events import ChildSpec, Key, Restart
 from clusterkit.core.checks import Duration, OptionalSeconds, check_seconds, convert_timedeltas, optional_seconds
 from clusterkit.errors import ConfigError
 

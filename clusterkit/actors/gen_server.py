@@ -185,7 +185,7 @@ class GenServer:
         ``work`` is cancelled when the caller's deadline passes, the caller gives up or the actor stops. A cast has no
         caller, so there an error in ``work`` stops the actor.
         """
-        on_its_loop(self).side.defer(frm, work)
+        on_its_loop(self).background.defer(frm, work)
         return cast("R", NOREPLY)
 
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
@@ -340,7 +340,8 @@ class GenServer:
         A member that leaves or is removed while it is up is reported as `MemberDown`, with ``why`` "left" or "removed".
         At most 1,024 events are queued. Further events are dropped, and a `Lagged` reports how many.
         """
-        on_its_loop(self).watching.monitor_nodes()
+        process = on_its_loop(self)
+        process.watching.monitor_nodes(process.node.ring)
 
     # -- for supervisors
 

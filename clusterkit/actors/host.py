@@ -6,6 +6,7 @@
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
+from clusterkit.actors.close_plan import ClosePlan
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.actors.process import Process
@@ -39,8 +40,8 @@ class Host(Protocol):
     """An open node."""
 
     @property
-    def closing_deadline(self) -> float:
-        """The loop time by which the node must finish closing. Valid only while it closes."""
+    def close_plan(self) -> ClosePlan:
+        """The steps and the deadline of the node's close."""
 
     @property
     def kernel(self) -> Kernel:

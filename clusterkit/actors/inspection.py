@@ -3,12 +3,9 @@
 The state is read without sending the actors a message, so this works for a hung actor too.
 """
 
-import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
 
-from clusterkit.actors.process import Process
 from clusterkit.kernel.mailbox import Inbox
 
 
@@ -67,26 +64,6 @@ class ActorInfo:
         return f"{head}  {', '.join(filter(None, notes))}"
 
 
-def inspect_process(process: Process, now: float) -> ActorInfo:
-    """Return the state of one actor; ``now`` is loop time."""
-    mailbox = process.mailbox
-    return ActorInfo(
-        serial=mailbox.serial,
-        name=mailbox.name,
-        kind=type(process.actor).__name__,
-        depth=len(mailbox),
-        size=mailbox.size,
-        limit=mailbox.limit,
-        handler=process.handling,
-        since=now - process.since if process.handling is not None else None,
-        beside=process.beside,
-        handled=process.handled,
-        suspended=process.suspended,
-        watchers=len(mailbox.watchers),
-        age=now - process.born,
-    )
-
-
 @dataclass(frozen=True, slots=True)
 class ClassInfo:
     """The actors of one class: their number, and the messages in their mailboxes."""
@@ -103,11 +80,3 @@ def inspect_mailboxes(mailboxes: Iterable[Inbox]) -> ClassInfo:
     depths = list(map(len, boxes))
     longest = max(depths)
     return ClassInfo(len(boxes), sum(depths), longest / boxes[depths.index(longest)].limit)
-
-
-def find_handler(processes: Iterable[Process], task: asyncio.Task[Any]) -> tuple[str, str] | None:
-    """Return the actor and handler that a task runs for, or None. Callable from any thread."""
-    for process in processes:
-        if (handler := process.handler_of(task)) is not None:
-            return process.mailbox.shown, handler
-    return None

@@ -16,30 +16,32 @@ import inspect
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from functools import cache, cached_property
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from clusterkit.actors.background import BackgroundTasks
-from clusterkit.actors.concurrency import handle_in_tasks
 from clusterkit.actors.control import Control
 from clusterkit.actors.dispatch import Dispatcher, own_cancellation
-from clusterkit.actors.ending import ENDS_ALL, log_crash, log_fields, report_end
 from clusterkit.actors.gen_server import GenServer, Stop
 from clusterkit.actors.ref import Ref
-from clusterkit.actors.signals import KILLED, SHUTDOWN, TimerFired, reason_text
-from clusterkit.actors.starting import claim, init_error
+from clusterkit.actors.signals import ENDS_ALL, KILLED, NORMAL, SHUTDOWN, Exit, TimerFired, reason_text
+from clusterkit.actors.stop_policy import Phase, Progress
 from clusterkit.actors.timers import ActorTimers, Timer
 from clusterkit.actors.watching import ActorMonitors
 from clusterkit.core.foreign_errors import printable
+from clusterkit.core.text import one_line
 from clusterkit.core.trackers import isolate
 from clusterkit.errors import ServerDown, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
-from clusterkit.kernel.cancellation import settle
+from clusterkit.kernel.cancellation import TaskBody, settle
+from clusterkit.kernel.events import ActorStopped
+from clusterkit.kernel.exceptions import ALWAYS_REMOTE
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Request
 from clusterkit.kernel.telemetry import ACTOR_STOP
-from clusterkit.kernel.turns import AMBIENT, current_turn
+from clusterkit.kernel.turns import AMBIENT, OWN_INBOX, current_turn
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
@@ -62,18 +64,44 @@ class Process:
     copies_replies: ClassVar[bool] = False  # whether a caller on the same node gets copies too
 
     # These change only while the actor stops.
-    is_overdue = False  # it did not stop in time, and has dropped its queued messages
-    is_exiting = False  # it handles no more messages
+    phase = Phase.RUNNING
+    was_overdue = False  # it has been through `Phase.OVERDUE`, and so has not finished its work
     terminating_since: float | None = None  # when its ``terminate`` began, in loop time
     started_late: tuple["Process", ...] = ()  # what it or its descendants started while the node was closing
-    _is_cancelled = False  # its handlers were cancelled so that ``terminate`` can run
 
     # Beyond 30 attributes Python gives each object a dict of 1.5 KiB.
     __slots__ = (
-        "__dict__", "__weakref__", "_callbacks", "_control", "_ended", "_error", "_failed", "_has_begun",
-        "_is_released", "_on_end", "_reason", "_running", "_side", "_tasks", "_turn", "_turn_task",
-        "_turns", "actor", "born", "continues", "current", "fault", "handlers", "is_killed", "kernel", "mailbox", "node", "parent",
-        "since", "started", "task",
+        "__dict__",
+        "__weakref__",
+        "_background",
+        "_callbacks",
+        "_control",
+        "_ended",
+        "_error",
+        "_failed",
+        "_has_begun",
+        "_is_released",
+        "_on_end",
+        "_reason",
+        "_running",
+        "_tasks",
+        "_turn",
+        "_turn_task",
+        "_turns",
+        "actor",
+        "born",
+        "continues",
+        "current",
+        "fault",
+        "handlers",
+        "kernel",
+        "mailbox",
+        "node",
+        "parent",
+        "since",
+        "started",
+        "stop_timeout",
+        "task",
     )  # fmt: skip
 
     def __init__(
@@ -98,7 +126,7 @@ class Process:
         self.kernel = kernel
         self._control: Control | None = None
         try:
-            claim(actor, self)
+            _claim(actor, self)
             self.handlers = self.dispatcher(self)
         except BaseException:
             kernel.unregister(self.mailbox)
@@ -112,12 +140,13 @@ class Process:
         self._on_end = on_end
         self._ended = ended
         self._tasks = tasks
-        self._side: BackgroundTasks | None = None
-        self._running = _NO_TASKS  # the running tasks of `side`
+        self._background: BackgroundTasks | None = None
+        self._running = _NO_TASKS  # the running tasks of `background`
         self._turn_task: asyncio.Task[None] | None = None
         self._turn: tuple[Request | None, str] = (None, "")  # a request, and the name of its turn
         self._failed: object = None  # why ``init`` failed
-        self._has_begun = self.is_killed = False
+        self._has_begun = False
+        self.stop_timeout = inf  # the seconds that its supervisor allows
         self._turns = self._callbacks = 0
         self.fault = ""  # why the actor stops, if it is a failure other than its own exception
         self._reason = ""
@@ -139,12 +168,14 @@ class Process:
         return self._control
 
     @property
-    def side(self) -> BackgroundTasks:
+    def background(self) -> BackgroundTasks:
         """The actor's background tasks."""
-        if self._side is None:
-            self._side = BackgroundTasks(self, self.handlers, self._tasks)
-            self._running = self._side.running
-        return self._side
+        if self._background is None:
+            self._background = BackgroundTasks(
+                self.kernel, self.mailbox, self.handlers, self._tasks, self.watch, self.fail, self.kill
+            )
+            self._running = self._background.running
+        return self._background
 
     @cached_property
     def children(self) -> "dict[Process, None]":
@@ -164,7 +195,7 @@ class Process:
     @cached_property
     def watching(self) -> ActorMonitors:
         """The actor's monitors and links."""
-        return ActorMonitors(self)
+        return ActorMonitors(self.kernel, self.mailbox, self.signal, self._linked_exited)
 
     def __repr__(self) -> str:
         return f"<Process {self.mailbox.shown} of {self.kernel.id.name}>"
@@ -177,36 +208,37 @@ class Process:
         self._has_begun = True
         try:
             isolate()
-            if self.is_killed:
+            OWN_INBOX.set(self.mailbox)
+            if self.phase is Phase.KILLED:
                 raise asyncio.CancelledError
             await self._init()
             if self._failed is not None:
                 reason = self._failed
                 return
             try:  # inline, because each idle actor would keep an extra coroutine in memory
-                await self._go_on()
-                await (handle_in_tasks(self) if self.handlers.splits else self._in_turn())
+                await self._run_continues()
+                await (self._handle_in_tasks() if self.handlers.needs_tasks else self._handle_in_turn())
             except Stop as stop:
                 reason = stop.reason
             except asyncio.CancelledError:
-                if self.is_killed or not self._is_cancelled:
+                if self.phase is not Phase.CANCELLED:
                     raise
                 reason = self._after_cancelled_handlers()
             except ENDS_ALL:
                 raise
             except BaseException as error:  # noqa: BLE001 - the actor crashed; this is logged
-                log_crash(self, error)
+                self._log_crash(error)
                 reason = error
-            self.is_exiting = True
+            self._enter(Phase.TERMINATING)
             await self._terminate(reason)
-            if self.is_overdue and not isinstance(reason, BaseException):
+            if self.was_overdue and not isinstance(reason, BaseException):
                 reason = KILLED  # monitors and links learn that it did not finish its work
         except asyncio.CancelledError:
             reason = KILLED
             raise
         except BaseException as error:
             reason = error
-            log_crash(self, error)
+            self._log_crash(error)
             raise
         finally:
             try:
@@ -232,7 +264,7 @@ class Process:
                 await self._callback("init", self.actor._clusterkit_begin)
         except BaseException as error:
             if not self.started.done():
-                self.started.set_exception(init_error(error))
+                self.started.set_exception(_init_error(error))
                 self.started.exception()  # the caller of `Node.start` may have given up
             if issubclass(type(error), ENDS_ALL):
                 raise
@@ -255,7 +287,7 @@ class Process:
             raise
         except BaseException as error:
             text, shown = "terminate of %s failed: %s", self.mailbox.shown
-            logger.error(text, shown, reason_text(error), exc_info=printable(error), extra=log_fields(self))
+            logger.error(text, shown, reason_text(error), exc_info=printable(error), extra=self.log_fields)
 
     async def _callback(self, name: str, callback: Callable[..., Any], *args: Any) -> None:
         """Run a callback of the actor in its own turn."""
@@ -271,7 +303,7 @@ class Process:
             raise own_cancellation() from None
         self._end(request)
 
-    async def _go_on(self) -> None:
+    async def _run_continues(self) -> None:
         """Run ``handle_continue`` for each `GenServer.continue_with`."""
         while self.continues:
             argument, self.continues = self.continues[0], self.continues[1:]
@@ -290,9 +322,9 @@ class Process:
             request.holder = None
         self.current = None
 
-    # -- sequential requests; `clusterkit.actors.concurrency` has the others
+    # -- sequential requests
 
-    async def _in_turn(self) -> None:
+    async def _handle_in_turn(self) -> None:
         """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
         inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, self.kernel.now
         task: Any = self.task
@@ -323,7 +355,7 @@ class Process:
                 request.holder = None
             self.current = None
             if self.continues:
-                await self._go_on()
+                await self._run_continues()
 
     def _take_control(self, request: Request) -> None:
         """Carry out a system message. Raises `Stop`, or the error of a failed task."""
@@ -339,6 +371,81 @@ class Process:
             return
         if not stop.drain or not (self._running or len(self.mailbox)):
             raise Stop(stop.reason)
+
+    # -- concurrent and cancellable requests: one task at a time has the turn, and concurrent handlers take none
+
+    async def _handle_in_tasks(self) -> None:
+        """Handle each request in its own task."""
+        inbox = self.mailbox
+        AMBIENT.set(None)
+        while True:
+            if self.continues and self._turn_task is None:
+                self._take_turn(self._run_continues(), "handle_continue")
+            request = self._next_request()
+            if request is None:
+                self._stop_if_done()
+                await inbox.arrival
+            elif request.kind >= STOP:
+                self._take_control(request)
+            else:
+                self._start_handler(request, concurrent=self.handlers.is_concurrent(request))
+
+    def _next_request(self) -> Request | None:
+        """Take the next request that may run now. While a handler has the turn, only concurrent handlers may start."""
+        inbox = self.mailbox
+        if self._control is not None and (stop := self._control.stop_request) is not None and not stop.drain:
+            return None
+        if self._turn_task is None and len(self._running) < inbox.limit:
+            return inbox.take()
+        request = inbox.next()
+        if request is None or request.kind >= STOP:
+            return inbox.take()
+        if len(self._running) >= inbox.limit:
+            return None
+        if self.handlers.is_concurrent(request):
+            return inbox.take()
+        # A turn gets its name with its first call. Until then no request can come from it, which saves an O(n) search.
+        return inbox.take_reentrant() if self.current is not None and self._turn[0] is self.current else None
+
+    def _take_turn(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+        task = self._turn_task = self.background.tasks.spawn(TaskBody(work, self.kernel.loop), name)
+        task.add_done_callback(self._turn_over)
+        return task
+
+    def _turn_over(self, task: "asyncio.Task[None]") -> None:
+        self._turn_task = None
+        if self.current is not None:
+            self._end(self.current)
+        self.control.confirm()
+        self.background.note_failure(task)
+
+    def _start_handler(self, request: Request, *, concurrent: bool) -> None:
+        """Run a handler in a task. A cancellable handler is cancelled at its caller's deadline."""
+        request.holder = self
+        if concurrent:
+            self._turns += 1
+            if self.current is None:
+                self.since = self.kernel.now()
+            task = self.background.spawn(self._run_handler(request, concurrent=True), request.handler)
+        else:
+            task = self._take_turn(self._run_handler(request), request.handler)
+        self.background.hold(request, task, cancellable=self.handlers.is_cancellable(request))
+
+    async def _run_handler(self, request: Request, *, concurrent: bool = False) -> None:
+        if concurrent:
+            AMBIENT.set(request)
+        else:
+            self._begin(request)
+        try:
+            if request.kind != CALL:
+                await self.handlers.other(request)
+            elif self.kernel.telemetry.calls:
+                await self.handlers.observed(request)
+            else:
+                await self.handlers.call(request)
+        finally:
+            if not concurrent:
+                self._end(request)
 
     # -- for the kernel (`clusterkit.kernel.request.Holder`)
 
@@ -373,11 +480,27 @@ class Process:
         """Cancel the handler of a call whose caller gave up, if it is cancellable. No reply is sent."""
         if link is not None and self.current is not None and self.current.link is link:
             self.current.forget_caller(number)
-        self.side.give_up(link, number, call)
+        self.background.give_up(link, number, call)
 
     def exited(self, address: Address, reason: str) -> None:
         """Handle the exit of a linked process."""
         self.watching.exited(address, reason)
+
+    def _linked_exited(self, ref: Ref[Any], reason: str) -> None:
+        is_fault, is_closing = reason != SHUTDOWN, self.kernel.links.leaving
+        if self.actor.trap_exit:
+            self.signal(Exit(ref, reason))
+        elif reason != NORMAL:
+            if is_fault or not is_closing:  # a closing node stops all its actors
+                text = "actor %s is stopping because the linked actor %r exited: %s%s"
+                logger.warning(text, self.mailbox.shown, ref, reason, self.advice if is_fault else "")
+            if is_fault:
+                self.fault = f"it was linked to {ref!r}, which exited: {reason}"
+            self.stop(reason, drain=is_closing and not is_fault)
+
+    def is_stopping_on(self, kernel: object) -> bool:
+        """Whether it still runs on this kernel, but accepts no more messages."""
+        return self.mailbox.closing and self.kernel is kernel and self.actor._clusterkit_process is self
 
     # -- for the actor
 
@@ -391,7 +514,7 @@ class Process:
 
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Run a task of the actor."""
-        return self.side.spawn(work, getattr(work, "__name__", "task"), is_task=True)
+        return self.background.spawn(work, getattr(work, "__name__", "task"), is_task=True)
 
     def watch(self, work: Coroutine[Any, Any, R], *, is_task: bool) -> Coroutine[Any, Any, R]:  # noqa: ARG002
         """Return the coroutine that runs ``work`` outside the turns. An actor by key follows its changes."""
@@ -427,7 +550,7 @@ class Process:
         return self.mailbox.held
 
     @property
-    def beside(self) -> int:
+    def concurrent_handlers(self) -> int:
         """The number of running concurrent handlers and deferred replies."""
         return len(self._running) - (self._turn_task is not None)
 
@@ -446,7 +569,7 @@ class Process:
     @property
     def has_work(self) -> bool:
         """Whether it has a backlog, concurrent handlers or deferred replies."""
-        return self.has_backlog or bool(self.beside)
+        return self.has_backlog or bool(self.concurrent_handlers)
 
     @property
     def is_current(self) -> bool:
@@ -455,7 +578,7 @@ class Process:
         return task is not None and (task is self.task or self._has_task(task))
 
     def _has_task(self, task: "asyncio.Task[Any]") -> bool:
-        return self._side is not None and task in self._side.tasks
+        return self._background is not None and task in self._background.tasks
 
     def handler_of(self, task: "asyncio.Task[Any]") -> str | None:
         """Return the handler that a task of this actor runs, or None. Callable from any thread."""
@@ -463,27 +586,50 @@ class Process:
             return self.handling
         return task.get_name().rpartition("/")[2] if self._has_task(task) else None
 
+    @property
+    def progress(self) -> Progress:
+        """The facts on which the decisions of a stop depend."""
+        return Progress(
+            serial=self.mailbox.serial,
+            kind=type(self.actor),
+            phase=self.phase,
+            handled=self.handled,
+            queued=len(self.mailbox),
+            has_started=self.started.done(),
+            has_terminate=type(self.actor).terminate is not GenServer.terminate,
+            has_children=self.has_children,
+            has_backlog=self.has_backlog,
+            turn_since=None if self.current is None else self.since,
+            terminating_since=self.terminating_since,
+            stop_timeout=self.stop_timeout,
+        )
+
+    def _enter(self, phase: Phase) -> None:
+        self.phase = max(self.phase, phase)
+
     def stop(self, reason: object, *, drain: bool = True) -> None:
         """Accept no new messages, and stop after the current handler; with ``drain`` after all queued messages."""
+        self._enter(Phase.DRAINING)
         self.control.stop(reason, drain=drain)
-        if self._side is not None:
-            self._side.end_streams(drain=drain)
+        if self._background is not None:
+            self._background.end_streams(drain=drain)
 
     def stop_draining(self) -> None:
         """Make an actor that was asked to stop drop its queued messages."""
-        self.is_overdue = True
+        self._enter(Phase.OVERDUE)
+        self.was_overdue = True
         self.stop(self.control.asked.reason if self.control.asked is not None else SHUTDOWN, drain=False)
 
     def cancel_handlers(self) -> None:
         """Cancel the running handlers of an overdue actor, once. Unlike after `kill`, ``terminate`` runs."""
-        if self.task is not None and not (self.is_exiting or self.is_killed or self._is_cancelled):
-            self._is_cancelled = True
+        if self.task is not None and self.phase < Phase.CANCELLED:
+            self._enter(Phase.CANCELLED)
             self.task.cancel()
 
     @property
     def is_cancelling(self) -> bool:
         """Whether the running handlers or callbacks have been cancelled by `kill` or `cancel_handlers`."""
-        return self.is_killed or (self._is_cancelled and not self.is_exiting)
+        return self.phase in (Phase.CANCELLED, Phase.KILLED)
 
     def hold(self, *, held: bool) -> "asyncio.Future[None]":
         """Suspend or resume the actor; the future is done when that has taken effect."""
@@ -495,7 +641,7 @@ class Process:
 
     def kill(self) -> None:
         """Cancel the actor at its next await, without running ``terminate``."""
-        self.is_killed = True
+        self._enter(Phase.KILLED)
         if self.task is not None and self._has_begun:  # a task cancelled before it starts would never run `_close`
             self.task.cancel()
 
@@ -507,7 +653,7 @@ class Process:
 
     def _close(self, reason: object) -> None:
         self.actor._clusterkit_process = None
-        self.is_exiting = True
+        self._enter(Phase.TERMINATING)
         self.mailbox.shut()
         self._stop_timers()
         if not self.started.done():
@@ -523,7 +669,7 @@ class Process:
             self.parent.children.pop(self, None)
         if "watching" in vars(self):
             self.watching.close()
-        self.kernel.unregister(self.mailbox, logs_losses=not self.is_overdue)  # otherwise they are logged already
+        self.kernel.unregister(self.mailbox, logs_losses=not self.was_overdue)  # otherwise they are logged already
         self._reason = reason_text(reason)
         self._error = reason if isinstance(reason, BaseException) else None
         self._ended(self)
@@ -533,9 +679,9 @@ class Process:
             self.release()
 
     async def _end_tasks(self) -> None:
-        if self._side is not None:
-            self._side.end_streams(drain=False)
-            await self._side.tasks.aclose()
+        if self._background is not None:
+            self._background.end_streams(drain=False)
+            await self._background.tasks.aclose()
 
     def _stop_timers(self) -> None:
         if "timers" in vars(self):
@@ -546,5 +692,80 @@ class Process:
         if not self._is_released:
             self._is_released = True
             error, self._error = self._error, None  # its traceback would keep frames alive
-            report_end(self, self._reason, error, restarted=restarted)
+            self._report_end(self._reason, error, restarted=restarted)
             self.kernel.monitors.ended(self.mailbox, self._reason)
+
+    # -- reports
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the ``init`` of an actor succeeded."""
+        started = self.started
+        return started.done() and not started.cancelled() and started.exception() is None
+
+    @property
+    def log_fields(self) -> dict[str, str]:
+        """The ``extra`` of a record about an actor's failure."""
+        return {"actor": self.mailbox.shown, "actor_class": type(self.actor).__name__}
+
+    @property
+    def advice(self) -> str:
+        """A hint to append to a log line if the actor has no supervisor, otherwise an empty string."""
+        is_alone = self.parent is None and not self.kernel.links.leaving
+        return "; it will not be restarted because it has no Supervisor" if is_alone else ""
+
+    def _log_crash(self, error: BaseException) -> None:
+        """Log a crash immediately, because ``terminate`` runs next and may hang."""
+        if not self.has_started:
+            return  # the caller of `Node.start` gets the error
+        text = "actor %s (%s) of %s crashed: %s%s"
+        who = self.mailbox.shown, type(self.actor).__name__, self.kernel.id.name
+        self.handlers.context_of(error).run(
+            logger.error,
+            text,
+            *who,
+            one_line(reason_text(error)),
+            self.advice,
+            exc_info=printable(error),
+            extra=self.log_fields,
+        )
+
+    def _report_end(self, reason: str, error: BaseException | None, *, restarted: bool) -> None:
+        """Report `ActorStopped` once the supervisor has acted, and count a crash that no restart follows."""
+        kernel, kind = self.kernel, type(self.actor).__name__
+        fault = self.fault or (reason if error is not None and self.has_started else "")
+        if fault and not restarted and not kernel.links.leaving:
+            kernel.counters["crashes"] += 1
+            if self.parent is not None:
+                text = "actor %s (%s) of %s is not restarted by its supervisor %s: %s"
+                logger.warning(
+                    text, self.mailbox.shown, kind, kernel.id.name, self.parent.mailbox.shown, one_line(fault)
+                )
+        box = self.mailbox
+        kernel.events.notify(ActorStopped(box.name, box.serial, kind, reason, error, restarted, fault))
+
+
+def _claim(actor: GenServer, process: Process) -> None:
+    """Bind an actor object to its process; raises `UsageError`."""
+    if actor._clusterkit_process is not None:
+        raise UsageError(f"this {type(actor).__name__} is already running: stop it first, or start a new object")
+    try:
+        actor._clusterkit_process = process
+    except AttributeError as error:  # the class is frozen, or its slots lack the attribute
+        raise UsageError(f"a {type(actor).__name__} cannot be an actor: {error}") from error
+
+
+def _init_error(error: BaseException) -> Exception:
+    """Return the error that `Node.start` raises for a failed ``init``.
+
+    `StopIteration` is wrapped because a future rejects it, and `SystemExit` because it must not reach the caller.
+    """
+    kind = type(error)  # `isinstance` could run user code through `__class__`
+    if issubclass(kind, Stop):
+        reason = reason_text(error.reason)  # type: ignore[attr-defined]
+        return ServerDown(f"init stopped the actor: {reason}", executed="maybe")
+    if issubclass(kind, Exception) and not issubclass(kind, ALWAYS_REMOTE):
+        return error  # type: ignore[return-value]
+    if issubclass(kind, asyncio.CancelledError):
+        return RuntimeError("init was cancelled: the actor was stopped, or it awaited something that was cancelled")
+    return RuntimeError(f"init raised {printable(error)!r}")

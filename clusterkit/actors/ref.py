@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from types import EllipsisType
 from typing import (
@@ -30,8 +31,8 @@ from clusterkit.actors.handlers import (
     mark_of,
     why_not_exported,
 )
-from clusterkit.actors.stream_ends import seen_from
-from clusterkit.actors.stream_reader import ReplyStream
+from clusterkit.actors.streams.ends import seen_from
+from clusterkit.actors.streams.reader import ReplyStream
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
@@ -48,6 +49,7 @@ from clusterkit.errors import (
 )
 from clusterkit.hooks import SENDING, Headers, Work, send_message
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.calls import GONE
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import now, rng
 from clusterkit.values.payload import decode, encode
@@ -219,7 +221,7 @@ class Ref(Reference, Generic[A_co]):
         Raises `NodeDown` for an unknown node, `LinkFull`, `UnsupportedPayload` and `MessageTooLarge`. For a local actor
         it also raises `NoSuchServer`, `ServerDown` and `MailboxFull`. If a remote node refuses the message, a `Refused`
         event is reported on this node. If the cause was a full mailbox, the next cast to that actor also raises
-        `MailboxFull`.
+        `MailboxFull`. A stopping actor's cast to itself is logged as lost, and raises nothing.
         """
         kernel, _, casts, address, own_timeout, retry = self._all
         try:
@@ -230,6 +232,28 @@ class Ref(Reference, Generic[A_co]):
         if retry or SENDING:
             return self._send("cast", kernel.cast, name, args, kwargs, timeout, signature)
         return kernel.cast(address, name, args, kwargs, timeout, signature)
+
+    @overload
+    async def try_cast(
+        self, method: Callable[Concatenate[A_co, P], Coroutine[Any, Any, None]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> bool: ...
+    @overload
+    async def try_cast(self, event: str, data: Any = ..., /) -> bool: ...
+    async def try_cast(self, method: Any, /, *args: Any, **kwargs: Any) -> bool:
+        """Like `cast`, but return False if the actor or its node is known to be gone. Use it to answer a reference.
+
+        The message is then a dead letter. True does not guarantee delivery: another node reports that an actor has
+        exited only after a message to it. All other errors of `cast` are raised, such as `MailboxFull`.
+        """
+        name, _, _ = (callable(method) and self._cls.__casts__.get(method)) or self._target(method, "cast")
+        kernel = self._kernel.real
+        if not kernel.is_gone(self._address):
+            with suppress(*GONE):
+                await self.cast(method, *args, **kwargs)
+                return True
+        kernel.dead(self.node, f"{self._address.to}.{name}", "the receiver of try_cast is gone", "no", "server_down")
+        await asyncio.sleep(0)  # a sender that ignores the result must not starve the event loop
+        return False
 
     @overload
     def stream(
@@ -248,7 +272,7 @@ class Ref(Reference, Generic[A_co]):
         name, timeout, signature = self._target(method, "stream")
         send = partial(send_with_retries, self._retry, self._kernel.call) if self._retry else self._kernel.call
         work = Work("call", name, self._cls.__name__, self.name or "")
-        kernel = getattr(self._kernel, "real", self._kernel)  # a test's router only finds the actor
+        kernel = self._kernel.real
         target = name, self._timeout or timeout, signature
         return ReplyStream(kernel, partial(send, self._address), work, target, args, kwargs)
 

@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref
-from clusterkit.actors.stream_ends import seen_from
+from clusterkit.actors.streams.ends import seen_from
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.kernel.address import Address
@@ -46,7 +46,7 @@ class _RefType(MessageType):
     def read(self, value: Any) -> dict[str, Any]:
         """Return the fields of a reference. Raises `Mismatch`."""
         address, node = value.address, value.node
-        if address.node is None and getattr(value._kernel, "is_relay", False):  # noqa: SLF001
+        if address.node is None and value._kernel.real.is_relay:  # noqa: SLF001
             raise Mismatch(f"{value!r} means whichever member the client is connected to: name one with on=")
         if STORING.get():
             if value.name is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -11,6 +12,9 @@ from clusterkit.core.foreign_errors import name_of, text_of
 if TYPE_CHECKING:
     from clusterkit.actors.ref import Ref
     from clusterkit.kernel.monitors import Monitor
+
+ENDS_ALL = (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit)
+"""Exceptions that abort a task or the whole program. Any other exception fails only one call or one actor."""
 
 NORMAL, SHUTDOWN, KILLED = "normal", "shutdown", "killed"
 _LONGEST = 1_024

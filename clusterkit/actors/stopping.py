@@ -1,32 +1,26 @@
-"""Stops one actor, or all actors of a node, and waits for them. `clusterkit.actors.stop_deadline` limits the time.
-
-A closing node stops its actors in these phases:
-
-1. *Settle.* All actors keep running for a moment while some have work, because a handler may need any of them.
-2. *Stop.* The program's actors stop one after the other, the newest first, because an actor may need an earlier one,
-   even in its ``terminate``. Each first handles its queued messages.
-3. The node's own actors stop likewise. The program's actors may need them, even if they were started on first use.
-"""
+"""Stops one actor, or all actors of a node, and waits for them. `clusterkit.actors.stop_policy` makes the decisions."""
 
 import asyncio
 import logging
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import SHUTDOWN
-from clusterkit.actors.stop_deadline import OVERTIME, StopDeadline, has_terminate, in_stop_order, log_unfinished
+from clusterkit.actors.stop_policy import AFTER_KILL, OVERTIME, Overtime, OvertimeLimits, Phase, Settling, StopTurn
 from clusterkit.runtime import now
 from clusterkit.system.signals import wait_for_signal
+from clusterkit.system.timer import ResettableTimer
 
-logger = logging.getLogger("clusterkit.node")
+logger = logging.getLogger("clusterkit.actors")
+node_logger = logging.getLogger("clusterkit.node")
 
 _OWN = "clusterkit."  # the name prefix of the node's own actors
-_KILL_TIMEOUT = 1.0  # seconds an actor has to exit after it is cancelled
-_SETTLE = 2.0  # seconds at most
-_SETTLE_SHARE = 0.25  # of the time until the deadline, if that is less
-_OWN_TIMEOUT = 0.3  # seconds that the node's own actors have at least; they normally need none
-_POLL = 0.02  # seconds between two looks at the actors that are being waited for
+_POLL = 0.02  # seconds between two looks at the actors; the overtime looks twice as often
+
+Running = Callable[[], list[Process]]
+"""Lists the actors of a stop that still run, the oldest first and without their descendants."""
 
 
 async def stop_one(process: Process, timeout: float) -> None:
@@ -39,88 +33,127 @@ async def stop_one(process: Process, timeout: float) -> None:
         return
     overtime = StopDeadline(lambda: [process], now() + timeout, limit)
     try:
-        if not await process.join(timeout + OVERTIME + _KILL_TIMEOUT):
+        if not await process.join(timeout + OVERTIME.end + AFTER_KILL):
             _log_stuck(process)
     finally:
         overtime.cancel()
 
 
-async def stop_all(
-    of_program: Callable[[], list[Process]], of_node: Callable[[], list[Process]], deadline: float, limit: str
-) -> None:
-    """Stop the actors of a node that closes normally. The functions list those without a parent, the oldest first."""
-    settled_by = now() + min(_SETTLE, (deadline - now()) * _SETTLE_SHARE)
-    first = next(iter(in_stop_order(of_program())), None)  # it is about to drain anyway
-    await wait_until_none(of_program, lambda process: process.has_work and process is not first, settled_by)
-    await _stop_in_order(of_program, max(deadline, now()), limit)
-    await _stop_in_order(of_node, max(deadline, now() + _OWN_TIMEOUT), limit)
+async def settle(actors: Running, deadline: float) -> None:
+    """Let the actors of a closing node run until the first should stop."""
+    settling = Settling([process.progress for process in in_stop_order(actors())], now(), deadline)
+
+    def is_over() -> bool:
+        return settling.is_over([process.progress for process in in_stop_order(actors()) if process.has_work], now())
+
+    await wait_until(is_over, settling.ends_at)
 
 
-async def wait_until_none(
-    actors: Callable[[], list[Process]], is_busy: Callable[[Process], bool], deadline: float
-) -> list[Process]:
-    """Wait until none of some actors and their descendants is busy. Return those that still are at the deadline."""
-    while True:
-        busy = [process for process in in_stop_order(actors()) if is_busy(process)]
-        if not busy or now() >= deadline:
-            return busy
-        await asyncio.sleep(min(_POLL, deadline - now()))
-
-
-async def _stop_in_order(actors: Callable[[], list[Process]], deadline: float, limit: str) -> None:
+async def stop_in_order(actors: Running, deadline: float, limit: str, limits: OvertimeLimits = OVERTIME) -> None:
     """Stop actors, the newest first. One that a handler starts meanwhile follows the actor of that handler."""
-    overtime = StopDeadline(actors, deadline, limit)
+    overtime = StopDeadline(actors, deadline, limit, limits=limits)
     asked: set[Process] = set()
-    waiting = actors()
+    waiting, end = actors(), deadline + limits.end
+
+    def is_over(turn: StopTurn, process: Process) -> bool:
+        handled = (other.handled for other in in_stop_order(waiting))
+        have_terminate = (other.progress.has_terminate for other in in_stop_order(waiting))
+        return turn.is_over(process.progress, handled, have_terminate, now())
+
     try:
-        while waiting and now() < deadline + OVERTIME:
+        while waiting and now() < end:
             process = waiting.pop()
             asked.add(process)
-            if not (process.is_exiting or process.is_overdue):
+            if process.phase is Phase.DRAINING or not process.mailbox.closing:
                 process.stop(SHUTDOWN)
-            await _wait_for_turn(process, waiting, deadline)
+            await wait_until(partial(is_over, StopTurn(process.progress, now(), deadline), process), end, process)
             waiting += process.started_late
             if not waiting:
                 waiting = [process for process in actors() if process not in asked]
-        await _wait_for_exit(actors, deadline + OVERTIME + _KILL_TIMEOUT)
+        await _wait_for_exit(actors, end + AFTER_KILL)
     finally:
         overtime.cancel()
 
 
-async def _wait_for_turn(process: Process, waiting: list[Process], deadline: float) -> None:
-    """Wait until the next actor may stop, which is normally when this one has.
-
-    So that two slow actors can both finish, one that has used half of its time without sending to the others continues
-    next to them. That applies to its last activity: its ``terminate``, or a backlog if it has no ``terminate``.
-    """
-    began, handled_before = now(), process.handled
-    since: float | None = None
-    received = 0
-    while not await process.join(min(_POLL, deadline + OVERTIME - now())) and now() < deadline + OVERTIME:
-        if since is None:
-            has_long_backlog = not has_terminate(process) and process.handled > handled_before + 1
-            since = began if has_long_backlog else process.terminating_since
-            received = _count_handled(waiting) if since is not None else 0
-        elif (since + deadline) / 2 <= now() < deadline and _may_stop_early(waiting, received):
+async def wait_until(condition: Callable[[], bool], deadline: float, process: Process | None = None) -> None:
+    """Wait for a condition, the deadline, or the exit of a process. It polls, so that messages cost nothing extra."""
+    if process is None and condition():
+        return
+    while (pause := min(_POLL, deadline - now())) > 0:
+        has_exited = await (asyncio.sleep(pause, False) if process is None else process.join(pause))
+        if has_exited or condition():
             return
 
 
-def _may_stop_early(actors: list[Process], handled: int) -> bool:
-    """Return whether some actors are not in use, and have a ``terminate`` that would gain from more time."""
-    return _count_handled(actors) == handled and any(map(has_terminate, in_stop_order(actors)))
-
-
-def _count_handled(actors: list[Process]) -> int:
-    return sum(process.handled for process in in_stop_order(actors))
-
-
-async def _wait_for_exit(actors: Callable[[], list[Process]], deadline: float) -> None:
+async def _wait_for_exit(actors: Running, deadline: float) -> None:
     while running := actors():
         if now() >= deadline:
             for process in running:
                 _log_stuck(process)
             return
         await asyncio.wait([process.task for process in running if process.task], timeout=deadline - now())
+
+
+class StopDeadline:
+    """Takes actors and their descendants through the overtime. The owner asks them to stop, and then calls `cancel`.
+
+    ``limit`` names the time that they had, and the setting that raises it. ``killed`` gets each actor that is killed.
+    """
+
+    def __init__(
+        self,
+        actors: Running,
+        deadline: float,
+        limit: str,
+        killed: Callable[[Process], object] = lambda _: None,
+        limits: OvertimeLimits = OVERTIME,
+    ) -> None:
+        self._actors = actors
+        self._limit = limit
+        self._killed = killed
+        self._end = deadline + limits.end
+        self._timer = ResettableTimer()
+        self._timer.call_at(deadline, self._begin, now(), deadline, limits)
+
+    def cancel(self) -> None:
+        """Do nothing more."""
+        self._timer.cancel()
+
+    def _begin(self, began: float, deadline: float, limits: OvertimeLimits) -> None:
+        running = [process.progress for process in in_stop_order(self._actors())]
+        self._tick(Overtime(running, began, deadline, limits), deadline)
+
+    def _tick(self, overtime: Overtime, due: float) -> None:
+        time = max(now(), due)  # a timer may fire slightly early
+        if time < self._end:
+            due = min(time + _POLL / 2, self._end)
+            self._timer.call_at(due, self._tick, overtime, due)
+        running = {process.progress: process for process in in_stop_order(self._actors())}
+        for progress in overtime.to_ask(list(running), time):
+            if (process := running[progress]).parent is None:
+                process.stop(SHUTDOWN)
+            else:
+                process.parent.actor._clusterkit_stop_child(process)  # noqa: SLF001 - the runtime's own callback
+        for progress, process in running.items():
+            phase = overtime.phase_of(progress, time, is_node_closing=process.kernel.links.leaving)
+            if phase > process.phase:
+                self._advance(process, phase)
+            elif time >= self._end:  # another deadline has killed it
+                self._killed(process)
+
+    def _advance(self, process: Process, phase: Phase) -> None:
+        if process.phase < Phase.OVERDUE:
+            log_unfinished(process, self._limit)
+            process.stop_draining()
+        if phase is Phase.CANCELLED:
+            process.cancel_handlers()
+        elif phase is Phase.KILLED:
+            has_begun = process.phase is Phase.TERMINATING
+            when = "before its terminate has finished" if has_begun else "without running terminate"
+            text = "actor %s (%s) of %s did not stop within %s, and is cancelled %s"
+            logger.warning(text, *_who(process), self._limit, when, extra=process.log_fields)
+            process.kill()
+            self._killed(process)
 
 
 async def abort_all(processes: Iterable[Process], deadline: float) -> None:
@@ -141,10 +174,19 @@ async def abort_all(processes: Iterable[Process], deadline: float) -> None:
 async def _kill(processes: list[Process]) -> None:
     for process in processes:
         process.kill()
-    deadline = now() + _KILL_TIMEOUT
+    deadline = now() + AFTER_KILL
     for process in processes:
         if not await process.join(max(0.0, deadline - now())):
             _log_stuck(process)
+
+
+def in_stop_order(actors: Iterable[Process]) -> Iterator[Process]:
+    """Yield some actors and their descendants: the newest first, and children before their parent."""
+    for process in reversed(list(actors)):
+        if process.has_children:
+            yield from in_stop_order(process.children)
+        if process.task is None or not process.task.done():
+            yield process
 
 
 def is_own(process: Process) -> bool:
@@ -159,6 +201,18 @@ async def signal_of_main() -> str:
     return await wait_for_signal()
 
 
+def log_unfinished(process: Process, limit: str) -> None:
+    """Log the messages and handlers that an actor has not finished in time, if there are any."""
+    queued, running = process.mailbox.messages, process.running_handlers
+    if queued or running:
+        text = "actor %s (%s) of %s did not stop within %s. Messages dropped: %d. Handlers still running: %d"
+        logger.warning(text, *_who(process), limit, queued, running, extra=process.log_fields)
+
+
+def _who(process: Process) -> tuple[str, str, str]:
+    return process.mailbox.shown, type(process.actor).__name__, process.kernel.id.name
+
+
 def _log_stuck(process: Process) -> None:
     text = "%s does not stop because it ignores cancellation: its code must re-raise CancelledError"
-    logger.error(text, process.mailbox.shown)
+    node_logger.error(text, process.mailbox.shown)

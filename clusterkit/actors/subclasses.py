@@ -20,6 +20,10 @@ _OVERRIDABLE = ("aclose", "inspect", "ref", "stats", "stop", "whereis")
 """The methods that the library has always called on a node, and for which it therefore uses a subclass's version."""
 
 
+class BaseNode:
+    """The base class of `Node`, by which the layers below it recognize one."""
+
+
 def host_of(node: N) -> N:
     """Return the plain node that does the work of a program's node."""
     return cast("N", getattr(node, _HOST, node))

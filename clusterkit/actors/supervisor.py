@@ -19,7 +19,7 @@ from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call, check_timeout
 from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref
-from clusterkit.actors.supervision_events import AutoShutdown, Policy, Strategy
+from clusterkit.actors.supervision.events import AutoShutdown, Policy, Strategy
 from clusterkit.actors.supervisor_loop import SupervisorLoop
 from clusterkit.core.checks import Duration, to_seconds
 from clusterkit.errors import ConfigError, UsageError

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import cached_property
 from math import inf
 from typing import Any, TypeVar
@@ -11,27 +11,24 @@ from clusterkit.actors.fields import fill_fields
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import RESERVED, check_actor_name
 from clusterkit.actors.host import Host
-from clusterkit.actors.inspection import ActorInfo, ClassInfo, find_handler, inspect_mailboxes, inspect_process
+from clusterkit.actors.inspection import ActorInfo, ClassInfo, inspect_mailboxes
 from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
-from clusterkit.actors.stop_deadline import in_stop_order
-from clusterkit.actors.stopping import abort_all, is_own, stop_all, stop_one, wait_until_none
+from clusterkit.actors.stop_policy import CONCURRENT, OWN_ACTORS, RECENTLY, STRAGGLERS, Phase, overtime_of_node
+from clusterkit.actors.stopping import abort_all, in_stop_order, is_own, settle, stop_in_order, stop_one, wait_until
 from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.core.contexts import asynccontextmanager, contextmanager
 from clusterkit.errors import ArgumentError, NoSuchServer, UsageError
 from clusterkit.kernel.address import missing
 from clusterkit.kernel.cancellation import TaskBody
 from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.turns import current_turn, inherited
+from clusterkit.kernel.turns import OWN_INBOX, current_turn, inherited
 from clusterkit.runtime import Shielded, Tasks, now
 
 logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
-_STRAGGLERS = 0.05  # seconds
-_CONCURRENT = 1.0  # seconds that a hand-over waits for concurrent handlers
-_RECENTLY = 1.0  # seconds
 
 
 class ActorTable:
@@ -56,8 +53,9 @@ class ActorTable:
 
     @property
     def current(self) -> Process | None:
-        """The actor in which the caller runs; None outside of actors. O(actors)."""
-        return next((process for process in self.processes.values() if process.is_current), None)
+        """The actor in which the caller runs; None outside of actors."""
+        process = self.processes.get(inbox.serial) if (inbox := OWN_INBOX.get()) is not None else None
+        return process if process is not None and process.is_current else None
 
     @cached_property
     def failed(self) -> asyncio.Future[str]:
@@ -92,7 +90,7 @@ class ActorTable:
         """Return the actor after which one that starts on a closing node stops. Only a handler may start one now."""
         request = current_turn()  # also in the tasks that a handler has created
         owner = request.holder if request is not None and request.holder is not None else self.current
-        if not isinstance(owner, Process) or owner.is_exiting or owner.kernel is not self._node.kernel:
+        if not isinstance(owner, Process) or owner.phase >= Phase.TERMINATING or owner.kernel is not self._node.kernel:
             raise UsageError(f"node {self._node.kernel.id.name} is closing: no actor can be started")
         while owner.parent is not None:
             owner = owner.parent
@@ -225,13 +223,22 @@ class ActorTable:
             with self._waiting_for(process):
                 await stop_one(process, timeout)
 
-    async def stop_all(self, deadline: float, *, drain: bool) -> None:
-        """Stop all actors, in the reverse of their start order."""
+    async def drain_program(self, deadline: float) -> None:
+        """Stop the program's actors of a node that closes normally."""
+        await settle(self._of_program, deadline)
+        overtime = overtime_of_node(self._node.kernel.config.drain_timeout)
+        await stop_in_order(self._of_program, max(deadline, now()), self._limit, overtime)
+
+    async def stop_rest(self, deadline: float, *, drain: bool) -> None:
+        """Stop the node's own actors, and without ``drain`` also the program's actors."""
         if drain:
-            limit = f"{self._node.kernel.config.drain_timeout:g} s (Config.drain_timeout)"
-            await stop_all(self._of_program, self._of_node, deadline, limit)
+            await stop_in_order(self._of_node, max(deadline, now() + OWN_ACTORS), self._limit)
         else:
             await abort_all(self.processes.values(), deadline)
+
+    @property
+    def _limit(self) -> str:
+        return f"{self._node.kernel.config.drain_timeout:g} s (Config.drain_timeout)"
 
     def _of_program(self) -> list[Process]:
         return [process for process in self.processes.values() if process.parent is None and not is_own(process)]
@@ -241,20 +248,55 @@ class ActorTable:
 
     async def wait_for_stragglers(self) -> None:
         """Wait for requests whose senders chose this node just before it withdrew, unless its actors have been idle."""
-        since = now() - _RECENTLY
+        since = now() - RECENTLY
         if any(process.handled and process.since >= since for process in in_stop_order(self._of_program())):
-            await asyncio.sleep(_STRAGGLERS)
+            await asyncio.sleep(STRAGGLERS)
 
     async def finish_backlog(self, deadline: float) -> None:
         """Wait until the program's actors have handled their queued messages. A long poll delays this only briefly."""
-        me = self.current
-        late = await wait_until_none(self._of_program, lambda other: other.has_backlog and other is not me, deadline)
-        for process in late:
+        for process in await self._wait_while(lambda process: process.has_backlog, deadline):
             text = "actor %s of %s is still busy, with %d queued messages, but the before_leave callbacks must begin"
             logger.warning(text, process.mailbox.shown, self._node.kernel.id.name, process.mailbox.messages)
-        await self.finish_work(min(deadline, now() + _CONCURRENT))
+        await self.finish_work(min(deadline, now() + CONCURRENT))
 
     async def finish_work(self, deadline: float) -> None:
         """Wait until the program's actors have finished all their messages, except for the one that calls this."""
+        await self._wait_while(lambda process: process.has_work, deadline)
+
+    async def _wait_while(self, is_busy: Callable[[Process], bool], deadline: float) -> list[Process]:
+        """Wait while an actor of the program is busy, apart from the caller. Return those that still are."""
         me = self.current
-        await wait_until_none(self._of_program, lambda other: other.has_work and other is not me, deadline)
+
+        def busy() -> list[Process]:
+            return [process for process in in_stop_order(self._of_program()) if is_busy(process) and process is not me]
+
+        await wait_until(lambda: not busy(), deadline)
+        return busy()
+
+
+def inspect_process(process: Process, now: float) -> ActorInfo:
+    """Return the state of one actor; ``now`` is loop time."""
+    mailbox = process.mailbox
+    return ActorInfo(
+        serial=mailbox.serial,
+        name=mailbox.name,
+        kind=type(process.actor).__name__,
+        depth=len(mailbox),
+        size=mailbox.size,
+        limit=mailbox.limit,
+        handler=process.handling,
+        since=now - process.since if process.handling is not None else None,
+        beside=process.concurrent_handlers,
+        handled=process.handled,
+        suspended=process.suspended,
+        watchers=len(mailbox.watchers),
+        age=now - process.born,
+    )
+
+
+def find_handler(processes: Iterable[Process], task: asyncio.Task[Any]) -> tuple[str, str] | None:
+    """Return the actor and handler that a task runs for, or None. Callable from any thread."""
+    for process in processes:
+        if (handler := process.handler_of(task)) is not None:
+            return process.mailbox.shown, handler
+    return None

@@ -1,23 +1,19 @@
 """Monitors and links of one actor, and its events about ring members."""
 
-import logging
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from clusterkit.actors.ending import advice
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref, check_ref
-from clusterkit.actors.signals import NORMAL, SHUTDOWN, Down, Exit
+from clusterkit.actors.signals import Down
 from clusterkit.gossip.members import Lagged, MemberDown, MemberLeft, MemberRemoved, MemberUp, State
+from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.monitors import NOCONNECTION, Monitor
-
-if TYPE_CHECKING:
-    from clusterkit.actors.process import Process
-
-logger = logging.getLogger("clusterkit.actors")
 
 _MAX_ENDED = 1_024  # how many exits of linked processes are remembered, so that none is reported twice
 _MAX_EVENTS = 1_024  # member events in one mailbox
@@ -26,9 +22,17 @@ _MAX_EVENTS = 1_024  # member events in one mailbox
 class ActorMonitors:
     """The monitors and links of one actor. They are removed when it exits."""
 
-    def __init__(self, process: "Process") -> None:
-        self._process = process
-        self._watching = process.kernel.monitors
+    def __init__(
+        self,
+        kernel: Kernel,
+        mailbox: Inbox,
+        signal: Callable[[object, Callable[[], bool]], None],
+        linked_exited: Callable[[Ref[Any], str], None],
+    ) -> None:
+        self._kernel = kernel
+        self._mailbox = mailbox
+        self._signal, self._linked_exited = signal, linked_exited
+        self._watching = kernel.monitors
         self._monitors: dict[Monitor, None] = {}
         self._links: dict[Ref[Any], Monitor] = {}
         self._ended_links: OrderedDict[Address, None] = OrderedDict()  # linked processes that have exited
@@ -40,9 +44,9 @@ class ActorMonitors:
         """Monitor a process. Its exit arrives as a `Down`."""
 
         def ended(reason: str) -> None:
-            self._process.signal(Down(ref, reason, monitor), lambda: self._monitors.pop(monitor, False) is None)
+            self._signal(Down(ref, reason, monitor), lambda: self._monitors.pop(monitor, False) is None)
 
-        monitor = self._watching.watch(check_ref(ref).address_for(self._process.kernel), ended)
+        monitor = self._watching.watch(check_ref(ref).address_for(self._kernel), ended)
         self._monitors[monitor] = None
         return monitor
 
@@ -53,10 +57,10 @@ class ActorMonitors:
 
     def link(self, ref: Ref[Any]) -> None:
         """Link this actor to a process."""
-        address = check_ref(ref).address_for(self._process.kernel)
-        key: Ref[Any] = Ref(self._process.kernel, GenServer, address)
-        inbox, mine = self._process.mailbox, self._links.get(key)
-        if (mine is not None and mine.is_live) or key == self._process.ref:
+        address = check_ref(ref).address_for(self._kernel)
+        key: Ref[Any] = Ref(self._kernel, GenServer, address)
+        inbox, mine = self._mailbox, self._links.get(key)
+        if (mine is not None and mine.is_live) or address == Address(None, inbox.serial):
             return
         if self._watching.link_of(inbox, address) is not None:
             return  # the other side has made the link
@@ -67,44 +71,33 @@ class ActorMonitors:
 
     def unlink(self, ref: Ref[Any]) -> None:
         """Remove a link, whichever side made it."""
-        address = check_ref(ref).address_for(self._process.kernel)
-        monitor = self._links.pop(Ref(self._process.kernel, GenServer, address), None)
+        address = check_ref(ref).address_for(self._kernel)
+        monitor = self._links.pop(Ref(self._kernel, GenServer, address), None)
         if monitor is not None and monitor.is_live:
             self._watching.unwatch(monitor)
         else:
-            self._watching.unlink(self._process.mailbox, address)
+            self._watching.unlink(self._mailbox, address)
 
     def exited(self, address: Address, reason: str) -> None:
         """Handle the exit of a process that had linked to this one."""
-        ref: Ref[Any] = Ref(self._process.kernel, GenServer, address)
+        ref: Ref[Any] = Ref(self._kernel, GenServer, address)
         self._ended(ref, ref, address, reason)
 
     def _ended(self, key: Ref[Any], ref: Ref[Any], ended: Address | None, reason: str) -> None:
-        process = self._process
         self._links.pop(key, None)
         if ended is not None:
             if ended in self._ended_links:
                 return  # each had linked to the other; report the exit only once
             self._ended_links[ended] = None
             if reason == NOCONNECTION:  # both links report this in the same iteration; a later link may report it again
-                process.kernel.loop.call_soon(self._ended_links.pop, ended, None)
+                self._kernel.loop.call_soon(self._ended_links.pop, ended, None)
             elif len(self._ended_links) > _MAX_ENDED:
                 self._ended_links.popitem(last=False)
-        if process.actor.trap_exit:
-            process.signal(Exit(ref, reason))
-        elif reason != NORMAL:
-            is_fault = reason != SHUTDOWN
-            if is_fault or not process.kernel.links.leaving:  # a closing node stops all its actors
-                text = "actor %s is stopping because the linked actor %r exited: %s%s"
-                logger.warning(text, process.mailbox.shown, ref, reason, advice(process) if is_fault else "")
-            if is_fault:
-                process.fault = f"it was linked to {ref!r}, which exited: {reason}"
-            process.stop(reason, drain=reason == SHUTDOWN and process.kernel.links.leaving)
+        self._linked_exited(ref, reason)
 
-    def monitor_nodes(self) -> None:
+    def monitor_nodes(self, ring: GossipRing) -> None:
         """Put `MemberUp` and `MemberDown` events into the mailbox from now on."""
         if not self._undo:
-            ring = self._process.node.ring
             self._up = {member.name for member in ring.members if member.node.incarnation and not member.is_out}
             self._undo = [ring.on(MemberUp, self._member_up), ring.on(MemberDown, self._member_down)]
             self._undo += [ring.on(MemberLeft, self._member_gone), ring.on(MemberRemoved, self._member_gone)]
@@ -127,7 +120,7 @@ class ActorMonitors:
             self._missed_events += 1
             return
         self._queued_events += 1
-        self._process.signal(event, self._event_taken)
+        self._signal(event, self._event_taken)
 
     def _event_taken(self) -> bool:
         self._queued_events -= 1

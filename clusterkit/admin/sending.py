@@ -14,8 +14,8 @@ from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull,
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import Refused
 from clusterkit.kernel.failed_calls import IS_OPERATOR
+from clusterkit.kernel.flow.pushback import ROOM
 from clusterkit.kernel.inbound import COMMAND_SERVER
-from clusterkit.kernel.pushback import ROOM
 from clusterkit.runtime import now
 
 _ARRIVED = 1.0  # seconds to wait for confirmation that a cast arrived

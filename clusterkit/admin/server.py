@@ -48,7 +48,7 @@ from clusterkit.admin.sending import call_actor, cast_to_actor, checked_argument
 from clusterkit.admin.status import StatusRows, has_django_worker
 from clusterkit.admin.stores import StoreCommands
 from clusterkit.admin.topics import TopicMessages, describe_topics
-from clusterkit.errors import ClusterError, ConfigError, JoinError, MailboxFull, UsageError
+from clusterkit.errors import ClusterError, ConfigError, JoinError, MailboxFull, UnknownNode, UsageError
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.mailbox import From
 from clusterkit.locks.locks import Locks
@@ -274,7 +274,10 @@ class CommandServer(GenServer):
     @call
     async def remove(self, names: list[str]) -> list[replies.MemberState]:
         """Remove members from the ring; return the others."""
-        await self._ring.remove(*checked_texts(names, "names"))
+        for name in checked_texts(names, "names"):
+            if self._ring.id and not self._ring.has(name):  # an operator is also told of one that has left
+                raise UnknownNode(f"no member is named {name!r}")
+        await self._ring.remove(*names)
         return [views.describe_member(member) for member in self._ring.members]
 
     # -- the members' views of the ring
@@ -511,9 +514,6 @@ class Commands:
 
     def __init__(self, node: Host) -> None:
         node.spawn(CommandServer(), COMMAND_SERVER)
-
-    async def aclose(self) -> None:
-        """Do nothing: the node stops the server itself, after all other actors."""
 
 
 def _client_of(frm: From) -> ClientId:

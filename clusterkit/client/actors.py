@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.stream_ends import PULL
+from clusterkit.actors.streams.ends import PULL
 from clusterkit.client.connection import new_identity
 from clusterkit.client.connector import PAUSE, Connector
 from clusterkit.client.target import Target

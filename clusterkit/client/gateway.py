@@ -19,8 +19,9 @@ from functools import cache
 from typing import Any, Protocol, TypeVar, cast, get_origin, get_type_hints
 
 from clusterkit.actors.addressing import peer_id
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
-from clusterkit.actors.stream_ends import close_end, open_end, seen_from
+from clusterkit.actors.streams.ends import seen_from, warm_allocator
 from clusterkit.admin.backups import BackupCommands
 from clusterkit.admin.polling import Items
 from clusterkit.client import disposable
@@ -206,13 +207,14 @@ class Operations:
         kernel, ends = self._node.kernel, []
 
         async def keep() -> Items:
-            inbox, end = open_end(kernel)
+            warm_allocator()
+            inbox, end = kernel.open_end()
             ends.append(end)
             try:
                 yield None
                 await asyncio.Event().wait()
             finally:
-                close_end(kernel, inbox)
+                kernel.close_end(inbox)
 
         await self.streams.open(stream, keep())
         return ends[0]
@@ -400,6 +402,7 @@ class Gateway:
         self._is_closing = False
         self._kernel.inbound.handlers[GATEWAY] = lambda request, _: self._take(request)
         self._kernel.inbound.client_lost = self._forget
+        node.close_plan.add(Stage.BEFORE_ACTORS, self.aclose)
 
     def _take(self, request: Request) -> None:
         link = request.link
@@ -480,7 +483,7 @@ class Gateway:
         for client in self._clients.values():
             client.operations.streams.close_all()
         if requests := [task for client in self._clients.values() for task in client.requests]:
-            await asyncio.wait(requests, timeout=(self._node.closing_deadline - now()) * _DRAIN_SHARE)
+            await asyncio.wait(requests, timeout=(self._node.close_plan.deadline - now()) * _DRAIN_SHARE)
         self._clients.clear()
         await self._tasks.aclose()
 

@@ -153,16 +153,8 @@ class SharedDirectory:
 
     # -- the workers that keep running
 
-    @property
-    def is_staying(self) -> bool:
-        """Whether the other workers may count on this one to take the directory over."""
-        return self._staying is not None
-
     def stay(self) -> None:
-        """Let the other workers count on this one.
-
-        This has no effect while one of them is in `others_stay`, so check `is_staying` afterwards.
-        """
+        """Let the others count on this worker to take over. This has no effect while one is in `others_stay`."""
         with suppress(OSError), no_fork:
             self._staying = self._staying or LockedFile(self.path / _WORKERS, shared=True)
             keep_from_children(self._staying)

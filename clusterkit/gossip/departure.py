@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ArgumentError, NotConverged
 from clusterkit.gossip.driver import Driver
-from clusterkit.gossip.metadata import Presence
+from clusterkit.gossip.metadata import OwnMetadata
 from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.ring")
@@ -39,10 +39,10 @@ class Actors(Protocol):
 class Departure:
     """The withdrawal of one node. ``driver`` returns the driver of its ring, or None outside a ring."""
 
-    def __init__(self, name: str, presence: Presence, driver: Callable[[], Driver | None]) -> None:
+    def __init__(self, name: str, metadata: OwnMetadata, driver: Callable[[], Driver | None]) -> None:
         self.actors: Actors | None = None
         self._name = name
-        self._presence = presence
+        self._metadata = metadata
         self._driver = driver
         self._callbacks: dict[object, HandOver] = {}
         self._tasks = Tasks(f"before_leave/{name}", logged=False)
@@ -67,17 +67,17 @@ class Departure:
         driver = self._driver()
         members = driver.membership.members.values() if driver is not None else ()
         if any(member.available and member.node.incarnation for member in members if member.name != self._name):
-            self._presence.set_withdrawn(True)
+            self._metadata.set_withdrawn(True)
 
     def resume(self) -> None:
         """End the withdrawal after a leave, also one that was cancelled, because the node may join again."""
         if not self._is_closing:
-            self._presence.set_withdrawn(False)
+            self._metadata.set_withdrawn(False)
 
     async def inform_members(self) -> None:
         """Wait briefly until the members know of the withdrawal, and so have stopped sending by key."""
         self.withdraw(is_closing=False)  # another member may have become usable
-        if self._presence.is_withdrawn and (driver := self._driver()) is not None:
+        if self._metadata.is_withdrawn and (driver := self._driver()) is not None:
             with suppress(NotConverged):
                 await driver.converged(_NOTICE)
             if self.actors is not None:

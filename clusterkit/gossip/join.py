@@ -35,7 +35,7 @@ from clusterkit.gossip.formation import (
 )
 from clusterkit.gossip.members import MemberEvent, MemberLeft, MemberRemoved
 from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.metadata import Presence
+from clusterkit.gossip.metadata import OwnMetadata
 from clusterkit.gossip.replication.frames import Full, Verdict
 from clusterkit.gossip.seeds import REVIEW_AFTER, Origin, SeedDialer
 from clusterkit.gossip.state_directory import StateDirectory
@@ -79,7 +79,7 @@ class JoinedRing:
         self,
         kernel: Kernel,
         state_directory: StateDirectory,
-        presence: Presence,
+        metadata: OwnMetadata,
         notify: Callable[[MemberEvent | NameConflict], None],
         refresh: Callable[[], None],
     ) -> None:
@@ -89,8 +89,8 @@ class JoinedRing:
         self._kernel = kernel
         self.dialer = self._new_dialer()
         self._state_directory = state_directory
-        self._presence = presence
-        self.departure = Departure(kernel.id.name, presence, lambda: self.driver if self.membership else None)
+        self._metadata = metadata
+        self.departure = Departure(kernel.id.name, metadata, lambda: self.driver if self.membership else None)
         self._notify = notify
         self._refresh = refresh
         self._tasks = Tasks(f"ring/{kernel.id.name}")
@@ -262,7 +262,7 @@ class JoinedRing:
     async def _after_join(self, members: Iterable[str]) -> None:
         """Let the node's services ask the first of these members that is connected."""
         if link := next(filter(None, map(self._kernel.links.get, members)), None):
-            for work in self._presence.after_join:
+            for work in self._metadata.after_join:
                 await work(link.peer)
 
     async def join_preset(self, ring_id: str, seeds: Seeds) -> None:
@@ -279,13 +279,13 @@ class JoinedRing:
     @contextmanager
     def _while_joining(self) -> Iterator[None]:
         self._joining += 1
-        self._presence.changed(self._kernel.id.name)
+        self._metadata.changed(self._kernel.id.name)
         try:
             with self._kernel.inbound.starting.during():
                 yield
         finally:
             self._joining -= 1
-            self._presence.changed(self._kernel.id.name)
+            self._metadata.changed(self._kernel.id.name)
 
     def _check_join(self, ring_id: str, seeds: Seeds, timeout: float) -> Seeds:
         if self._kernel.closed:
@@ -334,7 +334,7 @@ class JoinedRing:
             self._kernel.id,
             rng(f"ring:{self._kernel.id.name}"),
             wall_time,
-            meta=self._presence.packed,
+            meta=self._metadata.packed,
             timers=config.timers,
             auto_remove_after=config.auto_remove_after,
         )
@@ -346,7 +346,7 @@ class JoinedRing:
             self._kernel, membership, self._state_directory, self._carry_out
         )
         self.driver.step(events.Started(saved, has_seeds))
-        self.driver.step(events.SetReady(self._presence.is_shown_ready))
+        self.driver.step(events.SetReady(self._metadata.is_shown_ready))
 
     def _set_ring(self, ring_id: str) -> None:
         self._kernel.links.me = replace(self._kernel.links.me, ring=ring_id)
@@ -451,7 +451,7 @@ class JoinedRing:
 
     async def _leave(self, timeout: float) -> None:
         await self._stop_seeking()
-        await self._presence.hand_over(now() + timeout)
+        await self._metadata.hand_over(now() + timeout)
         await self._announce_leave(now() + timeout)
         self._set_ring("")
         await self._kernel.links.part_all(Reason.LEAVE, now() + timeout)
@@ -499,7 +499,7 @@ class JoinedRing:
                     self._accepted.pop(event.member.name, None)
                 self._notify(event)
             case events.ReasonChanged(name=name):
-                self._presence.changed(name)
+                self._metadata.changed(name)
             case events.Accepted(name=name):
                 self._accepted[name] = None
                 self.dialer.accepted.set()

@@ -21,7 +21,7 @@ from clusterkit.core.text import quoted
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.replication.packing import MAX_META, encode_meta
-from clusterkit.runtime import Tasks, now, until
+from clusterkit.runtime import Tasks, is_simulated, machine_time, now, until
 from clusterkit.values.payload import decode_without_messages, encode
 
 logger = logging.getLogger("clusterkit.ring")
@@ -33,7 +33,7 @@ Work = Callable[[float], Awaitable[object]]
 Check = Callable[[], bool | Awaitable[bool]]
 
 
-class Presence:
+class OwnMetadata:
     """This node's metadata and readiness, which are passed to ``publish`` and ``publish_ready`` when they change."""
 
     def __init__(
@@ -156,16 +156,27 @@ async def watch_health(check: Check, interval: float, callback: Callable[[bool],
     If the check raises, or takes longer than ``interval``, the result is False.
     """
     before: bool | None = None
+    time = now if is_simulated() else machine_time  # a loop may cache its time while it is blocked
     while True:
+        began, limit = time(), asyncio.timeout(interval)
         try:
-            async with asyncio.timeout(interval):
+            async with limit:
                 answer = check()
                 ready = bool(await answer if isawaitable(answer) else answer)
+            _check_duration(time() - began, interval)
         except Exception as error:  # any error in the user's code means "not ready"
             ready = False
             if before is not False:
-                logger.warning("the health check failed: %r", error, exc_info=error)
+                cause = f"it took longer than its interval of {interval:g} s" if limit.expired() else repr(error)
+                logger.warning("the health check failed: %s", cause, exc_info=error)
         if ready != before:
             before = ready
             callback(ready)
         await asyncio.sleep(interval)
+
+
+def _check_duration(seconds: float, interval: float) -> None:
+    """Fail a check that was too slow. A timeout cannot do that while the event loop is blocked."""
+    if seconds > interval:
+        remedy = "if it blocks the event loop, run it with asyncio.to_thread"
+        raise TimeoutError(f"it took {seconds:.2f} s, and its interval is {interval:g} s: {remedy}")

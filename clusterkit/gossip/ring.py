@@ -18,7 +18,7 @@ from clusterkit.gossip.events import Insert, Remove, SetMetadata, SetReady, SetW
 from clusterkit.gossip.join import LEAVE_TIMEOUT, GroupContacts, JoinedRing
 from clusterkit.gossip.key_owners import KeyMoves, KeyOwners
 from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, RingChanged
-from clusterkit.gossip.metadata import Check, Presence, watch_health
+from clusterkit.gossip.metadata import Check, OwnMetadata, watch_health
 from clusterkit.gossip.ring_events import CALLBACK_EVENTS, RingEvent
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.hashring.nodes import checked_weight
@@ -50,7 +50,7 @@ class GossipRing:
         self._kernel = kernel
         self._tasks = Tasks(f"health/{kernel.id.name}")
         self._listeners: Listeners[RingEvent] = Listeners(CALLBACK_EVENTS, logger, kernel.events.callbacks.tasks)
-        self.presence = Presence(self._announce, lambda ready: self._publish(SetReady(ready)))
+        self.presence = OwnMetadata(self._announce, lambda ready: self._publish(SetReady(ready)))
         """This node's metadata and readiness, and the services that follow the members."""
         self.state_directory = state_directory
         """The directory in which this node keeps state between restarts."""
@@ -421,11 +421,12 @@ class GossipRing:
         Their replicas of stores are abandoned. A partition that is left without a quorum continues from the surviving
         replicas, and reports `StoreDataLoss`.
 
-        Raises `UnknownNode` if one is not a member, and `UsageError` for this node itself (use `leave`). In both cases
-        no member is removed.
+        A member that has left or was removed already is skipped. Raises `UnknownNode` for any other name that is not a
+        member, and `UsageError` for this node itself (use `leave`). In both cases no member is removed.
         """
         driver = self._joined.check()
-        names = list(dict.fromkeys(self._known(node).name for node in nodes))
+        present = [node for node in nodes if self.member(node) or not self.last_removed(name_of(node))]
+        names = list(dict.fromkeys(self._known(node).name for node in present))
         if self._kernel.id.name in names:
             raise UsageError("a node cannot remove itself: call `await node.ring.leave()`")
         for name in names:

@@ -3,6 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.errors import UsageError
 from clusterkit.jobs.model.constants import STORE
@@ -25,10 +26,13 @@ class LazyJobs:
         self._node = node
         self._tasks = Tasks(f"jobs/{node.kernel.id.name}")  # for the context of the node, instead of the first user's
         self._tasks.context.run(RECEIVER.set, node.kernel)  # for the references that jobs are given
-        self._is_closing = False
+        self._takes_jobs, self._is_closed = True, False
         self._index: DatabaseIndex | None = None
         if (database := database_of(node)) is not None:
             database.before_trim = partial(self._keep_index, database)
+        node.close_plan.add(Stage.FIRST, self.drain)
+        node.close_plan.add(Stage.BEFORE_ACTORS, self._stop_working)
+        node.close_plan.add(Stage.AFTER_PROGRAM, self._close)
 
     async def _keep_index(self, database: Database, will_trim: bool) -> None:
         """Keep the index of jobs up to date, if there are any. Their producer may be a client or an earlier release."""
@@ -47,22 +51,26 @@ class LazyJobs:
         return lazy
 
     def get(self) -> "Jobs":
-        """Return the jobs of the node. Raises `UsageError` if their first use comes after the node began to close."""
+        """Return the jobs of the node. Raises `UsageError` if their first use comes after its actors have drained."""
         if self.used is None:
-            if self._is_closing:
+            if self._is_closed:
                 raise UsageError(f"node {self._node.kernel.id.name} is closing or closed: it cannot begin to use jobs")
             from clusterkit.jobs.member import Jobs  # noqa: PLC0415 - a node without jobs does not import them
 
-            self.used = Jobs(self._node, self._tasks)
+            self.used = Jobs(self._node, self._tasks, takes_jobs=self._takes_jobs)
         return self.used
 
     async def drain(self) -> None:
         """Take no more jobs, and give the running ones their time to finish. The rest of the node still works."""
-        if self.used is not None and not self._is_closing:
+        if self.used is not None and self._takes_jobs:
             await self.used.drain(self._node.kernel.config.job_drain_limit)
 
-    async def aclose(self) -> None:
-        """Return the jobs that still run to the queue."""
-        self._is_closing = True
+    async def _stop_working(self) -> None:
+        self._takes_jobs = False
+        if self.used is not None:
+            await self.used.stop_working()
+
+    async def _close(self) -> None:
+        self._is_closed = True
         if self.used is not None:
             await self.used.aclose()

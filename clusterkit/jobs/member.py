@@ -41,7 +41,7 @@ _SENIORITY = 3e9  # seconds; it outranks earlier releases, which subtract less a
 class Jobs(JobQueue):
     """Background jobs and cron: ``node.jobs``. See docs/guides/jobs.md."""
 
-    def __init__(self, node: Host, tasks: Tasks) -> None:
+    def __init__(self, node: Host, tasks: Tasks, *, takes_jobs: bool = True) -> None:
         self._node = node
         self._stores = cast("StoreHost", node).store
         store, limit = self._stores(STORE), self._stores.max_value
@@ -57,7 +57,7 @@ class Jobs(JobQueue):
         self._dispatcher = Dispatcher(node, self._table, self._liveness, is_senior, tasks, drainer.announced)
         self._dispatchers.local = self._dispatcher
         self._worker: Worker | None = None
-        self._drain_until = inf  # finite or negative once this member has stopped taking jobs
+        self._drain_until = inf if takes_jobs else -inf  # less than inf once this member has stopped taking jobs
         node.ring.presence.follow(self._look)
         for member in node.ring.members:
             self._dispatchers.look(member.name)
@@ -280,14 +280,19 @@ class Jobs(JobQueue):
         has_peers = any(member.name != self._node.kernel.id.name and not member.is_out for member in ring.members)
         return has_peers or database_of(self._node) is not None or ring.state_directory.keeps
 
-    async def aclose(self) -> None:
-        """Return the jobs that still run to the queue. The node calls this when it closes."""
+    async def stop_working(self) -> None:
+        """Return the jobs that still run to the queue, and end the waiting for results. A closing node calls this."""
         try:
             await self.drain(0.0)
             if self._worker is not None:
                 await self._worker.aclose()
         finally:
-            await super().aclose()
+            self._watches.close()
             if self._liveness.sessions is not None:
                 with suppress(ClusterError):
                     await self._liveness.sessions.aclose()
+
+    async def aclose(self) -> None:
+        """End what draining actors have started. The node calls this when they have stopped."""
+        await self._dispatcher.aclose()
+        await super().aclose()

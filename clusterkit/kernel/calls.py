@@ -35,6 +35,7 @@ Outcome = tuple[bool, bool, Any]
 
 _REQUEST_LANE, _NEW = int(Lane.REQUEST), int(Fate.NEW)
 _NO_SLOT: dict[Any, None] = {}  # the slot of a call that has no deadline yet
+GONE = (NoSuchServer, ServerDown, NodeDown)  # the actor or its node has stopped
 _REFUSALS: dict[str, type[CallError]] = {
     Code.NO_SERVER: NoSuchServer,
     Code.NO_METHOD: NoSuchMethod,

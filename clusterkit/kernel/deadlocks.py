@@ -15,15 +15,16 @@ first call would time out. A handler's own call to its actor can never be answer
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
@@ -33,9 +34,6 @@ from clusterkit.system.timer import ResettableTimer
 from clusterkit.values.payload import PayloadError, decode
 from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 WAITERS = "clusterkit.waiters"
 """The service name under which a kernel reports which turns wait for its own."""
@@ -112,14 +110,36 @@ class Stall:
 class DeadlockDetector:
     """Watches the mailboxes of one node. It costs nothing while no handler's call is queued."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
-        self._tasks = Tasks(f"deadlocks/{kernel.id.name}")
+    def __init__(
+        self, endpoint: Endpoint, call: Callable[..., Awaitable[Any]], reply: Callable[[Request, Any], None]
+    ) -> None:
+        self._endpoint = endpoint
+        self._call, self._reply = call, reply
+        self._tasks = Tasks(f"deadlocks/{endpoint.id.name}")
         self._watched: dict[Inbox, Stall | None] = {}
         self._timer = ResettableTimer()
         self._awaited: dict[int, tuple[Inbox, dict[str, float]]] = {}  # by serial number; see `note_wait`
         self._suspects: set[Inbox] = set()  # whose chains are about to be checked
         self._is_closed = False
+
+    def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
+        """Return whether a call must be refused now because its actor is waiting for it, directly or indirectly.
+
+        A chain lists turns, not actors, so an actor that has finished its turn is free even if it is in the chain. Such
+        a call is not let in while a handler waits, because the actor's fields could then change at any ``await``. A
+        handler that allows this is marked ``concurrent=True``. Other calls are queued if there is room, and
+        a search refuses them unless one of the waits can end by itself.
+        """
+        if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
+            self.watch(inbox)
+            return False
+        if handler in inbox.concurrent:
+            return False
+        if not inbox.closing and len(inbox) < inbox.limit and inbox.size < inbox.max_bytes:
+            self.suspect(inbox)
+            return False
+        self._endpoint.counters["cycles"] += 1
+        return True
 
     def watch(self, inbox: Inbox) -> None:
         """Check a mailbox soon, because a handler has sent a call to it."""
@@ -220,8 +240,8 @@ class DeadlockDetector:
         by_node: dict[str, list[str]] = {}
         for turn in turns:
             by_node.setdefault(turn.partition("/")[0], []).append(turn)
-        local = by_node.pop(self._kernel.id.name, ())
-        links = {name: link for name in by_node if (link := self._kernel.links.get(name)) is not None}
+        local = by_node.pop(self._endpoint.id.name, ())
+        links = {name: link for name in by_node if (link := self._endpoint.links.get(name)) is not None}
         found: dict[str, Any] = {}
         for answer in await asyncio.gather(*(self._ask(links[name].peer, service, by_node[name]) for name in links)):
             found |= answer
@@ -230,7 +250,7 @@ class DeadlockDetector:
     async def _ask(self, node: NodeId, service: str, turns: list[str]) -> dict[str, Any]:
         with suppress(CallError, TypeError, ValueError):  # a node of an earlier release has no such server
             handler = _IN_DETAIL if service == WAITING else ""
-            answer = await self._kernel.call(Address(node, service), handler, (turns,), {}, _REQUEST_TIMEOUT)
+            answer = await self._call(Address(node, service), handler, (turns,), {}, _REQUEST_TIMEOUT)
             return dict(zip(turns, answer, strict=True))
         return {}
 
@@ -258,9 +278,9 @@ class DeadlockDetector:
 
     def _refuse(self, inbox: Inbox, request: Request, text: str) -> None:
         if inbox.remove(request):
-            self._kernel.counters["cycles"] += 1
+            self._endpoint.counters["cycles"] += 1
             request.expects_reply = True
-            self._kernel.fail(request, Code.CYCLE, text, maybe=False)
+            self._endpoint.fail(request, Code.CYCLE, text, maybe=False)
 
     # -- answering
 
@@ -277,9 +297,9 @@ class DeadlockDetector:
                 if about == WAITING and request.handler != _IN_DETAIL:
                     answers = [answer[0] for answer in answers]
                 with suppress(CallError):  # if the reply is too large, the request times out
-                    self._kernel.reply(request, answers)
+                    self._reply(request, answers)
             case _:
-                self._kernel.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)
+                self._endpoint.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)
 
     def _answer(self, service: str, turn: str) -> list[Any]:
         """Return who waits for a local turn, or how it waits. Nothing is known about a turn that is over."""
@@ -293,7 +313,7 @@ class DeadlockDetector:
         for request in inbox.calls_of_handlers(now()):
             assert request.chain
             delays[request.chain[-1]] = min(_delay_of_call(inbox, request), delays.get(request.chain[-1], inf))
-        return [int(waiting_of(task, self._kernel.config.call_timeout)), is_uncertain(task), delays]
+        return [int(waiting_of(task, self._endpoint.config.call_timeout)), is_uncertain(task), delays]
 
     def _inbox_of(self, turn: str) -> Inbox | None:
         """Return the mailbox of the actor that has a turn now."""
@@ -301,7 +321,7 @@ class DeadlockDetector:
             serial = int(turn.split("/", 3)[2].partition(":")[0])
         except (IndexError, ValueError):
             return None
-        inbox = self._kernel.find(serial)
+        inbox = self._endpoint.find(serial)
         if inbox is None and serial in self._awaited:  # an exiting actor may already be unregistered
             inbox = self._awaited[serial][0]
         return inbox if inbox is not None and _turn_of(inbox) == turn else None

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import msgpack
 
@@ -21,18 +21,21 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge, ProtocolError
 from clusterkit.hooks import header_problem
 from clusterkit.kernel.address import missing
-from clusterkit.kernel.bursts import FULL
 from clusterkit.kernel.calls import Call
+from clusterkit.kernel.deadlocks import WAITERS, WAITING, DeadlockDetector
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
-from clusterkit.kernel.large_receiver import PIECES, WIDE, LargeReceiver
+from clusterkit.kernel.flow.bursts import FULL, Bursts
+from clusterkit.kernel.flow.pushback import ROOM, Pushback
+from clusterkit.kernel.flow.untaken import UNTAKEN, Untaken
+from clusterkit.kernel.large.receiver import PIECES, WIDE, LargeReceiver
 from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.pushback import ROOM
+from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.kernel.starting import RESTARTED, Starting
 from clusterkit.kernel.telemetry import LINK_DOWN, LINK_UP
 from clusterkit.kernel.turns import cycle_text
-from clusterkit.kernel.untaken import UNTAKEN, Untaken
 from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
@@ -42,9 +45,6 @@ from clusterkit.wire.channel import Reason
 from clusterkit.wire.messages import HEADERS, Code, Op, check, pack_error
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
@@ -82,20 +82,29 @@ class RingObserver(Protocol):
 class Inbound:
     """The receiving side of a kernel."""
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def __init__(self, endpoint: Endpoint, monitors: Monitors, deadlocks: DeadlockDetector) -> None:
         self.ring: RingObserver | None = None
-        self.untaken = Untaken(kernel)
-        self.large = LargeReceiver(kernel)
-        self.starting = Starting(kernel, self._put_waited)
-        self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
+        self.starting = Starting(endpoint, self._put_waited)
+        self.pushback = Pushback(endpoint, self.starting)
+        self.bursts = Bursts(endpoint, self.pushback)
+        self.untaken = Untaken(endpoint, self.pushback)
+        self.large = LargeReceiver(endpoint, self.starting)
+        self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {
+            WAITERS: deadlocks.asked,
+            WAITING: partial(deadlocks.asked, about=WAITING),
+        }
         """Functions that handle remote calls to a name that has no actor.
 
         Such a function appends the waiters that it wakes to the list. They resume after the whole batch of messages has
         been delivered, and before the replies are written.
         """
+        self.served_while_leaving: set[str] = set()
+        """The names that other nodes may still call while the actors drain."""
         self.client_lost: Callable[[Link], object] = lambda _: None
         """Called when the connection or the session of a client has ended."""
-        self._kernel = kernel
+        self._endpoint = endpoint
+        self._monitors = monitors
+        self._deadlocks = deadlocks
         self._now = clock()
         self._cancels: dict[str | int, set[int]] = {}  # for the current batch: the cancelled call numbers by actor
 
@@ -117,7 +126,7 @@ class Inbound:
                 waiter.resume_later()
             raise
         if woken:
-            resume(self._kernel.loop, woken)
+            resume(self._endpoint.loop, woken)
 
     def _deliver(self, link: Link, messages: list[Any], woken: list[Waiter]) -> None:  # noqa: PLR0912 - a hot path
         waiting = link.waiting
@@ -133,7 +142,7 @@ class Inbound:
                         check(message)
                     call = waiting.pop(number, None)
                     if call is None:
-                        self._kernel.counters["late_replies"] += 1
+                        self._endpoint.counters["late_replies"] += 1
                     else:
                         call.slot.pop(call, None)
                         if not call.is_done:  # `Call.finish`, inlined, except that the caller resumes after the batch
@@ -171,7 +180,7 @@ class Inbound:
             raise ProtocolError("headers must be followed by a call or a cast", proven=True)
 
     def _call(self, link: Link, message: list[Any], now: float, woken: list[Waiter], make: _Make = Request) -> None:
-        kernel = self._kernel
+        endpoint = self._endpoint
         kwargs: Any = None
         chain: Any = None
         if len(message) == 6:
@@ -194,8 +203,8 @@ class Inbound:
         deadline = now + ttl / 1000
         request = make(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
         request.number, request.session = number, link.session
-        inbox = kernel.find(to)
-        if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
+        inbox = endpoint.find(to)
+        if inbox is None or chain is not None or endpoint.links.leaving or link.role is _CLIENT:
             if (refusal := self._refusal(link, to, request, inbox)) is not None:
                 self._keep_or_fail(link, to, request, *refusal)
                 return
@@ -211,19 +220,19 @@ class Inbound:
             woken.append(inbox.arrival)
         if not (inbox.put(request) or self._put_over_limit(inbox, request)):
             code = Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL
-            kernel.fail(request, code, inbox.refusal_text, maybe=False)
+            endpoint.fail(request, code, inbox.refusal_text, maybe=False)
 
     def _keep_or_fail(self, link: Link, to: str | int, request: Request, code: Code, text: str) -> None:
         """Refuse a call, unless it may wait for its actor to start."""
         if not (code is Code.NO_SERVER and self.starting.keep(link, to, request)):
-            self._kernel.fail(request, code, text, maybe=False)
+            self._endpoint.fail(request, code, text, maybe=False)
 
     def _asked(self, to: str | int, link: Link, number: int, handler: str, args: bytes) -> None:
         """Answer a request from the peer's kernel."""
         if to == ROOM:
-            self._kernel.pushback.asked(link, number, args)
+            self.pushback.asked(link, number, args)
         elif to == FULL:
-            self._kernel.bursts.asked(link, number, args)
+            self.bursts.asked(link, number, args)
         elif to in (PIECES, WIDE):
             self.large.asked(link, number, handler, args, is_wide=to == WIDE)
         else:
@@ -231,17 +240,17 @@ class Inbound:
 
     def _refusal(self, link: Link, to: str | int, request: Request, inbox: Inbox | None) -> tuple[Code, str] | None:
         """Return why a call is refused, or None."""
-        kernel = self._kernel
+        endpoint = self._endpoint
         if link.role is _CLIENT:
             if to != COMMAND_SERVER and not (to == GATEWAY and to in self.handlers):
                 return Code.FORBIDDEN, f"a client can reach only {COMMAND_SERVER} and {GATEWAY}, not {to!r}"
         elif to in _KERNEL_SERVICES:
             return None
-        elif kernel.links.leaving:
-            return Code.LEAVING, f"node {kernel.id.name} is stopping"
+        elif endpoint.links.leaving and to not in self.served_while_leaving:
+            return Code.LEAVING, f"node {endpoint.id.name} is stopping"
         if inbox is None:
-            return None if to in self.handlers else (Code.NO_SERVER, missing(to, kernel.id.name))
-        if request.chain is not None and kernel.is_cycle(inbox, request.handler, request.chain):
+            return None if to in self.handlers else (Code.NO_SERVER, missing(to, endpoint.id.name))
+        if request.chain is not None and self._deadlocks.is_cycle(inbox, request.handler, request.chain):
             return Code.CYCLE, cycle_text(inbox, request.chain)
         return None
 
@@ -250,7 +259,7 @@ class Inbound:
         if inbox.overflow == "block" and inbox.put_anyway(request):
             return True
         if not inbox.closing:
-            self._kernel.mailbox_full(inbox, request)
+            self._endpoint.mailbox_full(inbox, request)
         return False
 
     def _other(self, link: Link, message: list[Any], now: float, woken: list[Waiter]) -> None:
@@ -288,10 +297,10 @@ class Inbound:
         if envelope[0] == CALL:
             link.send_always(Notice(pack_error(envelope[1], Code.SERVER_DOWN, pack_text(why), maybe=False), Lane.REPLY))
         else:
-            self._lose(self._kernel.id, [_target_of(envelope)], why, "no", "session_ended")
+            self._lose(self._endpoint.id, [_target_of(envelope)], why, "no", "session_ended")
 
     def _from_member(self, link: Link, op: int, fields: list[Any]) -> None:
-        monitors, pushback = self._kernel.monitors, self._kernel.pushback
+        monitors, pushback = self._monitors, self.pushback
         match op:
             case Op.RING if self.ring is not None:
                 self.ring.ring_message(link, fields[0])
@@ -317,13 +326,13 @@ class Inbound:
         """Remove calls whose callers gave up, or cancel their handlers if these are cancellable."""
         cancels, self._cancels = self._cancels, {}
         for to, numbers in cancels.items():
-            if (inbox := self._kernel.find(to)) is None:
+            if (inbox := self._endpoint.find(to)) is None:
                 self.starting.cancel(link, to, numbers)
                 continue
             for request in inbox.numbered(link, numbers):
                 if inbox.remove(request):
                     numbers.discard(request.number)
-                    self._kernel.counters["cancelled"] += 1
+                    self._endpoint.counters["cancelled"] += 1
             for number in numbers:
                 if inbox.holder is not None:
                     inbox.holder.give_up(link, number, None)
@@ -339,7 +348,7 @@ class Inbound:
         if not (type(handler) is str and type(args) in PACKED and (type(to) is str or type(to) is int)):
             raise TypeError(message)
         request = make(CAST, handler, args, kwargs, link.peer, None, None, link)
-        inbox = self._kernel.find(to)
+        inbox = self._endpoint.find(to)
         if inbox is None or link.role is not _NODE:
             self._put(link, to, request)
             return
@@ -351,14 +360,14 @@ class Inbound:
 
     def _put(self, link: Link, to: str | int, request: Request) -> None:
         """Put a cast or an info into its mailbox, keep it, or refuse it."""
-        inbox = self._kernel.find(to) if link.role is _NODE else None
+        inbox = self._endpoint.find(to) if link.role is _NODE else None
         if inbox is None:
             is_taken = self.starting.keep(link, to, request)
         else:
             is_taken = (
                 inbox.put(request)
                 or (self.starting.use_backlog(link) and inbox.put_anyway(request))
-                or self._kernel.bursts.admit(link, to, inbox, request)
+                or self.bursts.admit(link, to, inbox, request)
                 or self._put_over_limit(inbox, request)
             )
         if not is_taken:
@@ -366,24 +375,24 @@ class Inbound:
 
     def _put_waited(self, link: Link, to: str | int, request: Request) -> None:
         """Put a message that has waited for its actor into the mailbox, even if that is full, or refuse it."""
-        kernel, inbox = self._kernel, self._kernel.find(to)
+        endpoint, inbox = self._endpoint, self._endpoint.find(to)
         if request.kind == CALL and (refusal := self._refusal(link, to, request, inbox)) is not None:
-            kernel.fail(request, *refusal, maybe=False)
+            endpoint.fail(request, *refusal, maybe=False)
         elif inbox is None:
             self._refuse(link, to, request, None)
         elif not (inbox.put(request) or inbox.put_anyway(request)):
-            kernel.mailbox_full(inbox, request)
+            endpoint.mailbox_full(inbox, request)
             if request.kind == CALL:
-                kernel.fail(request, Code.MAILBOX_FULL, inbox.refusal_text, maybe=False)
+                endpoint.fail(request, Code.MAILBOX_FULL, inbox.refusal_text, maybe=False)
             else:
                 self._refuse(link, to, request, inbox)
 
     def _refuse(self, link: Link, to: str | int, request: Request, inbox: Inbox | None) -> None:
         """Refuse a cast or an info."""
-        kernel = self._kernel
+        endpoint = self._endpoint
         if inbox is None:
-            is_stopping = kernel.links.leaving  # its actors have exited, so this is not the sender's mistake
-            what = f"node {kernel.id.name} is stopping" if is_stopping else f"no server {to!r}"
+            is_stopping = endpoint.links.leaving  # its actors have exited, so this is not the sender's mistake
+            what = f"node {endpoint.id.name} is stopping" if is_stopping else f"no server {to!r}"
             reason = f"{what}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if is_stopping else Code.NO_SERVER
         else:
@@ -395,7 +404,7 @@ class Inbound:
         _, number, code, maybe, payload = message
         call: Call | None = link.waiting.pop(number, None)
         if call is None:
-            self._kernel.counters["late_replies"] += 1
+            self._endpoint.counters["late_replies"] += 1
         elif code == Code.RAISED:
             error = unpack_exception(payload)
             mark_maybe_executed(error)
@@ -408,17 +417,17 @@ class Inbound:
 
     def opened(self, link: Link) -> None:
         """Report that a link opened."""
-        self._kernel.events.notify(LinkUp(link.peer))
-        self._kernel.telemetry.tell(LINK_UP, {}, {"peer": str(link.peer)})
+        self._endpoint.events.notify(LinkUp(link.peer))
+        self._endpoint.telemetry.tell(LINK_UP, {}, {"peer": str(link.peer)})
         if self.ring is not None and link.role is _NODE:
             self.starting.link_opened(link)
             self.ring.link_opened(link)
 
     def closed(self, link: Link, why: str, lost: int) -> None:
         """Report that a connection closed or a session ended."""
-        self._kernel.events.notify(LinkDown(link.peer, why, lost))
-        self._kernel.telemetry.tell(LINK_DOWN, {"lost": lost}, {"peer": str(link.peer), "why": why})
-        self._kernel.pushback.look_again(link)
+        self._endpoint.events.notify(LinkDown(link.peer, why, lost))
+        self._endpoint.telemetry.tell(LINK_DOWN, {"lost": lost}, {"peer": str(link.peer), "why": why})
+        self.pushback.look_again(link)
         if self.ring is not None and link.role is _NODE and not link.open:
             self.ring.link_lost(link)
         elif link.role is _CLIENT:
@@ -432,17 +441,17 @@ class Inbound:
                 call.lose(why, never_sent=True)
             elif call.fate != Fate.QUEUED:
                 call.lose(why, never_sent=False)
-        self._kernel.pushback.forget(link)
-        self._kernel.bursts.forget(link)
+        self.pushback.forget(link)
+        self.bursts.forget(link)
         self.untaken.forget(link)
         self.large.discard(link)
-        self._kernel.monitors.forget(link)
+        self._monitors.forget(link)
         self._report(link, written, why, "maybe", "session_ended")
         self._report(link, queued, why, "no", "session_ended")
 
     def restarted(self, link: Link) -> None:
         """Ask a peer's new incarnation to keep casts until it has started its actors."""
-        if link.role is _NODE and self._kernel.links.me.role is _NODE:
+        if link.role is _NODE and self._endpoint.links.me.role is _NODE:
             self.starting.announce_restart(link)
 
     def too_large(self, link: Link, messages: list[Outgoing]) -> None:
@@ -458,7 +467,7 @@ class Inbound:
         """Fail the calls that wait for a peer that is down."""
         for call in list(link.waiting.values()):
             call.lose(why, never_sent=call.withdraw())
-        self._kernel.monitors.unreachable(link)
+        self._monitors.unreachable(link)
         self.large.unreachable(link)
 
     def parted(self, link: Link, reason: Reason) -> None:
@@ -487,13 +496,13 @@ class Inbound:
     def _lose(self, node: NodeId, targets: list[str], why: str, executed: Executed, code: str) -> None:
         """Report dead letters, and log those that are not replies: the caller of a reply gets an error."""
         for target in targets:
-            self._kernel.dead(node, target, why, executed, code)
+            self._endpoint.dead(node, target, why, executed, code)
         reason = f"the link ended ({why})" if code == "session_ended" else why
         if executed == "maybe":
             reason += " without an acknowledgement, so delivery is uncertain"
         for target, count in Counter(targets).items():
             if target != "reply":
-                self._kernel.losses.add(node.name, target, f"{code} {executed}", reason, count)
+                self._endpoint.losses.add(node.name, target, f"{code} {executed}", reason, count)
 
 
 def _request_with(headers: Any, kind: type[Request], *fields: Any) -> Request:

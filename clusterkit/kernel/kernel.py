@@ -13,85 +13,68 @@ Rules:
 """
 
 import asyncio
-import logging
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from itertools import count
 from math import floor
 from threading import get_ident
-from typing import Any, get_args
+from typing import Any, ClassVar
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, draw_incarnation
 from clusterkit.errors import (
     CallCycle,
     CallError,
-    Executed,
+    CallTimeout,
+    ClusterError,
     MailboxFull,
     NameInUse,
     NoSuchServer,
     RemoteError,
     ServerDown,
+    UnsupportedPayload,
     UsageError,
 )
 from clusterkit.hooks import Headers
 from clusterkit.introspection.loops import task_of
 from clusterkit.kernel.address import Address, missing
-from clusterkit.kernel.bursts import Bursts
-from clusterkit.kernel.call_errors import for_client, no_link, too_late
-from clusterkit.kernel.calls import Call
+from clusterkit.kernel.calls import GONE, Call
 from clusterkit.kernel.deadlines import Deadlines
-from clusterkit.kernel.deadlocks import WAITERS, WAITING, DeadlockDetector
-from clusterkit.kernel.events import DEAD_LETTER_CODES, DeadLetter, NodeEvent
-from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
-from clusterkit.kernel.home import Home
+from clusterkit.kernel.deadlocks import DeadlockDetector
+from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.flow.pushback import MESSAGE_COST, Flow
 from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.inner_calls import InnerCalls
-from clusterkit.kernel.large_sender import LargeSender
-from clusterkit.kernel.listeners import Listeners
-from clusterkit.kernel.losses import LossLog
+from clusterkit.kernel.large.sender import LargeSender
+from clusterkit.kernel.losses import is_internal
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
-from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback, send_when_room, wait_for_room
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
-from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
-from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
-from clusterkit.runtime import clock, entropy, wall_time
+from clusterkit.kernel.turns import AMBIENT, OWN_INBOX, TIME_WAS_UP, cycle_text, inherited
+from clusterkit.runtime import Tasks, entropy, wall_time
 from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.values.payload import Packed, PayloadError, decode, encode
 from clusterkit.values.signatures import UNTYPED, Signature
-from clusterkit.wire.channel import OVERHEAD, Reason
-from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_headers, pack_ring
+from clusterkit.values.wide import MAX_WIDTH, Wide
+from clusterkit.wire.channel import Reason
+from clusterkit.wire.messages import Code, Op, pack, pack_headers, pack_ring
 from clusterkit.wire.pieces import LargeMessage
-from clusterkit.wire.proof import Party, Role
+from clusterkit.wire.proof import Party
 from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
 
-logger = logging.getLogger("clusterkit.kernel")
 protect_loggers()
 
 _RENEW_TIMEOUT = 2.0
-_ERROR_HEAD = 64  # bytes of an ERROR message besides its payload
 # Plain ints for the path of every message, because looking up an enum member costs 100 ns.
-_REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
+_CONTROL_LANE = int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 _ambient = AMBIENT.get  # Python 3.11 would create a bound method for each call
 _PACKED: type = Packed  # takes the place of a tuple of arguments
-
-_COUNTED = (
-    "dead_letters",
-    "late_replies",
-    "mailbox_full",
-    "refused_there",
-    "expired",
-    "cancelled",
-    "cycles",
-    "restarts",
-)
+OnResult = Callable[[Any], object]
 
 
 def new_incarnation(after: int = 0) -> int:
@@ -99,45 +82,38 @@ def new_incarnation(after: int = 0) -> int:
     return draw_incarnation(int(wall_time() * 1000), int.from_bytes(entropy(4), "big"), after)
 
 
-class Kernel:
-    """The message router of one node or client. It belongs to the event loop on which it was created."""
+class Kernel(Endpoint):
+    """The message router of one node or client."""
+
+    is_relay: ClassVar[bool] = False
+    """Whether it is a client's, which overrides `call`, `cast`, `info` and `borrow_end` to go through a member."""
 
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
-        self.id = me
+        super().__init__(me, config, self._ask_for_link)
         self.incarnations = {me.incarnation}
         """All that this node has had. Its actors keep running when it gets a new one."""
-        self.config = config
-        self.max_message = config.large_limit or config.message_limit - OVERHEAD
-        """The bytes of the largest message that this node sends or accepts, in pieces or whole."""
-        self.home = Home(me.name)
-        self.loop = self.home.loop
         self.done: asyncio.Future[None] = self.loop.create_future()
         """A completed future, shared by all actors that have started."""
         self.done.set_result(None)
-        self.inbound = Inbound(self)
+        self.monitors = Monitors(self)
+        self.deadlocks = DeadlockDetector(self, self.call, self.reply)
+        self.inbound = Inbound(self, self.monitors, self.deadlocks)
+        self.pushback, self.bursts = self.inbound.pushback, self.inbound.bursts
         self.network = network
         self.links = Links(party, keys, network, config, self.inbound)
-        self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))
-        self.dead_letters: Counter[str] = Counter(dict.fromkeys(DEAD_LETTER_CODES, 0))
-        """The number of dead letters by code."""
-        self.telemetry = Telemetry()
-        self.events: Listeners[NodeEvent] = Listeners(get_args(NodeEvent), logger)
-        self.monitors = Monitors(self)
-        self.pushback = Pushback(self)
-        self.bursts = Bursts(self)
-        self.losses = LossLog(self.loop)
-        self._boxes: dict[str | int, Inbox] = {}
-        self.find: Callable[[str | int], Inbox | None] = self._boxes.get  # the mailbox of a name or serial on this node
         self._serials = count(1)
-        self._numbers = count(1)
-        self.new_number: Callable[[], int] = self._numbers.__next__  # for a call or a monitor; never reused
         self._deadlines = Deadlines[Call](self.loop, lambda call: call.expire(me))
-        self.now = clock()
         self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
-        self.deadlocks = DeadlockDetector(self)
-        self.inbound.handlers[WAITERS] = self.deadlocks.asked
-        self.inbound.handlers[WAITING] = partial(self.deadlocks.asked, about=WAITING)
+
+    def _ask_for_link(self, name: str) -> None:
+        if self.inbound.ring is not None:
+            self.inbound.ring.link_needed(name)
+
+    @property
+    def real(self) -> "Kernel":
+        """This kernel. A test's router, which takes its place in a reference and only finds the actor, has it too."""
+        return self
 
     # -- names
 
@@ -151,6 +127,14 @@ class Kernel:
             self._boxes[name] = inbox
             self.inbound.starting.registered(name)
         return inbox
+
+    def add_alias(self, name: str, inbox: Inbox) -> None:
+        """Deliver the messages for an unused name to an inbox, until `remove_alias`."""
+        self._boxes[name] = inbox
+
+    def remove_alias(self, name: str) -> None:
+        """Release a name that `add_alias` has taken."""
+        del self._boxes[name]
 
     def named(self, prefix: str) -> list[Inbox]:
         """Return the inboxes whose names start with a prefix. O(actors)."""
@@ -180,12 +164,20 @@ class Kernel:
         else:
             self.dead(self.id, f"{inbox.shown}.{request.handler}", text, "no", code)
 
-    def mailbox_full(self, inbox: Inbox, request: Request) -> None:
-        """Report that a full mailbox did not accept a request."""
-        self.counters["mailbox_full"] += 1
-        if self.telemetry.wants(MAILBOX_FULL):
-            who = {"server": inbox.shown, "overflow": inbox.overflow, "sender": str(request.peer)}
-            self.telemetry.tell(MAILBOX_FULL, {"depth": len(inbox)}, who)
+    def open_end(self) -> tuple[Inbox, str]:
+        """Create an end of a stream, which is an inbox without an actor. Return it, and its address as a string."""
+        inbox = self.register(None, Mailbox())
+        return inbox, f"{self.id.name}#{self.id.incarnation}#{inbox.serial}"
+
+    def close_end(self, inbox: Inbox) -> None:
+        """Remove an end, and notify its monitor."""
+        self.unregister(inbox)
+        self.monitors.ended(inbox, "normal")
+
+    async def borrow_end(self, timeout: float) -> tuple[str, Callable[[], object]]:  # noqa: ARG002 - for a client
+        """Return the address of a reader's end that can be monitored, and the function that releases it."""
+        inbox, end = self.open_end()
+        return end, partial(self.close_end, inbox)
 
     # -- calls
 
@@ -214,7 +206,7 @@ class Kernel:
         call = Call(loop, address, handler, chain)
         try:
             if deadline <= now:
-                raise too_late(self.id, address, handler)
+                raise _too_late(self.id, address, handler)
             if address.node is None:
                 request = call.request = Request(CALL, handler, args, kwargs, self.id, deadline, chain)
                 request.call, call.inbox, call.started = call, None, False
@@ -243,20 +235,11 @@ class Kernel:
             del call.request  # break the reference cycle, so that the result is not kept until the next collection
             return value
         if type(args) is _PACKED:
-            return for_client(value, call)
+            return _for_client(value, call)
         try:
             return decode(value, "reply", signature.result, self)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from error
-
-    @property
-    def closed(self) -> bool:
-        """Whether nothing can be sent any more."""
-        return self.home.is_closed
-
-    def check_loop(self) -> None:
-        """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
-        self.home.check_loop()
 
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
         """Put a request into a local inbox. Returns the inbox and the request if the sender must wait for room."""
@@ -266,7 +249,7 @@ class Kernel:
             raise NoSuchServer(text, node=self.id, target=f"{address.to}.{request.handler}")
         if call is not None:
             call.inbox = inbox
-            if (chain := call.chain) is not None and self.is_cycle(inbox, request.handler, chain):
+            if (chain := call.chain) is not None and self.deadlocks.is_cycle(inbox, request.handler, chain):
                 raise CallCycle(cycle_text(inbox, chain), node=self.id, target=call.target, chain=chain)
             if not inbox.arrival.is_done and self._inner.is_allowed:
                 return self._run_here(inbox, request)
@@ -294,25 +277,6 @@ class Kernel:
             return ServerDown(inbox.full_text, node=self.id, target=target)
         self.mailbox_full(inbox, request)
         return MailboxFull(inbox.refusal_text, node=self.id, target=target)
-
-    def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
-        """Return whether a call must be refused now because its actor is waiting for it, directly or indirectly.
-
-        A chain lists turns, not actors, so an actor that has finished its turn is free even if it is in the chain. Such
-        a call is not let in while a handler waits, because the actor's fields could then change at any ``await``. A
-        handler that allows this is marked ``concurrent=True``. Other calls are queued if there is room, and
-        `DeadlockDetector` refuses them unless one of the waits can end by itself.
-        """
-        if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
-            self.deadlocks.watch(inbox)
-            return False
-        if handler in inbox.concurrent:
-            return False
-        if not inbox.closing and len(inbox) < inbox.limit and inbox.size < inbox.max_bytes:
-            self.deadlocks.suspect(inbox)
-            return False
-        self.counters["cycles"] += 1
-        return True
 
     async def _wait_for_place(self, inbox: Inbox, request: Request, deadline: float) -> None:
         """Wait for room in a local inbox that blocks its senders. Raises `MailboxFull` at the deadline."""
@@ -354,18 +318,38 @@ class Kernel:
         if len(body) > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.call(call, LargeMessage(fields), deadline)
         if not link.send(call):
-            return wait_for_room(self, link, call, address, handler, deadline)
+            return self.pushback.wait_for_room(link, call, address, handler, deadline)
         link.waiting[number] = call
         return None
 
-    def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
-        """Return the link for messages to ``address``. Raises `NodeDown` if there is none."""
-        if self.links.get(node.name) is None and self.inbound.ring is not None:
-            self.inbound.ring.link_needed(node.name)
-        link = self.links.get(node.name)
-        if link is not None and not link.parting and not (address.pinned and node.incarnation != link.peer.incarnation):
-            return link
-        raise no_link(self.id, self.links, address, node, handler)
+    def call_directly(
+        self, tasks: Tasks, address: Address, handler: str, args: tuple[Any, ...], timeout: float, done: OnResult
+    ) -> None:
+        """Send an untyped remote call now, without a task or an inherited deadline, for a state machine.
+
+        ``done`` later gets the result or the exception, in the context of ``tasks``.
+        """
+        assert address.node is not None
+        call, sent_at = Call(self.loop, address, handler), self.now()
+        call.add_done_callback(partial(_pass_result, done), context=tasks.context.copy())
+        try:
+            rest = self._call_there(call, address.node, args, {}, sent_at, sent_at + timeout, UNTYPED)
+        except ClusterError as error:
+            call.fail(error)
+            return
+        if rest is not None:
+            tasks.spawn(self._send_rest(call, rest, sent_at + timeout), handler)
+        elif not call.is_done:
+            call.slot = self._deadlines.add(call, sent_at + timeout)
+
+    async def _send_rest(self, call: Call, rest: Awaitable[None], deadline: float) -> None:
+        """Wait for room in the outbox, or send a large message."""
+        try:
+            await rest
+        except ClusterError as error:
+            call.fail(error)
+        if not call.is_done:
+            call.slot = self._deadlines.add(call, deadline)
 
     # -- casts and infos
 
@@ -391,9 +375,12 @@ class Kernel:
                     await self._wait_for_place(*waiting, self._deadline(timeout))
             elif rest := self._send_there(CAST, address, handler, args, kwargs, timeout, signature, headers):
                 await rest
-        except CallError:
+        except CallError as error:
             await asyncio.sleep(0)  # as in `call`
-            raise
+            if isinstance(error, GONE) and not is_internal(str(address.to)):
+                error.args = (f"{error}. If the receiver may be gone, use try_cast",)
+            if not self._drop_own_message(address, handler):
+                raise
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
         """Send a value to ``handle_info``, with the same guarantees as `cast`."""
@@ -408,7 +395,27 @@ class Kernel:
                 await rest
         except CallError:
             await asyncio.sleep(0)
-            raise
+            if not self._drop_own_message(address, "info"):
+                raise
+
+    def _drop_own_message(self, address: Address, handler: str) -> bool:
+        """Report what a stopping actor has sent to itself, because an error would cost it its backlog."""
+        if address.node is not None or not self.is_gone(address):
+            return False
+        request = Request(CAST, handler, (), None, self.id)
+        reason = "the actor sent it to itself while it was stopping"
+        self.inbound.untaken.refuse(request, address.to, f"{address}.{handler}", Code.SERVER_DOWN, reason)
+        return True
+
+    def is_gone(self, address: Address) -> bool:
+        """Return whether a cast would be lost without an error: to an exited remote actor, or its stopping sender."""
+        if address.node is not None:
+            link = self.links.get(address.node.name)
+            return link is not None and address.to in link.flows and link.flows[address.to].has_exited
+        own = OWN_INBOX.get()
+        if own is None or own.holder is None:
+            return False
+        return address.to in (own.serial, own.name) and own.holder.is_stopping_on(self)
 
     def _send_there(
         self,
@@ -451,7 +458,7 @@ class Kernel:
         message.body, message.fate = body, _NEW
         flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
-            return send_when_room(self, link, message, address, handler, self._deadline(timeout))
+            return self.pushback.send_when_room(link, message, address, handler, self._deadline(timeout))
         flow.cost += size + MESSAGE_COST
         if flow.cost >= flow.window:
             self.pushback.filled(link, flow, address)
@@ -483,44 +490,6 @@ class Kernel:
         request.expects_reply = False
         self._send_back(request, link, body)
 
-    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """Fail a call."""
-        if not request.expects_reply:
-            return
-        link = request.link
-        if link is None:
-            request.expects_reply = False
-            call = request.call
-            if isinstance(error, BaseException):
-                call.fail(raised_here(error))
-            else:
-                call.fail(call.refusal(code, error, self.id, maybe=maybe))
-            return
-        limit = link.max_body - _ERROR_HEAD
-        trace = self.config.tracebacks and link.role is Role.NODE
-        payload = pack_exception(error, limit, trace=trace) if isinstance(error, BaseException) else pack_text(error)
-        request.expects_reply = False
-        self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
-
-    def _send_back(self, request: Request, link: Link, body: bytes) -> None:
-        request.body, request.lane = body, _REPLY_LANE
-        request.by_name, request.fate = False, _NEW
-        if link.session is not request.session or not link.send(request):
-            text = "the caller's session has ended, or the outbox to it is full"
-            self.dead(request.peer, "reply", text, "maybe", "no_caller")
-
-    # -- dead letters
-
-    def dead(self, node: NodeId, target: str, reason: str, executed: Executed, code: str) -> None:
-        """Report an undelivered message. ``reason`` is free text, and ``code`` is one of `DEAD_LETTER_CODES`."""
-        self.counters["dead_letters"] += 1
-        self.dead_letters[code] += 1
-        logger.debug("dead letter for %s on %s: %s", target, node.name, reason)
-        self.events.notify(DeadLetter(node, target, reason, executed))
-        if self.telemetry.wants(DEAD_LETTER):
-            letter = {"target": target, "node": str(node), "reason": reason, "executed": executed, "code": str(code)}
-            self.telemetry.tell(DEAD_LETTER, {"count": 1}, letter)
-
     # -- the ring, and closing
 
     def send_ring(self, link: Link, payload: bytes) -> None:
@@ -548,3 +517,30 @@ class Kernel:
         error = UsageError(f"node {self.id.name} was closed while the call waited")
         for call in self._deadlines.clear():
             call.fail(error)
+
+
+def _pass_result(done: OnResult, call: Any) -> None:
+    is_packed, is_ok, value = call.outcome
+    call._step = None  # noqa: SLF001 - breaks a reference cycle
+    if is_ok and is_packed:
+        try:
+            value = decode(value, "reply", UNTYPED.result)
+        except PayloadError as error:
+            value = error
+    done(value)
+
+
+def _too_late(me: NodeId, address: Address, handler: str) -> CallTimeout:
+    """Return the error for a call whose deadline has passed before it was made."""
+    text = f"the deadline passed before {handler!r} was sent to {address}: {TIME_WAS_UP}"
+    return CallTimeout(text, node=address.node or me, target=f"{address.to}.{handler}", executed="no")
+
+
+def _for_client(reply: bytes, call: Call) -> bytes:
+    """Return a packed reply that a member passes on. Raises `UnsupportedPayload` for a wide one."""
+    if type(reply) is not Wide:
+        return reply
+    text = f"reply: a list or dict has too many elements; the maximum is {MAX_WIDTH} (only members accept more)"
+    error = UnsupportedPayload(text, path="reply", target=call.target)
+    error.executed = "maybe"
+    raise error

@@ -96,7 +96,7 @@ class Inbox:
         self.limit = policy.limit
         self.max_bytes = policy.bytes
         self.overflow = policy.overflow
-        self.is_default = False  # the program has set no limit: see `clusterkit.kernel.bursts`
+        self.is_default = False  # the program has set no limit: see `clusterkit.kernel.flow.bursts`
         self.size = 0  # bytes of packed payload in the queue, without large requests
         self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits

@@ -9,17 +9,14 @@ exited. A link is created by a single message, because with two monitors one cou
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_demonitor, pack_down, pack_exit, pack_link, pack_linked, pack_monitor
 from clusterkit.wire.session import Lane, Notice
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 NOPROC = "noproc"
 NOCONNECTION = "noconnection"
@@ -73,8 +70,8 @@ class _Peer:
 class Monitors:
     """All monitors of one kernel."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
         self._peers: dict[Link, _Peer] = {}
 
     # -- the watcher's side
@@ -92,9 +89,9 @@ class Monitors:
         return monitor
 
     def _watch_here(self, monitor: Monitor) -> None:
-        inbox = self._kernel.find(monitor.address.to)
+        inbox = self._endpoint.find(monitor.address.to)
         if inbox is None:
-            self._kernel.loop.call_soon(monitor.notify, NOPROC)
+            self._endpoint.loop.call_soon(monitor.notify, NOPROC)
             return
         monitor._inbox = inbox
         monitor.process = Address(None, inbox.serial)
@@ -110,21 +107,21 @@ class Monitors:
             other.holder.exited(asker, reason)
 
     def _watch_there(self, monitor: Monitor) -> None:
-        kernel, address = self._kernel, monitor.address
+        endpoint, address = self._endpoint, monitor.address
         assert address.node is not None
         try:
-            link = kernel.link_to(address, address.node, "monitor")
+            link = endpoint.link_to(address, address.node, "monitor")
         except ClusterError:
             link = None
         if link is None or link.down:
-            kernel.loop.call_soon(monitor.notify, NOCONNECTION)
+            endpoint.loop.call_soon(monitor.notify, NOCONNECTION)
             return
         peer = self._peers.setdefault(link, _Peer())
         if len(peer.ours) >= _MAX_MONITORS:
             raise UsageError(
                 f"cannot monitor another actor on {link.peer.name}: the maximum is {_MAX_MONITORS:,} monitors"
             )
-        number = monitor._number = kernel.new_number()
+        number = monitor._number = endpoint.new_number()
         monitor._link = link
         peer.ours[number] = monitor
         if (mine := monitor._linked) is None:
@@ -181,7 +178,7 @@ class Monitors:
 
     def asked(self, link: Link, number: int, to: str | int, serial: int | None = None) -> None:
         """Add a monitor that a peer asked for; with ``serial``, a link to that process of the peer."""
-        inbox = self._kernel.find(to)
+        inbox = self._endpoint.find(to)
         peer = self._peers.setdefault(link, _Peer())
         if inbox is None or len(peer.theirs) >= _MAX_MONITORS:
             self._send(link, pack_down(number, NOPROC if inbox is None else NOCONNECTION))
@@ -206,14 +203,17 @@ class Monitors:
 
     def link_of(self, inbox: Inbox, other: Address) -> object | None:
         """Return the key in ``inbox.watchers`` of a link that the other process made, or None."""
-        here = self._kernel.find(other.to) if other.node is None else None
-        for key in inbox.watchers:
-            if isinstance(key, Monitor):
-                if here is not None and key._linked is here:
-                    return key
-            elif isinstance(key, tuple) and (peer := self._peers.get(key[0])) and peer.linked.get(key[1]) == other:
-                return key
-        return None
+        # Both sides know a link, so that an actor with thousands of them need not search its own.
+        if other.node is None:
+            here = self._endpoint.find(other.to)
+            keys = () if here is None else min(inbox.watchers, here.watchers, key=len)
+            made = (key for key in keys if isinstance(key, Monitor) and key._linked is here)
+            return next((key for key in made if key in inbox.watchers), None)
+        link = self._endpoint.links.get(other.node.name)
+        linked = self._peers[link].linked if link is not None and link in self._peers else {}
+        own = (key[1] for key in inbox.watchers if isinstance(key, tuple))
+        numbers = linked if len(linked) < len(inbox.watchers) else own
+        return next(((link, n) for n in numbers if linked.get(n) == other and (link, n) in inbox.watchers), None)
 
     def unlink(self, inbox: Inbox, other: Address) -> None:
         """Undo a link that the other process made with ``inbox``."""

@@ -19,10 +19,10 @@ Rules:
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NAME
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.system.timer import ResettableTimer
@@ -30,9 +30,6 @@ from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_cancel
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice, outlives_restart
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 RESTARTED = "clusterkit.restarted"
 """The target of a CANCEL that serves as the notice, with the number of queued messages as its id.
@@ -68,8 +65,8 @@ class _Waiting:
 class Starting:
     """The waiting messages of one node. ``deliver`` puts such a message into its mailbox, or refuses it."""
 
-    def __init__(self, kernel: "Kernel", deliver: Callable[[Link, str | int, Request], None]) -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint, deliver: Callable[[Link, str | int, Request], None]) -> None:
+        self._endpoint = endpoint
         self._deliver = deliver
         self._peers: dict[Link, _Waiting] = {}
         self._steps = 0  # how many of `Node.open` and `GossipRing.join` are running
@@ -96,7 +93,7 @@ class Starting:
 
     def link_opened(self, link: Link) -> None:
         """Start again at the first contact with a peer if there is no other, as after `GossipRing.insert`."""
-        others = (other for other in self._kernel.links if other is not link and other.role is Role.NODE)
+        others = (other for other in self._endpoint.links if other is not link and other.role is Role.NODE)
         if not link.session.received and not any(other.open for other in others):
             self._extend()
 
@@ -125,7 +122,7 @@ class Starting:
         return self._is_starting and to not in self._stopped
 
     def _may_wait(self, link: Link, to: str | int, request: Request) -> bool:
-        if self._is_closed or self._kernel.links.leaving or link.role is not Role.NODE or not _is_programs(to):
+        if self._is_closed or self._endpoint.links.leaving or link.role is not Role.NODE or not _is_programs(to):
             return False
         has_grace = link in self._peers and self._peers[link].grace.is_set
         return self._expects(to) or (has_grace and request.kind != CALL)
@@ -138,8 +135,8 @@ class Starting:
             return False
         timer = None
         if request.deadline is not None:
-            delay = (request.deadline - self._kernel.now()) / 2
-            timer = self._kernel.loop.call_later(delay, self._release, link, to, request)
+            delay = (request.deadline - self._endpoint.now()) / 2
+            timer = self._endpoint.loop.call_later(delay, self._release, link, to, request)
         waiting = self._peers.setdefault(link, _Waiting())
         waiting.by_name.setdefault(to, {})[request] = timer
         waiting.count += 1
@@ -148,7 +145,7 @@ class Starting:
 
     def is_full(self, link: Link) -> bool:
         """Return whether no more messages from a peer can wait."""
-        waiting, config = self._peers.get(link), self._kernel.config
+        waiting, config = self._peers.get(link), self._endpoint.config
         if waiting is None:
             return False
         return waiting.count >= config.outbox_messages or waiting.size >= max(config.outbox_size, _MAX_SIZE)
@@ -194,7 +191,7 @@ class Starting:
             for request in list(self._peers[link].by_name.get(to, ())):
                 if request.kind == CALL and request.number in numbers:
                     self._remove(link, to, request)
-                    self._kernel.counters["cancelled"] += 1
+                    self._endpoint.counters["cancelled"] += 1
 
     def close(self) -> None:
         """Refuse all waiting messages."""

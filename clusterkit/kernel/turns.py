@@ -37,6 +37,9 @@ class Bounded:
 AMBIENT: ContextVar[Request | Bounded | None] = ContextVar("clusterkit_ambient", default=None)
 """The request that is being handled in this context, or a deadline block inside it. Every call reads this."""
 
+OWN_INBOX: ContextVar[Inbox | None] = ContextVar("clusterkit_own_inbox", default=None)
+"""The inbox of the actor whose handler or task runs in this context."""
+
 
 def current_turn() -> Request | None:
     """Return the request that is being handled in this context, or None."""

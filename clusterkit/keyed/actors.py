@@ -9,7 +9,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_timeout, how_to_stream, why_not_exported
 from clusterkit.actors.ref import send_with_retries
 from clusterkit.actors.signals import AlarmInfo
-from clusterkit.actors.stream_reader import ReplyStream
+from clusterkit.actors.streams.reader import ReplyStream
 from clusterkit.core.checks import Duration, check_retry
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ArgumentError, StateUnreadable

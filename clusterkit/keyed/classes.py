@@ -8,9 +8,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.gen_server import LATER_METHODS, GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.parameters import signature_of
+from clusterkit.actors.stop_policy import KEYS_SHARE, LAST_SAVES
 from clusterkit.core.checks import Duration
 from clusterkit.core.text import one_line, quoted, utf8_size
 from clusterkit.errors import ConfigError, UsageError
@@ -82,9 +84,10 @@ class ActorClasses:
         self._classes: dict[str, ClassParts] = {}
         self._routes: dict[str, ClassRoutes] = {}  # also for classes that only clients call
         self._needs_members = 0  # how many members its next ring must have before this node holds keys again
-        self._is_in_ring = self._is_leaving = self._is_closing = False
+        self._is_in_ring = self._is_leaving = self._is_closing = self._is_closed = False
         node.ring.presence.follow(self._look)
-        node.ring.presence.before_leave(self._leave)
+        self._stay = node.ring.presence.before_leave(self._leave)
+        node.close_plan.add(Stage.BEFORE_ACTORS, self._move)
 
     def __call__(  # noqa: PLR0913 - keyword options
         self,
@@ -183,7 +186,7 @@ class ActorClasses:
 
     def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
         node, kernel = self._node, self._node.kernel
-        if self._is_closing:
+        if self._is_closed:
             raise UsageError(f"node {kernel.id.name} is closing or closed, so it accepts no new actor class")
         kernel.check_loop()
         store, owners, sender, casts = self._routes_to(name)
@@ -191,7 +194,9 @@ class ActorClasses:
         holder = None
         if persistence is not None:
             holder = ClassHolder(node, name, options, owners, persistence, has_alarms=options.save != "never")
-            owners.announce(holds=not self._needs_members)
+            owners.announce(holds=not (self._needs_members or self._is_closing))
+            if self._is_closing:
+                self._stand_by(holder, owners)
             node.spawn(holder, owners.server)
         actors = Actors[Any](proxy_class(cls, name, sender.call, casts.cast, kernel), owners, store)
         return ClassParts(cls, options, actors, owners, sender, casts, holder)
@@ -252,18 +257,40 @@ class ActorClasses:
         self._is_leaving = True
         await asyncio.gather(*(parts.holder.hand_over(deadline) for parts in self._classes.values() if parts.holder))
 
-    async def aclose(self) -> None:
-        """Deliver this node's casts, and let its actors save and move, within half of the node's closing time."""
+    def _stand_by(self, holder: ClassHolder, owners: ActorOwners) -> None:
+        holder.stop_alarms()
+        owners.may_stand_in = self._node.close_plan.drains and not (self._needs_members or self._is_closed)
+
+    async def _move(self) -> None:
+        """Let the actors of a closing node save and move, while its other actors still run."""
+        plan = self._node.close_plan
+        plan.add(Stage.AFTER_PROGRAM, self.aclose)  # only now, so that it comes before what a ``terminate`` may use
         self._is_closing = True
-        if not self._routes:
-            return
-        began, budget = now(), (self._node.closing_deadline - now()) / 2
-        for routes in self._routes.values():
-            await routes.casts.drain(began + budget / 2)
-        await self._leave(began + budget)
-        for name, routes in self._routes.items():
+        self._stay()
+        await self._give_up_keys((plan.deadline - now()) * KEYS_SHARE)
+
+    async def _give_up_keys(self, timeout: float) -> None:
+        """Deliver this node's casts and stop its actors. Running handlers may add classes meanwhile."""
+        deadline = now() + timeout
+        for routes in list(self._routes.values()):
+            await routes.casts.drain(deadline - timeout / 2)
+        for parts in self._classes.values():
+            if parts.holder is not None:
+                self._stand_by(parts.holder, parts.owners)
+        await self._leave(deadline)
+        for name, routes in list(self._routes.items()):
             if routes.owners.holders:  # for the casts of the handlers that have just finished
-                await routes.casts.drain(began + budget)
+                await routes.casts.drain(deadline)
+            routes.sender.is_closing = True
+            if name in self._classes and (holder := self._classes[name].holder) is not None:
+                holder.cancel_late()
+
+    async def aclose(self) -> None:
+        """Deliver the casts of the actors that have drained, and save the actors by key that they have started."""
+        self._is_closed = True
+        plan = self._node.close_plan
+        await self._give_up_keys(max(plan.deadline - now(), LAST_SAVES) if plan.drains else 0.0)
+        for name, routes in self._routes.items():
             await routes.casts.aclose()
             if (parts := self._classes.get(name)) is not None and parts.holder is not None:
                 await parts.holder.aclose()

@@ -16,12 +16,15 @@ from typing import NamedTuple
 
 from clusterkit.core.identity import NodeId
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.chosen_names import notify_before_next
 from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.request import CALL
 from clusterkit.keyed.holder import NOTICES, NUMBERS, shown_key
 from clusterkit.keyed.placement.owners import ActorOwners
 from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import clock
+from clusterkit.values.payload import encode
+from clusterkit.wire.messages import pack
+from clusterkit.wire.session import Lane, Notice
 
 NO_EPOCH = -1
 _RECENTLY = 0.2  # seconds
@@ -71,5 +74,6 @@ class Grants:
             del self._grants[owner.name]
             return None
         arguments = key, number, grant.epoch, self._owners.absences(owner.name), self._store.confirmation(key)
-        notify_before_next(link, NOTICES + self._name, "start", arguments)
+        notice = pack((CALL, 0, NOTICES + self._name, "start", 0, encode(arguments, "args")))
+        link.session.put_always(Notice(notice, Lane.REQUEST))  # it is written with the next message, and has no reply
         return self._owners.address(owner, f"{shown_key(self._name, key)}#{number}")

@@ -12,17 +12,16 @@ from heapq import nlargest, nsmallest
 from itertools import islice
 from typing import Any, Literal
 
-from clusterkit.actors.ending import ENDS_ALL, log_fields
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
-from clusterkit.actors.signals import NORMAL, SHUTDOWN, reason_text
+from clusterkit.actors.signals import ENDS_ALL, NORMAL, SHUTDOWN, reason_text
+from clusterkit.actors.stop_policy import Phase
 from clusterkit.config import STUCK_AFTER
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import CallCycle, GivenUp, NoQuorum, StateUnreadable
-from clusterkit.kernel.chosen_names import add_alias, remove_alias
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
@@ -147,7 +146,7 @@ class ClassHolder(GenServer):
         self._name = name
         self._options = options
         self._owners = owners
-        self._has_alarms = has_alarms
+        self._has_alarms = self._rings_alarms = has_alarms
         self._tasks = Tasks(f"handover/{node.kernel.id.name}", persistence.writers)
         self._listing = AlarmListing(node.kernel, persistence.store, owners, self._tasks)
         sleepers = Sleepers(self._wake, self._is_awake, self._rest)
@@ -158,6 +157,7 @@ class ClassHolder(GenServer):
         self._evicted: set[str] = set()  # keys that are stopping to make room
         self._aliases: dict[str, list[str]] = {}  # by key: the names that senders chose when it was already running
         self._last_number = 0  # of an activation or a grant
+        self._alarm_tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._crashes = CrashHistory()
         self._start_errors: dict[str, tuple[float, Exception]] = {}  # by key, with their times
@@ -185,12 +185,11 @@ class ClassHolder(GenServer):
             self._tasks.spawn(self._lease.run(), "lease")
             self._tasks.spawn(self._follow_database(), "database")
         if self._has_alarms:
-            self.create_task(self.alarm_clock.run())
-            self.create_task(self.alarm_clock.work_off_backlog())
-            self.create_task(self.alarm_clock.tidy())
-            self.create_task(self._check.run())
-            self.create_task(self._check.watch_wall_clock())
             self.create_task(self._context.task_saves.run())
+        if self._rings_alarms:
+            clock, check = self.alarm_clock, self._check
+            loops = clock.run, clock.work_off_backlog, clock.tidy, check.run, check.watch_wall_clock
+            self._alarm_tasks = [self.create_task(loop()) for loop in loops]
 
     async def _follow_database(self) -> None:
         while True:
@@ -250,7 +249,7 @@ class ClassHolder(GenServer):
                 self._start(key, number, (epoch, confirmation))
             elif len(aliases := self._aliases.setdefault(key, [])) < _MAX_ALIASES:
                 aliases.append(f"{shown_key(self._name, key)}#{number}")
-                add_alias(self._host.kernel, aliases[-1], activation.mailbox)
+                self._host.kernel.add_alias(aliases[-1], activation.mailbox)
         except ENDS_ALL:
             raise
         except BaseException as error:  # noqa: BLE001 - the sender is refused, and gets the error from `locate`
@@ -283,7 +282,7 @@ class ClassHolder(GenServer):
     @call
     async def keys_with_alarms(self, places: list[str]) -> list[str] | None:
         """List the alarms at some positions on the hash ring for another holder (`clusterkit.keyed.alarms.listing`)."""
-        if self._is_closed:  # nothing would cancel the listing
+        if self._is_closed or self._host.kernel.links.leaving:  # nothing would cancel the listing
             return None
         return self.defer(self.caller, self._listing.keys_at(places))
 
@@ -337,6 +336,8 @@ class ClassHolder(GenServer):
         return run
 
     def _wake(self, key: str) -> bool:
+        if not self._rings_alarms:
+            return False
         try:
             activation = self._activate(key)
         except (GivenUp, StateUnreadable):  # reported when it happened; the clock rings again
@@ -432,7 +433,7 @@ class ClassHolder(GenServer):
         assert isinstance(process, Activation)
         del self._running[process.key]
         for alias in self._aliases.pop(process.key, ()):
-            remove_alias(self._host.kernel, alias)
+            self._host.kernel.remove_alias(alias)
         if self._lease is not None and self._moving == {process.key}:
             self._lease.view_changed()
         self._moving.discard(process.key)
@@ -454,7 +455,7 @@ class ClassHolder(GenServer):
             if isinstance(error, NoQuorum):
                 return None
             who = activation.mailbox.shown, one_line(reason_text(error))
-            logger.error("%s cannot start: %s", *who, exc_info=printable(error), extra=log_fields(activation))
+            logger.error("%s cannot start: %s", *who, exc_info=printable(error), extra=activation.log_fields)
             return error
         if (failure := activation.state.failure) is not None and failure.reason == "invalid":
             return failure
@@ -472,17 +473,29 @@ class ClassHolder(GenServer):
         if tasks := [run.task for run in self._running.values() if run.task is not None]:
             await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
 
+    def stop_alarms(self) -> None:
+        """Leave the alarms to the next holder, also for the keys that a closing node runs again."""
+        self._rings_alarms = False
+        for task in self._alarm_tasks:
+            task.cancel()
+
+    def cancel_late(self) -> None:
+        """Cancel the actors that `hand_over` has waited for in vain."""
+        late = [run for key, run in self._running.items() if key in self._moving and run.phase is not Phase.KILLED]
+        if late:
+            keys = one_line(", ".join(f"{run.key!r:.80}" for run in late[:5]))
+            text = "%d actors of %s did not stop in time, and are cancelled (keys: %s). Raise Config.drain_timeout"
+            logger.warning(text, len(late), self._name, keys)
+        for activation in late:
+            activation.kill()
+
     async def aclose(self) -> None:
         """Cancel the actors that are still running, and all their background tasks."""
-        self._is_closed = True
-        self._owners.on_change.remove(self._holders_changed)
-        self._handover.close()
-        if self._running:
-            keys = one_line(", ".join(f"{key!r:.80}" for key in islice(self._running, 5)))
-            text = "%d actors of %s did not stop in time, and are cancelled (keys: %s). Raise Config.drain_timeout"
-            logger.warning(text, len(self._running), self._name, keys)
-        for activation in self._running.values():
-            activation.kill()
+        if not self._is_closed:
+            self._is_closed = True
+            self._owners.on_change.remove(self._holders_changed)
+            self._handover.close()
+        self.cancel_late()
         self.alarm_clock.close()
         await self._tasks.aclose()
         await self._context.persistence.writers.aclose()

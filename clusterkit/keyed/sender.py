@@ -25,14 +25,13 @@ from clusterkit.errors import (
     CallTimeout,
     MailboxFull,
     MessageTooLarge,
-    NodeDown,
     NoSuchMethod,
     NoSuchServer,
-    ServerDown,
     TooManyActors,
 )
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.calls import GONE
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import TIME_WAS_UP, inherited
 from clusterkit.keyed.grants import Grants
@@ -44,7 +43,6 @@ from clusterkit.runtime import Tasks, clock, now, until
 from clusterkit.values.signatures import Signature
 from clusterkit.wire.messages import Code
 
-_GONE = (NoSuchServer, ServerDown, NodeDown)  # the activation or its member has stopped
 _MAX_ROUTES = 200_000
 _ROUTE_IDLE = 120.0  # seconds after which an unused route is dropped; by default its actor has stopped by then
 _MAX_QUEUE = 10_000  # messages that wait for one key
@@ -149,7 +147,7 @@ class KeySender:
                     if address.node is None:  # the actor may keep the arguments in its state
                         args, kwargs = copied(args, kwargs, signature, self._kernel)
                     return await self._kernel.call(address, handler, args, kwargs, left, signature, headers)
-                except _GONE as error:
+                except GONE as error:
                     if error.executed != "no":
                         raise
                     route.close()
@@ -239,7 +237,7 @@ class KeySender:
     async def owner(self, key: str, deadline: float) -> NodeId:
         """Return the owner of a key, as soon as any member holds the class. Raises `NoSuchServer`."""
         delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
-        while (owner := self._owners.find(key)) is None:
+        while (owner := self._owners.find(key) or self._owners.stand_in()) is None:
             if self.is_closing or self._now() + (pause := delays.next()) >= deadline:
                 await asyncio.sleep(0)  # a caller that retries in a loop must not starve the event loop
                 raise self._not_found(key, "elsewhere")
@@ -250,7 +248,7 @@ class KeySender:
         arguments = key, self._now() - since, self._owners.absences(member.name)
         try:
             where, name, *grant = await self._request(member, arguments, deadline)
-        except (*_GONE, CallTimeout) as error:
+        except (*GONE, CallTimeout) as error:
             if not error.target.startswith(self._owners.server):
                 raise  # the actor's `init` raised it
             return "late" if isinstance(error, CallTimeout) else "elsewhere", ""
@@ -293,6 +291,7 @@ class CastOutbox:
         self._tasks = tasks
         self._open: Counter[str] = Counter()
         self._progress = asyncio.Event()
+        self._is_closed = False
 
     async def cast(
         self,
@@ -319,7 +318,7 @@ class CastOutbox:
                 raise MailboxFull(
                     f"no room for a cast to {target}: earlier casts of this node are not handled yet", target=target
                 )
-        if is_large or sender.is_closing:  # the sender's next message would overtake the pieces of a large one
+        if is_large or self._is_closed:  # the sender's next message would overtake the pieces of a large one
             await sender.call(key, handler, args, kwargs, timeout, signature, headers)
             return
         call = sender.call(key, handler, args, kwargs, _LIFETIME, signature, headers, sender.reserve(key))
@@ -352,5 +351,8 @@ class CastOutbox:
 
     async def aclose(self) -> None:
         """Abandon the casts that have not been handled."""
-        self._sender.is_closing = True
+        self._is_closed = True
+        if unhandled := self._open.total():
+            reason = "their sender closed first. Raise Config.drain_timeout"
+            self._kernel.losses.add(self._kernel.id.name, self._sender.name, "session_ended", reason, unhandled)
         await self._tasks.aclose()

@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypeVar
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
 from clusterkit.actors.host import Host
@@ -255,6 +256,7 @@ class Locks(LockFactory):
         self._server: Process | None = None
         self._is_closed = False
         self._opening = asyncio.Lock()
+        node.close_plan.add(Stage.AFTER_PROGRAM, self.aclose)
 
     # -- for locks
 

@@ -5,7 +5,7 @@ Rules:
 - The first ``size`` entries hold the lock, or all the readers before the first writer. Removing an entry therefore
   hands the lock over, with no further step.
 - An entry's token is higher than the version of the register that it was added to. Versions only grow, so each holder
-  has a higher token than all earlier holders.
+  has a higher token than all earlier holders. Only readers that are added together share a token, which they never use.
 - Importing a backup may add an ``offset`` to the tokens. It only grows, and a record that has one is never removed.
 - An entry is removed only by its own session, unless that session has ended.
 
@@ -172,7 +172,11 @@ class LockRecord:
 
     def leave(self, session: str, number: int, now: float) -> Self:
         """Remove a request. ``now`` is the Unix time from which any new holders hold the lock."""
-        return self._keep([entry for entry in self.entries if (entry.session, entry.number) != (session, number)], now)
+        return self.leave_all({(session, number)}, now)
+
+    def leave_all(self, requests: Collection[tuple[str, int]], now: float) -> Self:
+        """Remove the requests with these sessions and numbers."""
+        return self._keep([entry for entry in self.entries if (entry.session, entry.number) not in requests], now)
 
     def drop(self, sessions: Collection[str], now: float) -> Self:
         """Remove all requests of these sessions, which have ended."""

@@ -217,7 +217,9 @@ class MetricsApp:
                 readings[node.id.name] = metrics_of(node).read()
         if node is None or not readings:
             await send({"type": "http.response.start", "status": 503, "headers": [(b"content-type", b"text/plain")]})
-            await send({"type": "http.response.body", "body": b"no node is open in this process\n"})
+            await send(
+                {"type": "http.response.body", "body": b"no node is open in this process, or pass yours to app()\n"}
+            )
             return
         if self._workers:
             readings.update(await _read_neighbours(node))

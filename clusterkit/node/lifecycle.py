@@ -1,7 +1,6 @@
 """Opening and closing a node: the order of the steps, and what happens when one is cancelled or fails.
 
-A node that closes normally stops being chosen for keys, finishes its jobs, hands its data over while it still answers,
-stops its actors (`clusterkit.actors.stopping`), and leaves.
+`Lifecycle._steps` has the order of a close, and `clusterkit.actors.stop_policy` has its times.
 
 Rules:
 
@@ -18,9 +17,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple
 
-from clusterkit.actors.capability import Capability
+from clusterkit.actors import stop_policy
+from clusterkit.actors.close_plan import ClosePlan, Stage
 from clusterkit.actors.table import ActorTable
 from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.disk.state_file import StateFile
@@ -30,10 +30,8 @@ from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.gossip.takeover import Takeover
-from clusterkit.jobs.capability import LazyJobs
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
-from clusterkit.registry.services import Services
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
 from clusterkit.settings.node import NodeSettings
 from clusterkit.store.sql.database import Database
@@ -44,10 +42,6 @@ from clusterkit.wire.channel import Reason
 
 logger = logging.getLogger("clusterkit.node")
 
-_WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
-_FOR_ACTORS = 0.75  # the share of the drain timeout that no hand-over takes from the actors
-_AFTER_DEADLINE = 2.0  # seconds by which a node is closed after its actors have run out of time
-_TO_LEAVE = 0.1  # seconds that a node has at least to say goodbye
 _ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
 
 
@@ -60,17 +54,8 @@ class NodePlan:
     group: Group | None
     settings: NodeSettings
     make_kernel: Callable[[NodeId], Kernel]
-    make_capabilities: Callable[[], Iterable[Capability]]
+    make_capabilities: Callable[[], None]
     has_cookie: bool
-
-
-@runtime_checkable
-class _Storage(Protocol):
-    """The stores of a node, which are not imported before a node is created."""
-
-    @property
-    def obstacle(self) -> str:
-        """Why they cannot be used now; empty if they can."""
 
 
 class _Step(NamedTuple):
@@ -94,22 +79,19 @@ class Lifecycle:
         self.database: Database | None = None
         self.database_secret: bytes | None = None
         """The secret next to the SQLite database, if the node has no cookie of its own."""
-        self.deadline = 0.0
-        """The loop time by which a closing node must be closed."""
+        self.close_plan = ClosePlan()
         self._plan, self._settings = plan, plan.settings
         self._actors = actors
         self._tasks = tasks
-        self._capabilities: list[Capability] = []
         self._takeover: Takeover | None = None
         self._opening: asyncio.Event | None = None
         self._closing: Uninterrupted[None] | None = None
-        self._drain = False
         self._drained_for = 0.0  # seconds for which the actors have drained before a hand-over
         self._step: _Step | None = None
 
     @property
     def why_not_ready(self) -> str:
-        """Why the node cannot serve shared state now; empty if it can."""
+        """Why the node cannot serve shared state now, apart from the state of the ring's store; empty if it can."""
         ring = self.ring
         if self._closing is not None:
             reason = "is closing or closed"
@@ -118,14 +100,9 @@ class Lifecycle:
         elif not ring.id:
             reason = ring.exclusion or ring.unformed or "has not joined a ring: call ring.join, or set CLUSTERKIT_RING"
         elif not (reason := ring.exclusion):
-            return self._storage_obstacle()
-        return f"node {self.address.name} {reason}"
-
-    def _storage_obstacle(self) -> str:
-        if self.database is None:
-            return next(one for one in self._capabilities if isinstance(one, _Storage)).obstacle
-        failure = self.database.roster.failure or self.database.write_check.failure
-        return failure and f"node {self.address.name} cannot use its database: {failure}"
+            failure = self.database and (self.database.roster.failure or self.database.write_check.failure)
+            reason = f"cannot use its database: {failure}" if failure else ""
+        return reason and f"node {self.address.name} {reason}"
 
     # -- opening
 
@@ -138,7 +115,7 @@ class Lifecycle:
         try:
             await self._open()
         except BaseException:
-            await self._begin_closing(Reason.STOP, _WITHOUT_DRAIN, drain=False).wait()
+            await self._begin_closing(Reason.STOP, stop_policy.WITHOUT_DRAIN, drain=False).wait()
             raise
         finally:
             self._opening = None
@@ -219,7 +196,7 @@ class Lifecycle:
         if (limit := kernel.config.watchdog) is not None:
             self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
             self.watchdog.start()
-        self._capabilities.extend(self._plan.make_capabilities())
+        self._plan.make_capabilities()
         for process in list(self._actors.processes.values()):
             await self._actors.started(process)
         return kernel, ring
@@ -247,46 +224,47 @@ class Lifecycle:
                 leave = kernel.config.leave_on_close or self.state_directory.is_spare
                 self.state_directory.is_restarting = not leave
             reason = Reason.LEAVE if leave and ring.id else Reason.STOP
-            closing = self._begin_closing(reason, kernel.config.drain_timeout if drain else _WITHOUT_DRAIN, drain=drain)
+            timeout = kernel.config.drain_timeout if drain else stop_policy.WITHOUT_DRAIN
+            closing = self._begin_closing(reason, timeout, drain=drain)
         await closing.wait(on_cancel=self._stop_draining)
 
     def _begin_closing(self, reason: Reason, timeout: float, *, drain: bool) -> Uninterrupted[None]:
-        self.deadline, self._drain = now() + timeout, drain
+        self.close_plan.deadline, self.close_plan.drains = now() + timeout, drain
         closing = Uninterrupted(self._close(reason, timeout), f"node/{self.address.name}/closing")
         if self.kernel is not None:  # without one, the node may be opened again
             self._closing = closing
+            self.close_plan.begun.set()
         return closing
 
     def _stop_draining(self) -> None:
-        self._drain = False
-        if self.deadline > now() + _WITHOUT_DRAIN:
-            self.deadline = now() + _WITHOUT_DRAIN
+        self.close_plan.drains = False
+        if self.close_plan.deadline > now() + stop_policy.WITHOUT_DRAIN:
+            self.close_plan.deadline = now() + stop_policy.WITHOUT_DRAIN
             if self._closing is not None and self._step is not None and self._step.drains:
                 self._closing.task.cancel()
 
     def _steps(self, reason: Reason, timeout: float) -> Iterable[_Step]:
         """Yield the steps of closing in their order. Each reads the deadline when it runs."""
-        kernel, ring = self.kernel, self.ring
-        if ring is not None and self._drain:
+        kernel, ring, stages = self.kernel, self.ring, self.close_plan.steps
+        if ring is not None and self.close_plan.drains:
             yield from self._steps_while_answering(ring, timeout)
         if self._plan.group is not None:
             yield _Step(self._plan.group.stop)
         if kernel is not None and ring is not None:
-            for capability in reversed(self._capabilities):
-                yield _Step(capability.aclose)
+            yield from map(_Step, stages[Stage.BEFORE_ACTORS])
             reason = Reason.LEAVE if self._is_relieved(ring) else reason
             if reason is Reason.LEAVE:
-                yield _Step(partial(self._hand_over, ring, timeout), drains=True)
+                yield self._if_draining(partial(self._hand_over, ring, timeout))
             kernel.links.leaving = True
-            yield _Step(self._stop_actors, drains=True)
+            yield from self._steps_while_leaving(timeout)
             if self._takeover is not None:
                 yield _Step(self._takeover.aclose)
-            yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
+            yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.close_plan.deadline))
             if self._takeover is not None:
                 yield _Step(self.state_directory.aclose)  # early, because another worker may be waiting for it
-            yield _Step(lambda: kernel.aclose(reason, self.deadline), drains=True)
-            yield _Step(lambda: kernel.events.callbacks.aclose(self.deadline))
-            yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.deadline))
+            yield _Step(lambda: kernel.aclose(reason, self.close_plan.deadline), drains=True)
+            yield _Step(lambda: kernel.events.callbacks.aclose(self.close_plan.deadline))
+            yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.close_plan.deadline))
             yield _Step(self._tasks.aclose)
         if self.database is not None:
             yield _Step(self.database.aclose)
@@ -299,10 +277,42 @@ class Lifecycle:
     def _steps_while_answering(self, ring: GossipRing, timeout: float) -> Iterable[_Step]:
         """Yield the first steps of a normal close, during which all parts of the node still work."""
         ring.departure.withdraw(is_closing=True)
-        for capability in self._capabilities:
-            if isinstance(capability, LazyJobs) and capability.used is not None:
-                yield _Step(partial(self._drain_jobs, capability, timeout), drains=True)
-        yield _Step(partial(self._depart, ring, timeout), drains=True)
+        wait_for_blocks = partial(self.close_plan.wait_for_blocks, self.address.name, now() + timeout)
+        for step in self.close_plan.steps[Stage.FIRST]:
+            yield self._in_own_time(step)
+        yield self._if_draining(ring.departure.inform_members)
+        yield self._in_own_time(wait_for_blocks)  # only now, because the last requests by key may open blocks
+        yield self._if_draining(partial(self._depart, ring, timeout))
+
+    def _steps_while_leaving(self, timeout: float) -> Iterable[_Step]:
+        """Yield the steps that stop the actors and what they use. After an overtime, each still gets a moment."""
+        plan = self.close_plan
+        latest = plan.deadline + stop_policy.overtime_of_node(timeout).end + stop_policy.GOODBYE
+        yield self._if_draining(lambda: self._actors.drain_program(plan.deadline))
+        yield from (_Step(step, drains=True) for step in plan.steps[Stage.AFTER_PROGRAM])
+        yield _Step(lambda: self._actors.stop_rest(plan.deadline, drain=plan.drains), drains=True)
+        self._keep_time_to_send(latest)
+        yield from (_Step(step, drains=True) for step in plan.steps[Stage.AFTER_ACTORS])
+        self._keep_time_to_send(latest)
+
+    def _if_draining(self, step: Callable[[], Awaitable[object]]) -> _Step:
+        async def run() -> None:
+            if self.close_plan.drains:
+                await step()
+
+        return _Step(run, drains=True)
+
+    def _in_own_time(self, step: Callable[[], Awaitable[object]]) -> _Step:
+        """Return a step of a normal close that takes no time from the later ones."""
+
+        async def run() -> None:
+            left, self.close_plan.deadline = self.close_plan.deadline - now(), inf
+            try:
+                await step()
+            finally:
+                self.close_plan.deadline = min(self.close_plan.deadline, now() + left)
+
+        return self._if_draining(run)
 
     def _is_relieved(self, ring: GossipRing) -> bool:
         """Return whether a worker leaves without `Config.leave_on_close`, because another one keeps its machine's directory.
@@ -311,44 +321,27 @@ class Lifecycle:
         """
         return self.state_directory.is_restarting and bool(ring.id) and self.state_directory.leave()
 
-    async def _drain_jobs(self, jobs: LazyJobs, timeout: float) -> None:
-        """Let jobs finish first, while they can still use all of the node. The other steps keep their own time."""
-        if self._drain:
-            self.deadline = inf
-            try:
-                await jobs.drain()
-            finally:
-                self.deadline = min(self.deadline, now() + timeout)
-
     async def _depart(self, ring: GossipRing, timeout: float) -> None:
-        """Keep answering until the members send elsewhere, and let the program hand over. Actors keep their time."""
-        if self._drain:
-            await ring.departure.inform_members()
-            began = now()
-            await ring.departure.finish_backlog(timeout * _FOR_ACTORS)
-            self._drained_for = now() - began
-            await ring.departure.hand_over(timeout, "Config.drain_timeout")
+        """Let the program hand over. Actors keep their time."""
+        began = now()
+        await ring.departure.finish_backlog(timeout * stop_policy.ACTORS_SHARE)
+        self._drained_for = now() - began
+        await ring.departure.hand_over(timeout, "Config.drain_timeout")
+        self._keep_time_for_actors(timeout)
+
+    async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
+        """Give the store the whole timeout to hand over, and caches a share. Actors keep their time."""
+        await ring.presence.hand_over(now() + timeout * stop_policy.CACHES_SHARE, now() + timeout)
         self._keep_time_for_actors(timeout)
 
     def _keep_time_for_actors(self, timeout: float) -> None:
-        """Move the deadline after a slow hand-over."""
-        if self._drain:
-            self.deadline = max(self.deadline, now() + max(timeout * _FOR_ACTORS - self._drained_for, timeout / 10))
+        if self.close_plan.drains:
+            kept = max(timeout * stop_policy.ACTORS_SHARE - self._drained_for, timeout * stop_policy.LEAST_SHARE)
+            self.close_plan.deadline = max(self.close_plan.deadline, now() + kept)
 
-    async def _stop_actors(self) -> None:
-        """Stop the actors. If they have used up the time, keep some to send what their ``terminate`` has queued."""
-        await self._actors.stop_all(self.deadline, drain=self._drain)
-        if self._drain and now() + _TO_LEAVE > self.deadline:
-            self.deadline = max(now() + _TO_LEAVE, min(now() + _AFTER_DEADLINE / 2, self.deadline + _AFTER_DEADLINE))
-        for capability in self._capabilities:
-            if isinstance(capability, Services):
-                capability.actors_stopped()
-
-    async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
-        """Give the store the whole timeout to hand over, and caches a quarter. Actors keep their own time."""
-        if self._drain:
-            await ring.presence.hand_over(now() + timeout / 4, now() + timeout)
-        self._keep_time_for_actors(timeout)
+    def _keep_time_to_send(self, latest: float) -> None:
+        if self.close_plan.drains and now() + stop_policy.GOODBYE > self.close_plan.deadline:
+            self.close_plan.deadline = max(now() + stop_policy.GOODBYE, min(now() + stop_policy.LAST_SAVES, latest))
 
     async def _close(self, reason: Reason, timeout: float) -> None:
         """Run all steps; then raise the first error. Later errors are logged."""

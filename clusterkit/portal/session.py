@@ -256,7 +256,8 @@ class PortalSession:
             future.add_done_callback(partial(self._step, work, is_ordered))
 
     def _spawn(self, work: Coroutine[Any, Any, PortalMessage], is_ordered: bool) -> None:
-        self._tasks.spawn(self._run(work, is_ordered), "request")
+        task = self._tasks.spawn(self._run(work, is_ordered), "request")
+        task.add_done_callback(lambda _: work.close())  # it warns if the connection is lost before the task starts
 
     async def _run(self, work: Awaitable[PortalMessage], is_ordered: bool) -> None:
         self._end_request(await work, is_ordered)

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from clusterkit.errors import UsageError
-from clusterkit.gossip.metadata import Check, Presence, watch_health
+from clusterkit.gossip.metadata import Check, OwnMetadata, watch_health
 from clusterkit.kernel.events import ActorStopped
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.registry.offers import META_KEY, Offer, Service, check_meta, check_requirements, pack
@@ -83,12 +83,12 @@ class Registration:
 class OwnServices:
     """The services of this node. ``announced`` is called after each change."""
 
-    def __init__(self, kernel: Kernel, presence: Presence, announced: Callable[[], None]) -> None:
+    def __init__(self, kernel: Kernel, metadata: OwnMetadata, announced: Callable[[], None]) -> None:
         self.closed = False
         self.last_meta: dict[str, Any] = {}
         """The metadata from before `aclose`. The node's own handlers use its services until the actors have stopped."""
         self._kernel = kernel
-        self._presence = presence
+        self._metadata = metadata
         self._announced = announced
         self._services: dict[Service, OwnService] = {}
         self._tasks = Tasks(f"services/{kernel.id.name}")
@@ -164,13 +164,13 @@ class OwnServices:
         """Replace the services of this node, and announce them. If it raises, nothing is changed."""
         before, self._services = self._services, own
         try:
-            self._presence.put(
+            self._metadata.put(
                 META_KEY, pack(service.offer for service in own.values() if not service.is_withheld) or None
             )
         except BaseException:
             self._services = before
             raise
-        self._presence.has_services = bool(own)
+        self._metadata.has_services = bool(own)
         self._announced()
 
     def check_open(self) -> None:
@@ -225,8 +225,8 @@ class OwnServices:
     async def aclose(self) -> None:
         """Announce that this node's services can no longer be used, and stop the health checks."""
         self.closed = True
-        self.last_meta = self._presence.meta
+        self.last_meta = self._metadata.meta
         if self._services:
             closing = [replace(own.offer, healthy=False) for own in self._services.values() if not own.is_withheld]
-            self._presence.put(META_KEY, pack(closing) or None)
+            self._metadata.put(META_KEY, pack(closing) or None)
         await self._tasks.aclose()

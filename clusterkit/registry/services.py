@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Literal, TypeVar, get_args
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.core.checks import Duration, check_seconds
 from clusterkit.core.identity import NodeId
@@ -66,6 +67,8 @@ class Services:
         self._changed = asyncio.Event()  # set and replaced at each change
         self._is_stopped = False  # the node's actors have stopped
         ring.presence.follow(self._look)
+        node.close_plan.add(Stage.BEFORE_ACTORS, self.aclose)
+        node.close_plan.add(Stage.AFTER_ACTORS, self._after_actors)
 
     # -- the services of this node
 
@@ -279,6 +282,9 @@ class Services:
     def end_streams(self) -> None:
         """Close all event streams, including any that are opened later."""
         self._listeners.close()
+
+    async def _after_actors(self) -> None:
+        self.actors_stopped()
 
     def actors_stopped(self) -> None:
         """Let the services of a closing node go offline for the node itself, as they have for the other members."""

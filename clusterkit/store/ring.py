@@ -14,6 +14,7 @@ from itertools import count
 from threading import get_ident
 from typing import Any, TypeAlias
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
@@ -80,6 +81,7 @@ class RingBackend:
         self._numbers = count(1)
         node.ring.presence.follow(self._member_changed)
         node.ring.trust_storage(self._reaches_store)
+        node.close_plan.add(Stage.AFTER_PROGRAM, self.aclose)  # again, for a store that a draining actor has created
         if has_file(self._directory):
             self._begin(partial(open_disk, self._directory, self._kernel.id.name))
         if self._kernel.config.expected_machines is not None:
@@ -415,11 +417,12 @@ class RingBackend:
 
     async def aclose(self) -> None:
         """Stop listings and watches. Single operations continue, because actors may save their state when they stop."""
+        may_create = not self._is_closing and len(self._node.ring) <= 1  # others would count on its replicas
         self._is_closing = True
         if self._has_service:
             self._views.close()
             await self._readers.aclose()
-        else:
+        elif not may_create:
             await self._end()
 
     async def _end(self) -> None:

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from typing import cast
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.core.checks import Duration, check_count, check_type, to_seconds
 from clusterkit.core.text import one_line
@@ -138,7 +139,6 @@ class StoreFactory(ABC):
         """Stop listings and watches. Single operations continue, because actors may save their state when they stop."""
         async with AsyncExitStack() as steps:  # in the reverse order
             steps.push_async_callback(self._close_stores)
-            steps.push_async_callback(self._places.aclose)
             for store in self._disposables.values():
                 steps.push_async_callback(store.table.aclose)
 
@@ -172,6 +172,7 @@ class Stores(StoreFactory):
             node.ring.trust_storage(lambda: True)
         self.backup_source = Source(cast("BackupHost", node), backend, merges)
         self.backup_target = NodeTarget(cast("BackupHost", node), backend)
+        node.close_plan.add(Stage.BEFORE_ACTORS, self.aclose)
 
     @property
     def operations(self) -> Counter[tuple[str, int]]:

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterable, Callable, Coroutine, Iterator
 from types import EllipsisType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
-from clusterkit.actors import ref, stream_reader
+from clusterkit.actors import ref
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import why_not_exported
+from clusterkit.actors.streams import reader
 from clusterkit.core.checks import Duration
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ArgumentError, ConfigError, UsageError
@@ -54,7 +55,7 @@ def check_class(cls: type[A]) -> type[A]:
     return cls
 
 
-class ReplyStream(Block[stream_reader.ReplyStream[R]]):
+class ReplyStream(Block[reader.ReplyStream[R]]):
     """A `clusterkit.ReplyStream` for one thread: ``with ref.stream(Model.answer, "hi") as words``."""
 
     def __enter__(self) -> Self:
@@ -78,7 +79,7 @@ class ReplyStream(Block[stream_reader.ReplyStream[R]]):
             raise StopIteration
         return self._items.popleft()
 
-    async def _fetch(self, stream: stream_reader.ReplyStream[R]) -> None:
+    async def _fetch(self, stream: reader.ReplyStream[R]) -> None:
         try:
             async for item in stream:
                 self._items.append(item)
@@ -133,6 +134,16 @@ class Ref(Wrapper[ref.Ref[A]]):
     def cast(self, method: Any, /, *args: Any, **kwargs: Any) -> None:
         """Send a message to a handler of the actor, without waiting for the handler to run."""
         self._run(lambda target: target.cast(method, *args, **kwargs))
+
+    @overload
+    def try_cast(
+        self, method: Callable[Concatenate[A, P], Coroutine[Any, Any, None]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> bool: ...
+    @overload
+    def try_cast(self, event: str, data: Any = ..., /) -> bool: ...
+    def try_cast(self, method: Any, /, *args: Any, **kwargs: Any) -> bool:
+        """Like `cast`, but return False if the actor or its node is known to be gone."""
+        return self._run(lambda target: target.try_cast(method, *args, **kwargs))
 
     def stream(
         self, method: Callable[Concatenate[A, P], AsyncIterable[R]], /, *args: P.args, **kwargs: P.kwargs

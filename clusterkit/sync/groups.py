@@ -308,6 +308,8 @@ class SharedGroup:
     async def drain(self) -> None:
         """Let the running jobs finish, while they can still use the node."""
         nodes = [part.opened for part in (self.node, *self._finishing)]
+        for node in filter(None, nodes):
+            node.close_plan.begun.set()
         await asyncio.gather(*(LazyJobs.of(node).drain() for node in nodes if node is not None))
 
     async def aclose(self) -> None:

@@ -148,7 +148,7 @@ def _fork(asked: dict[str, Any], descriptors: list[int], running: dict[int, int]
         for name in new:
             with contextlib.suppress(Exception):  # the program will raise it
                 importlib.import_module(name)
-        if (node := sys.modules.get("clusterkit.node")) is not None:
+        if (node := sys.modules.get("clusterkit.node.node")) is not None:
             node.Provided.load_all(node.Node)
         gc.collect()
         gc.freeze()  # so that the program's garbage collector skips the shared objects

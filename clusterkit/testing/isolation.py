@@ -141,7 +141,7 @@ class KeyLikeProcess(Process):
     def enqueue_after_save(self, job: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Enqueue a job in the background, since nothing is saved."""
         job_id, packed = self.node.jobs.producer.pack(job, args, kwargs)
-        self.side.spawn(self.node.jobs.producer.store_packed(job_id, packed), "enqueue_after_save")
+        self.background.spawn(self.node.jobs.producer.store_packed(job_id, packed), "enqueue_after_save")
         return job_id
 
     def delete_state(self) -> None:

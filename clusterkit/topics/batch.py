@@ -8,6 +8,7 @@ The calls are addressed to the name ``clusterkit.topics``, like calls to an acto
                                  [[node, incarnation, number, stamp, value, age, previous], ...]
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
     subscribed               ->  names of the nodes with a subscriber, for a node that has just joined
+    missed   node, topics    ->  nil; a closing publisher asks to send that node a lost count of 0 for each (since 0.6)
 
 ``history`` is for releases that do not have ``page``. Up to release 0.3, a node does not have ``subscribed``, nor the
 name itself until it uses a topic.

@@ -129,6 +129,15 @@ class TopicOutbox:
         if message.receipt is not None:
             message.receipt.settle(self._node, None)
 
+    def note_gaps(self, topics: Collection[str]) -> None:
+        """Report with the next batch that an unknown number of messages may be missing."""
+        self._lost.update(dict.fromkeys(topics, 0))
+
+    def topics(self) -> list[str]:
+        """Return the topics of the messages and gaps that have not been confirmed."""
+        sent, lost = ((), _NO_LOSS) if self._sent is None else (self._sent.messages, self._sent.lost)
+        return sorted({*lost, *self._lost, *(message.topic for message in (*sent, *self._messages))})
+
     def change(self, topic: str, number: int, name: str | None, *, subscribes: bool, meta: bytes | None = None) -> None:
         """Add a change. It replaces an unsent change of the same subscriber."""
         _, was_unsent = self._changes.pop((topic, number), (None, False))

@@ -7,7 +7,6 @@ them. A new member gets every message until it has sent the list of its subscrib
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Any
@@ -20,16 +19,17 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Question
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import rng, until
+from clusterkit.runtime import rng
 from clusterkit.system.timer import ResettableTimer
 from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.subscription import Subscription
-from clusterkit.values.payload import PayloadError, decode
+from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import pack_call
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
+_FLUSH = 0.5  # seconds for which a closing node retries batches
 _MAX_FORMER = 1_024  # members that were removed
 logger = logging.getLogger("clusterkit.topics")
 
@@ -260,11 +260,16 @@ class BatchSender:
         peer.stop()
 
     async def settle(self, peers: Iterable[TopicPeer], deadline: float) -> None:
-        """Wait until all peers have received everything, or until ``deadline``."""
-        with suppress(TimeoutError):
-            while any(peer.is_sending for peer in peers):
-                self._settled = self._loop.create_future()
-                await until(deadline, self._settled)
+        """Wait briefly until all peers have everything, and up to ``deadline`` while messages are under way to one."""
+        retry_until = self._loop.time() + _FLUSH
+        while (time := self._loop.time()) < deadline:
+            sending = [peer for peer in peers if peer.is_sending]
+            if time >= retry_until:
+                sending = [peer for peer in sending if (peer.request or peer in self.due) and peer.outbox.topics()]
+            if not sending:
+                return
+            self._settled = self._loop.create_future()
+            await asyncio.wait([self._settled], timeout=min(_FLUSH, deadline - time))
 
 
 def _read_answer(payload: bytes) -> Collection[int] | None:
@@ -360,6 +365,30 @@ class Peers:
         self.knows_all_of(peer)
         while peer.outbox.next() is not None:
             peer.outbox.answered(range(peer.outbox.count_sent()))
+
+    def report_unsent(self) -> None:
+        """Let another member tell each peer of the messages that this closing node takes with it, or log them."""
+        reached = (peer for peer in self.by_name.values() if peer.outbox.is_empty and peer.has_topics)
+        links = (self._kernel.links.get(peer.name) for peer in reached)
+        link = next((link for link in links if link is not None and link.open), None)
+        for peer in self.by_name.values():
+            if not (topics := peer.outbox.topics()):
+                continue
+            body = pack_call(
+                number := self._kernel.new_number(), SERVER, "missed", _FLUSH, encode([peer.name, topics]), None
+            )
+            if link is not None and len(body) <= link.max_body:
+                Question(self._kernel.loop, Address(link.peer, SERVER), "missed", lambda _: None).send(
+                    link, number, body
+                )
+            else:
+                logger.warning("node %s may have missed the last messages of %d topic(s)", peer.name, len(topics))
+
+    def note_missed(self, name: str, topics: list[str]) -> None:
+        """Give the subscribers on a peer a `Lagged`, for a publisher that closed while it could not reach them."""
+        if (peer := self.by_name.get(name)) is not None:
+            peer.outbox.note_gaps(topics)
+            self.sender.send_soon(peer)
 
     # -- batches from peers
 

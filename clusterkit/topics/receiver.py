@@ -42,7 +42,7 @@ class BatchReceiver:
 
         If a batch has a single message, its readers are added to ``woken``, and get it before the answer is sent.
         """
-        answer: object
+        answer: object = None
         try:
             if request.handler == "take":
                 answer = self.take(request.peer, unpack_batch(request.args), woken)
@@ -50,6 +50,8 @@ class BatchReceiver:
                 answer = self.earlier.page(*decode(request.args))
             elif request.handler == "history":
                 answer = self.earlier.answer(*decode(request.args))
+            elif request.handler == "missed":
+                self.peers.note_missed(*decode(request.args))
             elif request.handler == "subscribed":
                 answer = [name for name in self.interest.all_nodes() if not self.peers.is_down(name)]
             else:
@@ -61,7 +63,7 @@ class BatchReceiver:
         else:
             body = pack_reply(request.number, ALL_TAKEN if answer == [] else encode(answer))
             assert request.link is not None
-            kind = Notice if request.handler == "subscribed" else Outgoing  # no dead letter if the new member crashes
+            kind = Notice if request.handler in ("subscribed", "missed") else Outgoing  # their callers may be gone
             request.link.send(kind(body, _REPLY_LANE))
 
     def take(self, node: NodeId, batch: Received, woken: list[Waiter]) -> list[int] | None:

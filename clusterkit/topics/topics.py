@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from threading import get_ident
 
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.core.identity import NodeId
@@ -39,7 +40,6 @@ from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.topics.topic import Topic
 from clusterkit.topics.watchers import Watchers
 
-_FLUSH = 0.5  # seconds
 _LEARN = 2.0  # seconds for which a join waits for the subscribers of the other members
 
 
@@ -69,6 +69,9 @@ class Topics:
         self._is_closed = False
         kernel.inbound.handlers[SERVER] = self._first_contact
         node.ring.presence.after_join.append(self._learn_subscribers)
+        kernel.inbound.served_while_leaving.add(SERVER)  # a node that publishes must learn of new subscribers
+        node.close_plan.add(Stage.BEFORE_ACTORS, self._end_subscriptions)
+        node.close_plan.add(Stage.AFTER_ACTORS, self.aclose)
 
     def __call__(self, name: str, *, history: int = 0) -> Topic:
         """Return a topic, or all topics that match a pattern such as ``"room:*"``.
@@ -166,17 +169,19 @@ class Topics:
         self.watchers.close()
         self.subscriptions.close(spares_back_ends=True)
 
+    async def _end_subscriptions(self) -> None:
+        self.watchers.close()
+        self.subscriptions.close()
+
     async def aclose(self) -> None:
-        """End all subscriptions, and give published messages half a second to leave this node."""
+        """Publish nothing more, and let the published messages leave this node."""
         self._is_closed = True
         if not self._unfollow:
             self._kernel.inbound.handlers.pop(SERVER, None)
         self.publisher.close()
-        self.watchers.close()
-        self.subscriptions.close()
-        if self._unfollow:
-            for unfollow in self._unfollow:
-                unfollow()
-            await self.peers.sender.settle(self.peers.by_name.values(), self._kernel.loop.time() + _FLUSH)
+        await self.peers.sender.settle(self.peers.by_name.values(), self._node.close_plan.deadline)
+        for unfollow in self._unfollow:
+            unfollow()
+        self.peers.report_unsent()
         self.peers.sender.close(self.peers.by_name.values())
         self.publisher.release_waiting()

@@ -75,6 +75,7 @@ def _lifespan_of(
 
 def _end_streams(node: Node) -> None:
     """End every ``async for`` over topics, ring events and services, including any that begins later."""
+    node.close_plan.begun.set()  # a long poll keeps a response open too
     node.topic.end_streams()
     node.ring.end_streams()
     node.services.end_streams()

@@ -26,10 +26,10 @@ def names(text):
 
 
 # What only a member can do. A blocking member reaches most of it through `run`.
-NODE_INTERNALS = names("closing_deadline database kernel spawn")
+NODE_INTERNALS = names("close_plan database kernel spawn")
 LOOP_ONLY = names(
     "abcast config inspect inspect_classes monitor multicall on ping resume ring services set_cookies stats suspend"
-    " telemetry whereis"
+    " telemetry whereis delay_close wait_closing"
 )
 MEMBER_ONLY = names("id ready why_not_ready start stop run_until_signal")
 OF_STORE_OPERATORS = names("acknowledge_losses import_ names recover recovery_plan status")
@@ -59,7 +59,7 @@ PAIRS = [
     (clusterkit.ReplyStream, sync.ReplyStream, set()),
     (clusterkit.Actors, sync.Actors, set()),
     (queue.JobQueue, sync.JobQueue, {"ask_index"}),
-    (member.Jobs, sync.Jobs, names("ask_index count_expired declare drain lingering measure")),
+    (member.Jobs, sync.Jobs, names("ask_index count_expired declare drain lingering measure stop_working")),
     (handle.JobHandle, sync.JobHandle, {"id", "is_duplicate"}),  # each instance has them
 ]
 # Parameters that are left out.

@@ -177,6 +177,7 @@ async def good(node: Node) -> None:
     assert_type(ref.proxy, Account)
     assert_type(await ref.proxy.withdraw(5), int)
     assert_type(await ref.cast(Account.paid, "x"), None)
+    assert_type(await ref.try_cast(Account.paid, "x"), bool)
     assert_type(await ref.call(Account.bye, "x"), None)
     await ref.call("hello", "x")
     assert_type(await ref.with_(timeout=1.0, retry=2).call(Account.owner), str)
@@ -233,6 +234,7 @@ async def mistakes(ref: Ref[Account]) -> None:
     await ref.call(Other.foreign)  # type: ignore[call-overload]  # pyright: ignore  # another server's method
     await ref.proxy.withdraw("3")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument on the proxy
     await ref.cast(Account.withdraw, 3)  # type: ignore[call-overload]  # pyright: ignore  # casting a method that returns
+    await ref.try_cast(Account.paid, 3)  # type: ignore[call-overload]  # pyright: ignore  # wrong argument of try_cast
     await ref.proxy.unknown()  # type: ignore[attr-defined]  # pyright: ignore  # unknown method
 
 

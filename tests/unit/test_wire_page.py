@@ -25,7 +25,8 @@ from clusterkit.admin.views import package_version
 from clusterkit.config import Config, Timers
 from clusterkit.gossip.messages import pack
 from clusterkit.gossip.replication.history import hash64
-from clusterkit.kernel import mailbox, monitors, pushback, turns
+from clusterkit.kernel import mailbox, monitors, turns
+from clusterkit.kernel.flow import pushback
 from clusterkit.node import Node
 from clusterkit.runtime import in_thread
 from clusterkit.transport import tcp

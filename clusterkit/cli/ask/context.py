@@ -245,7 +245,7 @@ def _bad(path: Path, why: str) -> Failure:
 def _parse(path: Path, text: bytes) -> Contexts:
     try:
         found = parse_toml(text)
-    except (ValueError, RecursionError) as error:
+    except ValueError as error:
         raise _bad(path, f"invalid TOML: {error}") from error
     try:
         return _contexts(found, path.parent)

@@ -91,6 +91,9 @@ class Schema:
             if name in reserved and any(isfunction(vars(base).get(name)) for base in cls.__mro__):
                 self._warn(name, f"{cls.__name__}.{name} is not saved, because actors have a method with this name")
         self._warn_of_aliases(sample)
+        if factory is not cls and getattr(factory, "__module__", "") != "clusterkit.testing.isolation":
+            declared = {name for base in self.cls.__mro__ for name in written_annotations(base)}
+            self._warn_of_settings([name for name in self._names if name not in declared and self._may_be_chosen(name)])
         self.chooses_values = any(self._may_be_chosen(name) for name in self._names if name in given)
         """Whether the next new actor may get other values, so that a key is saved even if no handler changes it.
 
@@ -110,6 +113,14 @@ class Schema:
             return not is_same(self._packer.pack_field(name, value), default)
         except Exception:  # noqa: BLE001 - the class attribute may be anything, such as a slot
             return True
+
+    def _warn_of_settings(self, names: list[str]) -> None:
+        if names:
+            text = (
+                f"{self.cls.__name__} is created by a factory, and saves {', '.join(names)} with each key, so a later"
+            )
+            remedy = "Begin the name of a setting with _, and declare state with an annotation in the class"
+            self._warn("factory=", f"{text} deploy cannot change these values. {remedy}")
 
     def _warn_of_aliases(self, sample: Any) -> None:
         """Warn of ``self._alias = self.items`` in ``__init__``, because loading replaces the field's object."""

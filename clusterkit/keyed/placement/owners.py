@@ -6,6 +6,9 @@ hold in their ring entries.
 
 A holder that cannot use its database says so in its entry. It gives up its keys while another holder can use the
 database. If none can, each keeps its keys, so that callers get the database's error and nothing moves.
+
+A closing node that has given up its keys *stands in* if its draining actors need one and no holder is left. It does not
+announce that, because it takes no calls. Two such nodes may run one key, as the sides of a network split may.
 """
 
 from collections.abc import Callable
@@ -36,12 +39,13 @@ class ActorOwners:
         """The identity and the weight of each holder that is up."""
         self.on_change: list[Callable[[str], object]] = []
         """Called with the name of each member that has changed as a holder."""
+        self.may_stand_in = False
         self._absences: dict[str, tuple[int, int]] = {}  # by member: an incarnation, and its count
         self._kernel = node.kernel
         self._ring = node.ring
         self._ring_key = ring_key
         self._owners: dict[str, NodeId | None] = {}  # by ring position
-        self._wants_keys = False
+        self._wants_keys = self._stands_in = False
         self._entry: int | None = _WRITES_NOTICES  # what this node announces while it wants keys
         self._give_up_at = inf
         self._ring.presence.follow(self._look)
@@ -50,9 +54,15 @@ class ActorOwners:
 
     def announce(self, *, holds: bool) -> None:
         """Publish whether this node runs actors of the class."""
-        self._wants_keys = holds
+        self._wants_keys, self._stands_in = holds, False
         self._ring.presence.put(self.server, self._entry if holds else None)
         self._look(self._kernel.id.name)
+
+    def stand_in(self) -> NodeId | None:
+        """Take all keys while there is no holder, if `may_stand_in`. Return this node if so."""
+        self._stands_in = self.may_stand_in
+        self._look(self._kernel.id.name)
+        return self._kernel.id if self.holders else None
 
     def note_database(self, *, is_usable: bool) -> None:
         """Give up this node's keys or take them back, depending on its database. Call it periodically."""
@@ -93,10 +103,12 @@ class ActorOwners:
         self._owners.clear()
         for callback in self.on_change:
             callback(name)
+        if self._stands_in and len(self.holders) > 1:
+            self.announce(holds=False)
 
     def _holds(self, member: Member) -> bool:
         if member.name == self._kernel.id.name:
-            return self.server in self._ring.presence.meta
+            return self._stands_in or self.server in self._ring.presence.meta
         return self.server in member.meta and not member.is_out
 
     def absences(self, name: str) -> int:

@@ -11,10 +11,9 @@ import logging
 from collections.abc import Callable
 
 from clusterkit.actors.dispatch import Dispatcher
-from clusterkit.actors.ending import ENDS_ALL, log_fields
 from clusterkit.actors.gen_server import Stop
 from clusterkit.actors.process import Process
-from clusterkit.actors.signals import reason_text
+from clusterkit.actors.signals import ENDS_ALL, reason_text
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, Conflict
@@ -131,7 +130,7 @@ class AlarmRunner:
             "the alarm %.80r of %s failed (attempt %s), and %s: %s",
             *(tag, self._state.shown, attempt, outcome, one_line(reason_text(error))),
             exc_info=printable(error) if continues else None,
-            extra=log_fields(self._process) | {"alarm": tag, "attempt": attempts},
+            extra=self._process.log_fields | {"alarm": tag, "attempt": attempts},
         )
         return continues
 

@@ -17,7 +17,7 @@ from clusterkit.actors.ref import Ref
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.direct_calls import OnResult, call_directly
+from clusterkit.kernel.kernel import OnResult
 from clusterkit.kernel.request import Request as Incoming
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.runtime import Tasks, rng
@@ -112,7 +112,7 @@ class StoreCalls:
 
     def _fast(self, name: str, method: str, arguments: tuple[Any, ...], timeout: float, on_reply: OnResult) -> None:
         address = _fast_address(name)
-        call_directly(self._kernel, self._tasks, address, method, arguments, timeout, partial(_or_none, on_reply))
+        self._kernel.call_directly(self._tasks, address, method, arguments, timeout, partial(_or_none, on_reply))
 
     def _spawn(self, call: Coroutine[Any, Any, Any], on_reply: OnResult) -> None:
         async def run() -> None:
@@ -140,10 +140,12 @@ class FastServer:
         self._methods = methods
         self._is_closed = False
         self._kernel.inbound.handlers[FAST] = self._handle
+        self._kernel.inbound.served_while_leaving |= {FAST, SERVER}  # draining actors need the replicas that stay here
 
     def close(self) -> None:
         """Refuse all calls."""
         self._is_closed = True
+        self._kernel.inbound.served_while_leaving -= {FAST, SERVER}
 
     def _handle(self, request: Incoming, _: list[Waiter]) -> None:
         request.result = UNTYPED.result

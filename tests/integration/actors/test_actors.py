@@ -36,6 +36,8 @@ from clusterkit import (
 from clusterkit.transport.base import Stream
 from tests.conftest import NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 
 class OddError(Exception):
     """An exception that pickle cannot carry."""

@@ -21,6 +21,8 @@ from clusterkit import (
 )
 from tests.conftest import NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 
 class Worker(GenServer):
     def __init__(self, number: int = 0) -> None:

@@ -44,7 +44,7 @@ async def client_of(node: Node, config: Config = QUICK) -> AsyncIterator[Client]
 
 def side(node: Node) -> BackgroundTasks:
     """Return the background tasks of the command server."""
-    return next(each.side for each in node._actors.processes.values() if isinstance(each.actor, CommandServer))
+    return next(each.background for each in node._actors.processes.values() if isinstance(each.actor, CommandServer))
 
 
 def waiting(node: Node) -> int:

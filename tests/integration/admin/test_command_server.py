@@ -32,6 +32,8 @@ from tests.conftest import NodeFactory, eventually
 from tests.integration.support.dead_port import DEAD_ADDRESS
 from tests.support.clients import connect_client
 
+pytestmark = pytest.mark.quick
+
 TIMEOUT = 60.0
 
 

@@ -195,7 +195,7 @@ async def test_a_failing_close_step_does_not_skip_the_other_steps(tmp_path, monk
         raise OSError("no luck")
 
     node = await Node("a@127.0.0.1:0", cookie=COOKIE, state_dir=tmp_path).open()
-    monkeypatch.setattr(node.services, "aclose", fail)
+    monkeypatch.setattr(node.services._own, "aclose", fail)
     with pytest.raises(OSError, match="no luck"):
         await node.aclose()
     assert not is_listening(node.id.port)

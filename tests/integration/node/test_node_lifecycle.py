@@ -9,6 +9,8 @@ import pytest
 from clusterkit import GenServer, Node, UsageError, call
 from tests.conftest import COOKIE, QUICK, NodeFactory
 
+pytestmark = pytest.mark.quick
+
 
 class Echo(GenServer):
     @call

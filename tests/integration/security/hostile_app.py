@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from clusterkit import Config, GenServer, LinkUp, Mailbox, Node, call, cast
-from clusterkit import node as node_module
 from clusterkit.errors import ClusterError
+from clusterkit.node import node as node_module
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 from clusterkit.wire import handshake

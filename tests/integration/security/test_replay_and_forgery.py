@@ -40,6 +40,8 @@ from tests.integration.support.attackers import (
     until_closed,
 )
 
+pytestmark = pytest.mark.quick
+
 MARK = "the marked message"
 TRANSPORT = "clusterkit.transport"
 SECRET = "xSbD9aH3fUeYvTqLr0Wk"

@@ -18,6 +18,8 @@ from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
 from tests.conftest import COOKIE, QUICK, eventually
 
+pytestmark = pytest.mark.quick
+
 OURS, THEIRS = Authority(), Authority()
 DEADLINE = 60.0
 PATIENT = replace(QUICK, connect_timeout=DEADLINE, proof_timeout=DEADLINE, handshake_timeout=DEADLINE)

@@ -12,6 +12,8 @@ from clusterkit.cli.run.http import HttpServer
 from clusterkit.errors import ListenError
 from clusterkit.testing import ports
 
+pytestmark = pytest.mark.quick
+
 
 async def answer(scope: Any, receive: Any, send: Any) -> None:
     await send({"type": "http.response.start", "status": 204, "headers": []})

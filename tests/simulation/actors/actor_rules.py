@@ -363,5 +363,5 @@ async def actor_rules() -> Requests:
 def held_open(node: Node) -> Iterator[str]:
     """List the calls that a server has not answered yet, and its running tasks."""
     for process in node._actors.processes.values():
-        if process.handlers.open or process.beside or process.current is not None:
-            yield f"{process.mailbox.shown} holds {len(process.handlers.open)} calls, and {process.beside} tasks"
+        if process.handlers.open or process.concurrent_handlers or process.current is not None:
+            yield f"{process.mailbox.shown} holds {len(process.handlers.open)} calls, and {process.concurrent_handlers} tasks"

@@ -22,6 +22,7 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.watching import ActorMonitors
 from clusterkit.kernel import calls, monitors
 from clusterkit.kernel.calls import Call
+from clusterkit.kernel.deadlocks import DeadlockDetector
 from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
@@ -38,6 +39,8 @@ from tests.simulation.actors import actor_rules_verdict
 from tests.simulation.actors import actor_trees as trees
 from tests.support.marks import with_long
 from tests.support.seeds import first_failing_seed, violations_by_seed
+
+pytestmark = pytest.mark.quick
 
 Scenario = Callable[[], Coroutine[Any, Any, Any]]
 VERDICTS: dict[Scenario, Callable[[Any], list[str]]] = {
@@ -253,11 +256,11 @@ def chains_are_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
 def any_waiting_server_is_a_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a server counts as waiting for a call when an earlier turn of it is in the chain."""
 
-    def is_cycle(self: Kernel, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
-        mine = f"{self.id.name}/"
+    def is_cycle(self: DeadlockDetector, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
+        mine = f"{self._endpoint.id.name}/"
         return any(turn.startswith(mine) and turn.endswith(f"/{inbox.shown}") for turn in chain)
 
-    monkeypatch.setattr(Kernel, "is_cycle", is_cycle)
+    monkeypatch.setattr(DeadlockDetector, "is_cycle", is_cycle)
 
 
 def who_waits_is_let_in_late(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit.actors import stop_deadline, stopping
+from clusterkit.actors import stop_policy, stopping
 from clusterkit.actors.process import Process
 from clusterkit.gossip.departure import Departure
 from clusterkit.kernel import starting
@@ -33,10 +33,10 @@ def nothing(*args, **kwargs):
 
 FAULTS = {
     "a closing node is still chosen": (Departure, "withdraw", nothing, "failed"),
-    "dropped messages are not logged": (stop_deadline, "log_unfinished", nothing, "did not send"),
+    "dropped messages are not logged": (stopping, "log_unfinished", nothing, "did not send"),
     "an overdue actor is killed": (Process, "stop_draining", Process.kill, "terminate did not finish"),
-    "the last actors are not asked": (stop_deadline.StopDeadline, "_to_ask", lambda *_: [], "terminate did not"),
-    "a handler loses its helper": (stopping, "_SETTLE", 0.0, "failed|lost"),
+    "the last actors are not asked": (stop_policy.Overtime, "to_ask", lambda *_: [], "terminate did not"),
+    "a handler loses its helper": (stop_policy, "SETTLE", 0.0, "failed|lost"),
     "a starting node refuses messages": (starting, "SET_UP", 0.0, "failed|lost"),
 }
 

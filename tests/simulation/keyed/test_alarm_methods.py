@@ -10,7 +10,7 @@ from clusterkit import ConfigError, GenServer, NoSuchMethod, TimerFired, UsageEr
 from clusterkit.runtime import wall_time
 from clusterkit.testing import SimCluster, isolated
 
-pytestmark = pytest.mark.simulation(seed=1)
+pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]
 
 
 class Base(GenServer):

@@ -19,6 +19,8 @@ from clusterkit.runtime import rng
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.journals import Journal, Ledger, hold_journals
 
+pytestmark = pytest.mark.quick
+
 NAMES = "abcdefg"
 GENTLE = ("join", "leave")
 ALL = (*GENTLE, "kill", "crash", "pause", "isolate", "cut")

@@ -21,6 +21,8 @@ from tests.support.lock_checker import RecordingRegisters, find_nonlinearizable
 from tests.support.marks import with_long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
+pytestmark = pytest.mark.quick
+
 KEYS = ("k", "l", "m")
 SECONDS = 10
 

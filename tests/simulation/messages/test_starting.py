@@ -10,7 +10,7 @@ from clusterkit.kernel.starting import SET_UP
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
-pytestmark = pytest.mark.simulation(seed=1)
+pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]
 
 
 class Log(GenServer):
@@ -103,6 +103,17 @@ async def test_a_cancelled_call_does_not_run() -> None:
             await asyncio.wait_for(ref.call(Log.append, "cancelled"), 0.1)
         await start_later(sim, log := Log(), delay=0.1)
         await asyncio.sleep(1)
+        assert log.lines == ["kept"]
+
+
+async def test_cancelling_one_call_keeps_the_others_waiting() -> None:
+    async with SimCluster(2) as sim:
+        ref = sim["a"].ref(Log, "log", on="b")
+        waiting = asyncio.create_task(ref.call(Log.append, "kept"))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(ref.call(Log.append, "cancelled"), 0.1)
+        await start_later(sim, log := Log(), delay=0.1)
+        await waiting
         assert log.lines == ["kept"]
 
 

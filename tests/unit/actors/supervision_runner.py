@@ -3,8 +3,7 @@
 from collections import Counter, deque
 from typing import Any
 
-from clusterkit.actors.supervision import ChildState, Supervision
-from clusterkit.actors.supervision_events import (
+from clusterkit.actors.supervision.events import (
     Answer,
     Begun,
     ChildEnded,
@@ -27,6 +26,7 @@ from clusterkit.actors.supervision_events import (
     StopRequested,
     TryAgain,
 )
+from clusterkit.actors.supervision.machine import ChildState, Supervision
 from clusterkit.errors import ConfigError
 from tests.unit.actors.supervision_table import Row, TableChild, child_of
 

@@ -4,6 +4,7 @@ import pytest
 
 from clusterkit import GenServer, Node, UsageError, call
 from clusterkit.actors.capability import Provided
+from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.host import Host
 from clusterkit.testing import isolated
 
@@ -20,6 +21,7 @@ class Desks:
     def __init__(self, node: Host) -> None:
         self.desk = node.spawn(Desk(), "clusterkit.desk").ref
         self.last_answer = ""
+        node.close_plan.add(Stage.BEFORE_ACTORS, self.aclose)
 
     async def aclose(self) -> None:
         self.last_answer = await self.desk.call(Desk.greet)

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.actors.supervision import ChildState, Supervision
-from clusterkit.actors.supervision_events import (
+from clusterkit.actors.supervision.events import (
     Answer,
     Begun,
     ChildEnded,
@@ -26,6 +25,7 @@ from clusterkit.actors.supervision_events import (
     StopRequested,
     TryAgain,
 )
+from clusterkit.actors.supervision.machine import ChildState, Supervision
 from clusterkit.errors import ConfigError
 from tests.unit.actors.supervision_runner import rehearse
 from tests.unit.actors.supervision_table import ROWS, Row

@@ -2,8 +2,7 @@
 
 from random import Random
 
-from clusterkit.actors.supervision import Supervision
-from clusterkit.actors.supervision_events import (
+from clusterkit.actors.supervision.events import (
     BackOff,
     Begun,
     ChildEnded,
@@ -15,6 +14,7 @@ from clusterkit.actors.supervision_events import (
     StartChild,
     StopChild,
 )
+from clusterkit.actors.supervision.machine import Supervision
 
 PATIENT = ChildSpec("a", backoff=(1.0, 4.0))
 

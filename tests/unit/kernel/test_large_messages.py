@@ -8,7 +8,7 @@ import pytest
 from clusterkit.config import Config
 from clusterkit.errors import MailboxFull, MessageTooLarge, NodeDown, ProtocolError
 from clusterkit.kernel import inbound
-from clusterkit.kernel.large_receiver import PIECES
+from clusterkit.kernel.large.receiver import PIECES
 from clusterkit.kernel.mailbox import Mailbox, Overflow
 from clusterkit.values.payload import encode
 from clusterkit.values.signatures import UNTYPED

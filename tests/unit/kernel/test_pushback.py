@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from clusterkit.errors import MailboxFull
-from clusterkit.kernel import pushback
+from clusterkit.errors import MailboxFull, ServerDown
 from clusterkit.kernel.calls import Question
 from clusterkit.kernel.events import DeadLetter, Refused
+from clusterkit.kernel.flow import pushback
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack_call
@@ -215,7 +215,7 @@ async def test_blocked_sender_is_released_when_the_connection_breaks() -> None:
         assert await flooding == 0
 
 
-async def test_blocked_sender_is_released_and_notified_when_the_mailbox_closes() -> None:
+async def test_blocked_sender_gets_an_error_when_the_mailbox_closes() -> None:
     async with linked() as pair:
         inbox, _ = open_inbox(pair.b, "srv", limit=1, overflow="block")
         heard = refusals(pair)
@@ -223,8 +223,9 @@ async def test_blocked_sender_is_released_and_notified_when_the_mailbox_closes()
         await asyncio.sleep(10)
         pair.b.unregister(inbox)
         await asyncio.sleep(10)
-        assert await flooding == 0
-        assert {each.reason for each in heard} == {"no_server"}
+        with pytest.raises(ServerDown):
+            await flooding
+        assert heard == []
 
 
 async def test_cancelling_a_blocked_sender_does_not_affect_the_others() -> None:
@@ -242,7 +243,7 @@ async def test_cancelling_a_blocked_sender_does_not_affect_the_others() -> None:
         assert [task.cancelled() for task in others] == [False, True, False]
 
 
-async def test_sender_is_released_when_a_non_blocking_actor_takes_over_the_name() -> None:
+async def test_sender_can_continue_when_a_non_blocking_actor_takes_over_the_name() -> None:
     async with linked() as pair:
         inbox, _ = open_inbox(pair.b, "srv", limit=1, overflow="block")
         await pair.cast("srv")
@@ -250,8 +251,10 @@ async def test_sender_is_released_when_a_non_blocking_actor_takes_over_the_name(
         await asyncio.sleep(10)
         pair.b.unregister(inbox)
         taker, _ = open_inbox(pair.b, "srv", limit=100_000)
+        with pytest.raises(ServerDown):
+            await flooding
+        assert await flood(pair, "srv", A_LOT, timeout=600) == 0
         await asyncio.sleep(10)
-        assert await flooding == 0
         assert len(taker) > 1_000
 
 

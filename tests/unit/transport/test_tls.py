@@ -33,6 +33,7 @@ def context(side: str, **settings: object) -> ssl.SSLContext:
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if side == "server" else ssl.PROTOCOL_TLS_CLIENT)
     made.check_hostname = False
     made.verify_mode = ssl.CERT_REQUIRED
+    made.minimum_version = ssl.TLSVersion.TLSv1_2  # the default differs between builds of Python
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         for name, value in settings.items():
             setattr(made, name, value)

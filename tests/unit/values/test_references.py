@@ -1,5 +1,6 @@
 """What the wire layer does for references to actors, with a stand-in for their class."""
 
+import sys
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -10,7 +11,9 @@ from clusterkit.errors import UnsupportedPayload
 from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Tagged
 from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.hints import written_annotations
 from clusterkit.values.payload import decode, encode
+from clusterkit.values.payload_checks import blame
 from clusterkit.values.references import RECEIVER, Reference
 
 T = TypeVar("T")
@@ -81,3 +84,18 @@ def test_a_class_that_cannot_be_sent_gives_its_own_advice():
 
     with pytest.raises(UnsupportedPayload, match=r"args\[0\]: .*Local cannot be sent: send its reference"):
         encode([Local()])
+
+
+def test_the_receiver_is_also_known_to_an_object_outside_a_list():
+    assert decode(encode({"only": Witness(1)}), receiver="kernel")["only"].receiver == "kernel"
+
+
+def test_the_search_for_an_unsendable_value_continues_after_a_valid_message():
+    with pytest.raises(UnsupportedPayload) as caught:
+        blame([Witness(1), 1 << 70], "args")
+    assert caught.value.path == "args[1]"
+
+
+def test_annotations_are_read_on_a_python_without_annotationlib(monkeypatch):
+    monkeypatch.delitem(sys.modules, "annotationlib", raising=False)
+    assert written_annotations(Witness) == {"number": int}

@@ -1,4 +1,4 @@
-"""The input events and output effects of `clusterkit.actors.supervision`.
+"""The input events and output effects of `clusterkit.actors.supervision.machine`.
 
 A child is identified by its key: its name, or a number if it has none. Each start of a child is a numbered *run*,
 and events from earlier runs are ignored.

@@ -7,17 +7,16 @@ accepted only while the mailbox has room for it, so a flood of large messages wa
 import mmap
 from contextlib import suppress
 from io import BytesIO
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from clusterkit.errors import ProtocolError
+from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.starting import Starting
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import pack_reply
 from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, check_envelope
 from clusterkit.wire.session import Lane, Notice
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 PIECES = "clusterkit.pieces"  # the service name for announcements and pieces
 WIDE = "clusterkit.wide"  # the one for the announcement of a wide payload, which earlier releases therefore refuse
@@ -27,8 +26,9 @@ BEGIN, PIECE = "begin", "piece"
 class LargeReceiver:
     """The large messages that one node is receiving."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint, starting: Starting) -> None:
+        self._starting = starting
+        self._endpoint = endpoint
         self._assemblies: dict[Link, Assembly] = {}
 
     def __len__(self) -> int:
@@ -42,16 +42,16 @@ class LargeReceiver:
     def _begin(self, link: Link, to: str | int | None, size: int, sizes: list[list[int]], is_wide: bool) -> bool | int:
         """Return whether there is room now, or the limit if the message exceeds it."""
         self.discard(link)
-        if max(size, sum(sum(segments) for segments in sizes)) > self._kernel.max_message:
-            return self._kernel.max_message
+        if max(size, sum(sum(segments) for segments in sizes)) > self._endpoint.max_message:
+            return self._endpoint.max_message
         if to is not None and not self._has_room(link, to):
             return False
         self._assemblies[link] = Assembly(sizes, reserve, is_wide=is_wide)
         return True
 
     def _has_room(self, link: Link, to: str | int) -> bool:
-        inbox = self._kernel.find(to)
-        return not self._kernel.inbound.starting.is_full(link) if inbox is None else inbox.has_room_for_large()
+        inbox = self._endpoint.find(to)
+        return not self._starting.is_full(link) if inbox is None else inbox.has_room_for_large()
 
     def _add(self, link: Link, piece: bytes) -> bool:
         assembly = self._assemblies.get(link)

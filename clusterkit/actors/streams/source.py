@@ -14,9 +14,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from clusterkit.actors.ending import ENDS_ALL, log_fields
-from clusterkit.actors.gen_server import Stop
-from clusterkit.actors.stream_ends import CLOSE, address_of, close_end, open_end
+from clusterkit.actors.close_plan import AFTER_DELIVERY
+from clusterkit.actors.streams.ends import CLOSE, address_of, warm_allocator
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ClusterError, RemoteError, ServerDown
 from clusterkit.kernel.request import CALL, Request
@@ -66,9 +65,14 @@ class StreamSource:
         self._error: BaseException | None = None  # follows the items, once it is over
         self._is_closed = False  # the reader is gone, or is sent nothing more
         self._is_generating = True  # the task may still be cancelled
+        self._has_sent_end = False
+        self._delays: list[
+            Callable[[], None]
+        ] = []  # blocks of ``delay_close`` that have ended, and wait for the reader
         self._recheck = ResettableTimer(kernel.loop)
         self._monitor = kernel.monitors.watch(address_of(kernel, reader), lambda _: self._drop_reader())
-        self._inbox, self.end = open_end(kernel)
+        self._inbox, self.end = kernel.open_end()
+        warm_allocator()
         self._listen()
 
     def start(self, generate: Callable[[], Any]) -> None:
@@ -77,16 +81,17 @@ class StreamSource:
         work.__name__ = self._request.handler  # names the task
         self._task = self._process.create_task(work)
         self._task.add_done_callback(self._task_done)
-        self._process.side.on_stop[self] = self._stop
+        self._process.background.on_stop[self] = self._stop
 
     # -- the generator
 
     async def _run(self, generate: Callable[[], Any]) -> None:
         process, error = self._process, None
         AMBIENT.set(self._request)
+        AFTER_DELIVERY.set(lambda release: self._kernel.loop.call_soon_threadsafe(self._after_delivery, release))
         try:
             await process.handlers.run("call", self._request, self._pump, (generate,))
-        except (Stop, *ENDS_ALL):
+        except process.handlers.ends_actor:
             raise
         except BaseException as raised:
             if raised is self._error:
@@ -106,7 +111,7 @@ class StreamSource:
         if error is not None and self._is_over:
             text = "the stream %s.%s failed after it had been closed"
             names = process.mailbox.shown, self._request.handler
-            logger.error(text, *names, exc_info=printable(error), extra=log_fields(process))
+            logger.error(text, *names, exc_info=printable(error), extra=process.log_fields)
         self._finish(error)
 
     async def _pump(self, generate: Callable[[], Any]) -> None:
@@ -176,7 +181,7 @@ class StreamSource:
 
     def _task_done(self, _: object) -> None:
         self._is_generating, self._request.holder = False, None
-        self._process.side.on_stop.pop(self, None)
+        self._process.background.on_stop.pop(self, None)
         self._finish(self._cut_off("has stopped, or has cancelled the generator"))
         if not self._monitor.is_live:
             self._remove()
@@ -204,13 +209,13 @@ class StreamSource:
         A generator that stops its own actor may finish, as a handler may, until the actor is asked to stop again.
         """
         if drain and asyncio.current_task() is self._task:
-            self._process.side.hold(self._request, self._task, cancellable=False)
+            self._process.background.hold(self._request, self._task, cancellable=False)
             return
         if self._is_generating:
             self._finish(self._cut_off("is stopping or moving"))
         if drain:  # otherwise the task is cancelled with all others
-            del self._process.side.on_stop[self]
-            self._process.side.hold(self._request, self._task, cancellable=False)
+            del self._process.background.on_stop[self]
+            self._process.background.hold(self._request, self._task, cancellable=False)
             self._cancel()
 
     # -- the reader
@@ -240,16 +245,22 @@ class StreamSource:
                     self._recheck.call_later(_RECHECK, self._answer)
                 return
             self._send(self._pulls.popleft())
+        while self._delays and (self._is_closed or self._has_sent_end or (self._is_generating and not self._items)):
+            self._delays.pop()()
+
+    def _after_delivery(self, release: Callable[[], None]) -> None:
+        self._delays.append(release)
+        self._answer()
 
     def _send(self, pull: Request) -> None:
         items, self._items, self._size = self._items, self._spare, self._spare_size
         self._spare, self._spare_size = [], 0
         self._has_room.set()
         error = None if items or self._is_closed else self._error
-        is_last = self._is_over and self._error is None and not (self._is_closed or self._items)
+        self._has_sent_end = self._is_over and self._error is None and not (self._is_closed or self._items)
         if error is None:
             try:
-                self._kernel.reply(pull, [items, self._codec is not None, is_last])
+                self._kernel.reply(pull, [items, self._codec is not None, self._has_sent_end])
             except ClusterError as too_large:
                 error = too_large
         if error is not None:
@@ -270,7 +281,7 @@ class StreamSource:
     def _remove(self) -> None:
         if self._close is not None:
             self._kernel.reply(self._close, None)
-        close_end(self._kernel, self._inbox)
+        self._kernel.close_end(self._inbox)
 
 
 def open_stream(process: "Process", request: Request, method: str, reader: Any, generate: partial[Any]) -> str:

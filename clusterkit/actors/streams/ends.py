@@ -12,7 +12,6 @@ from clusterkit.actors.handlers import RESERVED
 from clusterkit.core.identity import NodeId
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import Inbox, Mailbox
 
 OPEN: Final = f"{RESERVED}stream."
 """Before a method's name, in the call that opens its stream. An older version of that method must not run."""
@@ -23,8 +22,6 @@ CLOSE: Final = f"{RESERVED}close"
 REFUSAL: Final = "cannot open the stream: "
 """Before the text of a refusal. A node of 0.4.0 refuses without it."""
 
-_MAILBOX = Mailbox()
-
 
 class Batch(NamedTuple):
     """The reply to a pull. If it has no items and is not the last, the source has given up on the reader."""
@@ -34,27 +31,14 @@ class Batch(NamedTuple):
     is_last: bool
 
 
-def open_end(kernel: Kernel) -> tuple[Inbox, str]:
-    """Create an end. Return its inbox, and the text from which `address_of` finds it on any node."""
-    _warm_allocator()
-    inbox = kernel.register(None, _MAILBOX)
-    return inbox, f"{kernel.id.name}#{kernel.id.incarnation}#{inbox.serial}"
-
-
 @cache
-def _warm_allocator() -> None:
+def warm_allocator() -> None:
     """Allocate and free one large block, which is never touched.
 
     glibc returns the buffers of each batch to the system until it has seen a larger block freed, and the page faults
     then double the processor time for items of 64 KiB. With other allocators this does nothing.
     """
     bytes(4 << 20)
-
-
-def close_end(kernel: Kernel, inbox: Inbox) -> None:
-    """Remove an end, and notify its monitor."""
-    kernel.unregister(inbox)
-    kernel.monitors.ended(inbox, "normal")
 
 
 def address_of(kernel: Kernel, end: str) -> Address:

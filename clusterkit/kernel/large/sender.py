@@ -15,7 +15,7 @@ Rules:
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from clusterkit.errors import (
@@ -25,12 +25,15 @@ from clusterkit.errors import (
     MailboxFull,
     MessageTooLarge,
     NodeDown,
+    ServerDown,
     UnsupportedPayload,
 )
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call, Outcome, Question
-from clusterkit.kernel.large_receiver import BEGIN, PIECE, PIECES, WIDE
+from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.flow.pushback import ROOM
+from clusterkit.kernel.large.receiver import BEGIN, PIECE, PIECES, WIDE
 from clusterkit.kernel.request import CALL, Request
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
@@ -38,9 +41,6 @@ from clusterkit.wire.messages import Code, pack, pack_discard, pack_headers
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice, Outgoing
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 PIECE_SIZE = 120 << 10  # maximum bytes; from 128 KiB, the C library maps fresh pages for each copy
 WINDOW = 8  # unacknowledged pieces
@@ -60,8 +60,8 @@ class _Line:
 class LargeSender:
     """The large messages that one node is sending."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
         self._lines: WeakKeyDictionary[Link, _Line] = WeakKeyDictionary()
 
     async def call(self, call: Call, message: LargeMessage, deadline: float) -> None:
@@ -70,12 +70,12 @@ class LargeSender:
         assert link is not None
 
         def finish() -> None:
-            message.fields[_TTL] = int((deadline - self._kernel.loop.time()) * 1000)
+            message.fields[_TTL] = int((deadline - self._endpoint.loop.time()) * 1000)
             call.body, call.by_name = message.envelope(), False  # another incarnation does not have the pieces
             link.waiting[call.number] = call
             link.send_always(call)
 
-        transfer = _Transfer(self._kernel, link, message, call.address, call.handler)
+        transfer = _Transfer(self._endpoint, link, message, call.address, call.handler)
         await self._send(transfer, finish, deadline, CallTimeout)
 
     async def cast(
@@ -91,22 +91,22 @@ class LargeSender:
         envelope = Outgoing(message.envelope(), Lane.REQUEST)
         if headers:
             envelope.preface = pack_headers(headers)
-        transfer = _Transfer(self._kernel, link, message, address, handler)
+        transfer = _Transfer(self._endpoint, link, message, address, handler)
         await self._send(transfer, lambda: link.send_always(envelope), deadline, LinkFull)
 
     def reply(self, link: Link, message: LargeMessage, request: Request) -> None:
         """Start to send a reply. Raises `MessageTooLarge` above this node's limit; later errors go to the caller."""
-        transfer, line = _Transfer(self._kernel, link, message, None, request.handler), self._line(link)
+        transfer, line = _Transfer(self._endpoint, link, message, None, request.handler), self._line(link)
         transfer.session = request.session
         request.expects_reply = False
-        if line.replies + message.size > 2 * self._kernel.max_message:
+        if line.replies + message.size > 2 * self._endpoint.max_message:
             self._fail(request, transfer.error(LinkFull, f"{line.replies} bytes of large replies are already queued"))
             return
 
         def ended(task: asyncio.Task[None]) -> None:
             line.replies -= message.size
             if task.cancelled():
-                self._kernel.dead(link.peer, "reply", "the link was closed", "maybe", "session_ended")
+                self._endpoint.dead(link.peer, "reply", "the link was closed", "maybe", "session_ended")
 
         line.replies += message.size
         link.reply_in_task(self._reply(transfer, request)).add_done_callback(ended)
@@ -121,7 +121,7 @@ class LargeSender:
 
     def _fail(self, request: Request, error: CallError) -> None:
         request.expects_reply = True  # the error takes the place of the reply
-        self._kernel.fail(request, Code.RAISED, error, maybe=True)
+        self._endpoint.fail(request, Code.RAISED, error, maybe=True)
 
     def _line(self, link: Link) -> _Line:
         return self._lines.setdefault(link, _Line())
@@ -147,29 +147,32 @@ class _Transfer:
     """One large message in flight within one session. A reply has no ``address``. Raises `MessageTooLarge`."""
 
     def __init__(
-        self, kernel: "Kernel", link: Link, message: LargeMessage, address: Address | None, handler: str
+        self, endpoint: Endpoint, link: Link, message: LargeMessage, address: Address | None, handler: str
     ) -> None:
         self.link = link
         self.session = link.session
         self.message = message
         self.sent = 0  # bytes
         self.has_no_room = False
-        self._kernel = kernel
+        self._endpoint = endpoint
         self._address = address
         self._target = handler if address is None else f"{address.to}.{handler}"
         self._open: deque[tuple[Question, asyncio.Future[Outcome]]] = deque()
-        if message.refusal is not None and not (link.role is kernel.links.me.role is Role.NODE):
+        if message.refusal is not None and not (link.role is endpoint.links.me.role is Role.NODE):
             raise self._too_wide("only members accept more")
         if link.role is not Role.NODE or len(message.envelope()) > link.max_body:
             raise self._too_large(link.max_body)
-        if message.size > kernel.max_message:
-            raise self._too_large(kernel.max_message)
+        if message.size > endpoint.max_message:
+            raise self._too_large(endpoint.max_message)
 
     async def run(self, finish: Callable[[], None]) -> bool:
         """Send all pieces and call ``finish``; return False if the mailbox has no room now."""
-        is_accepted = False
+        is_accepted, has_waited = False, self.has_no_room
         try:
             if is_accepted := await self._announce():
+                if has_waited and self._address is not None:  # a closing mailbox accepts announcements too
+                    self._ask("", encode([self._address.to, True]), ROOM)
+                    await self._answer()
                 await self._send_pieces()
                 self._check_link()
                 finish()
@@ -193,7 +196,7 @@ class _Transfer:
         return answer
 
     async def _send_pieces(self) -> None:
-        share = self._kernel.config.outbox_size // (2 * WINDOW)  # half of the outbox stays free for other messages
+        share = self._endpoint.config.outbox_size // (2 * WINDOW)  # half of the outbox stays free for other messages
         for piece in self.message.pieces(min(PIECE_SIZE, self.link.max_body // 2, share)):
             await self._until_open(WINDOW - 1)
             self._ask(PIECE, piece)
@@ -207,11 +210,11 @@ class _Transfer:
 
     def _ask(self, name: str, args: bytes | memoryview, service: str = PIECES) -> None:
         self._check_link()
-        link, loop = self.link, self._kernel.loop
+        link, loop = self.link, self._endpoint.loop
         answer: asyncio.Future[Outcome] = loop.create_future()
         address = Address(link.peer, service, pinned=True)
         request = Question(loop, address, name, lambda outcome: None if answer.done() else answer.set_result(outcome))
-        request.lane, number = Lane.STREAM, self._kernel.new_number()
+        request.lane, number = Lane.STREAM, self._endpoint.new_number()
         self._open.append((request, answer))
         request.send(link, number, pack((CALL, number, service, name, _FOREVER, args)))
 
@@ -221,6 +224,8 @@ class _Transfer:
         self._open.popleft()
         if isinstance(value, NodeDown):
             raise self._down(value.reason)
+        if isinstance(value, ServerDown):
+            raise self.error(ServerDown, str(value))
         try:
             return decode(value) if is_answer else None
         except PayloadError:

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from clusterkit.actors.handlers import Target
-from clusterkit.actors.stream_ends import CLOSE, OPEN, PULL, READER, REFUSAL, Batch, address_of, close_end, open_end
+from clusterkit.actors.streams.ends import CLOSE, OPEN, PULL, READER, REFUSAL, Batch, address_of, warm_allocator
 from clusterkit.errors import CallTimeout, ClusterError, NoSuchMethod, NoSuchServer, RemoteError, ServerDown, UsageError
 from clusterkit.hooks import Headers, Work, sending
 from clusterkit.kernel.address import Address
@@ -85,17 +85,14 @@ class ReplyStream(Generic[T_co]):
         self._tasks.context.run(AMBIENT.set, None)
         self._outcome = None
         self._start_pull()
-        if self._source.node is not None and not hasattr(self._kernel, "borrow_end"):  # a client may reorder requests
+        if self._source.node is not None and not self._kernel.is_relay:  # a client may reorder requests
             self._start_pull()  # so that both nodes work at the same time
         return self
 
     async def _open(self, headers: Headers) -> Address:
         kernel, name, began = self._kernel, self._work.name, now()
-        if (borrow := getattr(kernel, "borrow_end", None)) is not None:  # a client cannot be monitored
-            end, self._release = await borrow(self._timeout)
-        else:
-            inbox, end = open_end(kernel)
-            self._release = lambda: close_end(kernel, inbox)
+        warm_allocator()
+        end, self._release = await kernel.borrow_end(self._timeout)
         (args, kwargs), self._arguments = self._arguments, ((), {})
         kwargs = {**kwargs, READER: f"{end}#{min(_ROOM, kernel.config.message_limit // 2)}"}
         left = max(self._timeout - (now() - began), 0.001)
@@ -123,7 +120,7 @@ class ReplyStream(Generic[T_co]):
             if batch.items or batch.is_last:
                 return batch
         why = "the actor's node has lost its connection to this node"
-        if hasattr(self._kernel, "borrow_end"):
+        if self._kernel.is_relay:
             why = "the client's member is stopping, or has lost its connection to the client or to the actor's node"
         return ServerDown(f"{self!r} was cut off, because {why}", executed="maybe")
 

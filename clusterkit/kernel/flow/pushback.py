@@ -5,10 +5,11 @@ After its first casts and info messages to an actor, a sender asks once whether 
 the sender. If it does block, at most two *windows* of messages are in flight to it from then on. Each window is
 followed by a request that is answered when there is room, so a flood waits at its sender. A window is sized to what the
 actor handles in about a tenth of a second, because other senders' messages queue behind it and have deadlines.
+A mailbox that is closing grants no room, so its windows stay in flight and the senders that wait get `ServerDown`.
 
 Refused messages are counted and reported to the sender once per loop iteration (REFUSED). The sender's next cast to
-that actor then raises `MailboxFull`. The default mailbox stops its senders instead (`clusterkit.kernel.bursts`). While
-the link is not open, only the outbox limits what is sent.
+that actor then raises `MailboxFull`. The default mailbox stops its senders instead (`clusterkit.kernel.flow.bursts`).
+While the link is not open, only the outbox limits what is sent.
 
 Two alternatives were rejected. A credit per message would need an account for each pair of node and actor, kept exact
 on both sides across disconnections and restarts, and a lost credit would stall a sender. Pausing the connection would
@@ -19,22 +20,21 @@ import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING
 
-from clusterkit.errors import LinkFull, MailboxFull
+from clusterkit.errors import LinkFull, MailboxFull, ServerDown
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call, Outcome, Question
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.events import Refused
+from clusterkit.kernel.exceptions import pack_text
 from clusterkit.kernel.mailbox import advice_for
+from clusterkit.kernel.starting import Starting
 from clusterkit.kernel.telemetry import REFUSED
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
 from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.wire.messages import Code, pack_call, pack_refused, pack_reply
+from clusterkit.wire.messages import Code, pack_call, pack_error, pack_refused, pack_reply
 from clusterkit.wire.session import Lane, Notice, Outgoing
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 ROOM = "clusterkit.room"  # the service name for both requests
 WINDOW = 128 << 10  # maximum bytes between two requests to a mailbox that blocks
@@ -57,16 +57,21 @@ _REPLY_LANE, _REQUEST_LANE = int(Lane.REPLY), int(Lane.REQUEST)
 class Flow:
     """The casts and info messages in flight to one remote actor."""
 
-    __slots__ = ("_is_sure", "_pace", "_trip", "blocks", "cost", "is_held", "line", "open", "unsure_until", "window")
+    __slots__ = (
+        "_is_sure", "_pace", "_trip", "blocks", "cost", "denied", "has_exited", "is_held", "line", "open",
+        "unsure_until", "window",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.cost = 0  # bytes since the last request
         self.window = _FIRST  # bytes before the next one
         self.blocks: bool | None = None  # whether the mailbox blocks; None if unknown
         self.open = 0  # windows in flight
+        self.denied = 0  # those of them that were granted no room
+        self.has_exited = False  # a message to its serial number was refused, so it is gone
         self.is_held = False  # senders have to wait
         self.unsure_until: float | None = None  # when to stop waiting for the reply to the first request
-        self.line: list[asyncio.Future[None]] = []
+        self.line: list[asyncio.Future[bool]] = []
         self._pace = _FIRST  # the window, if its mailbox blocks
         self._trip = inf  # seconds of the fastest round trip
         self._is_sure = False  # the peer has replied twice that the mailbox does not block
@@ -89,20 +94,21 @@ class Flow:
             self.blocks, self.window, self._is_sure = None, _AGAIN, True
         self.look_again()
 
-    def look_again(self) -> None:
-        """Wake all waiting senders, in their order, to check again."""
+    def look_again(self, *, is_denied: bool = False) -> None:
+        """Wake all waiting senders, in their order, to check again or to fail."""
         self.is_held = bool(self.blocks) and self.open >= _MAX_OPEN
         line, self.line = self.line, []
         for waiter in line:
             if not waiter.done():
-                waiter.set_result(None)
+                waiter.set_result(is_denied)
 
 
 class Pushback:
     """Flow control of one node, as sender and as receiver."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint, starting: Starting) -> None:
+        self._starting = starting
+        self._endpoint = endpoint
         self._unreported: dict[Link, Counter[tuple[str | int, Code]]] = {}
         self.refused: dict[Link, OrderedDict[str | int, int]] = {}
 
@@ -115,15 +121,54 @@ class Pushback:
         flow = link.flows[to] = Flow()
         return flow
 
+    async def send_when_room(
+        self, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
+    ) -> None:
+        """Queue a message once the actor's mailbox, and then the outbox, has room."""
+        await self.wait(link, address, handler, deadline)
+        await self.wait_for_room(link, message, address, handler, deadline)
+        flow: Flow = link.flows.get(address.to) or self.new_flow(link, address.to)
+        flow.cost += len(message.body) + MESSAGE_COST
+        if flow.cost >= flow.window:
+            self.filled(link, flow, address)
+
+    async def wait_for_room(
+        self, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
+    ) -> None:
+        """Queue a message once the full outbox has room. Raises `LinkFull` at the deadline.
+
+        Casts and info messages do not wait for an unreachable peer. Calls do, because they fail, and free their room,
+        when the ring declares the peer down.
+        """
+        call = message if isinstance(message, Call) else None
+        room = Room.CHANGED
+        while room is not Room.TAKEN:
+            hopeless = call is None and link.out_of_reach
+            room = await link.send_when_room(message, 0.0 if hopeless else deadline)
+            if room is Room.CHANGED:
+                assert address.node is not None
+                self._endpoint.link_to(address, address.node, handler)  # raises `NodeDown` if the link is closing
+                if link.down and call is not None:
+                    raise call.node_down(link.why, "no")
+            if room is Room.FULL:
+                raise _full(link, address, handler)
+        if call is not None:
+            link.waiting[call.number] = call
+
     async def wait(self, link: Link, address: Address, handler: str, deadline: float) -> None:
         """Wait until the actor has room or the link is no longer open. Raises `MailboxFull` at the deadline."""
         while link.open and (flow := link.flows.get(address.to)) is not None and flow.is_held:
-            waiter = self._kernel.loop.create_future()
+            if flow.denied:  # another actor may have taken the name since
+                flow.denied -= 1
+                self._ask(link, flow, address, is_for_room=True)
+            waiter = self._endpoint.loop.create_future()
             flow.line.append(waiter)
             wake_at = deadline if flow.unsure_until is None else min(deadline, flow.unsure_until)
             try:
                 async with asyncio.timeout_at(wake_at):
-                    await waiter
+                    if await waiter:
+                        text = f"{address} is stopping or has stopped, so this message was not sent"
+                        raise ServerDown(text, node=link.peer, target=f"{address.to}.{handler}")
             except TimeoutError:
                 if wake_at < deadline:
                     flow.set_blocks(False, is_sure=True)  # until it says otherwise
@@ -144,13 +189,17 @@ class Pushback:
         else:
             if flow.blocks is None:
                 flow.window = _UNSURE
-                flow.unsure_until = self._kernel.loop.time() + _REPLY_TIMEOUT
+                flow.unsure_until = self._endpoint.loop.time() + _REPLY_TIMEOUT
             self._ask(link, flow, address, is_for_room=False)
 
     def _ask(self, link: Link, flow: Flow, address: Address, *, is_for_room: bool) -> None:
-        loop, asked = self._kernel.loop, self._kernel.loop.time()
+        loop, asked = self._endpoint.loop, self._endpoint.loop.time()
 
         def came(outcome: Outcome) -> None:
+            if is_for_room and isinstance(outcome[2], ServerDown):
+                flow.denied += 1
+                flow.look_again(is_denied=True)
+                return
             flow.keep_pace(loop.time() - asked)
             if is_for_room:
                 flow.open -= 1
@@ -160,9 +209,9 @@ class Pushback:
 
     def ask(self, link: Link, address: Address, answered: Callable[[Outcome], object], *, is_for_room: bool) -> None:
         """Ask whether an actor's mailbox blocks. With ``is_for_room``, the answer comes when it has room."""
-        number = self._kernel.new_number()
+        number = self._endpoint.new_number()
         body = pack_call(number, ROOM, "", _FOREVER, encode([address.to, is_for_room]), None)
-        Question(self._kernel.loop, Address(address.node, ROOM), str(address.to), answered).send(link, number, body)
+        Question(self._endpoint.loop, Address(address.node, ROOM), str(address.to), answered).send(link, number, body)
 
     def look_again(self, link: Link) -> None:
         """Wake all senders that wait for a peer: the link is not open any more."""
@@ -171,10 +220,12 @@ class Pushback:
 
     def note_refused(self, link: Link, to: str | int, code: str, count: int) -> None:
         """Report messages of this node that the peer refused (REFUSED)."""
-        kernel = self._kernel
-        kernel.counters["refused_there"] += count
-        kernel.events.notify(Refused(link.peer, to, code, count))
-        kernel.telemetry.tell(REFUSED, {"count": count}, {"node": str(link.peer), "server": str(to), "reason": code})
+        endpoint = self._endpoint
+        endpoint.counters["refused_there"] += count
+        endpoint.events.notify(Refused(link.peer, to, code, count))
+        endpoint.telemetry.tell(REFUSED, {"count": count}, {"node": str(link.peer), "server": str(to), "reason": code})
+        if code in (Code.NO_SERVER, Code.SERVER_DOWN) and isinstance(to, int) and to in link.flows:
+            link.flows[to].has_exited = True
         if code == Code.MAILBOX_FULL:
             refused = self.refused.setdefault(link, OrderedDict())
             refused[to] = refused.get(to, 0) + count
@@ -197,17 +248,20 @@ class Pushback:
     def asked(self, link: Link, number: int, args: bytes) -> None:
         """Reply whether a mailbox blocks. A request for room is answered only when there is room."""
         to, waits = parse_request(args)
-        inbox, session = self._kernel.find(to), link.session
+        inbox, session = self._endpoint.find(to), link.session
 
         def answer(*, blocks: bool) -> None:
+            body = pack_reply(number, _YES if blocks else _NO)
+            if waits and (inbox is None or inbox.closing):
+                body = pack_error(number, Code.SERVER_DOWN, pack_text("the actor is stopping or gone"), maybe=False)
             if link.session is session:  # otherwise the sender is no longer waiting
-                link.send_always(Notice(pack_reply(number, _YES if blocks else _NO), _REPLY_LANE))
+                link.send_always(Notice(body, _REPLY_LANE))
 
         def ask_again() -> None:
             if link.session is session:
                 self.asked(link, number, args)
 
-        if inbox is None and self._kernel.inbound.starting.defer(link, to, ask_again):
+        if inbox is None and self._starting.defer(link, to, ask_again):
             return
         blocks = inbox is not None and inbox.overflow == "block"
         if inbox is not None and waits and (blocks or inbox.is_default) and not inbox.has_room:
@@ -218,7 +272,7 @@ class Pushback:
     def refuse(self, link: Link, to: str | int, code: Code) -> None:
         """Count a refused message from the peer. REFUSED is sent at the end of this loop iteration."""
         if not self._unreported:
-            self._kernel.loop.call_soon(self._report)
+            self._endpoint.loop.call_soon(self._report)
         self._unreported.setdefault(link, Counter())[to, code] += 1
 
     def _report(self) -> None:
@@ -243,34 +297,7 @@ def parse_request(args: bytes) -> tuple[str | int, bool]:
         to, waits = decode(args)
     except (PayloadError, TypeError, ValueError):
         return "", False
-    return (to if isinstance(to, str | int) else ""), waits is True
-
-
-# -- the slow path of a remote message: the sender waits for room in the outbox or in the actor's mailbox
-
-
-async def wait_for_room(
-    kernel: "Kernel", link: Link, message: Outgoing, address: Address, handler: str, deadline: float
-) -> None:
-    """Queue a message once the full outbox has room. Raises `LinkFull` at the deadline.
-
-    Casts and info messages do not wait for an unreachable peer. Calls do, because they fail, and free their room, when
-    the ring declares the peer down.
-    """
-    call = message if isinstance(message, Call) else None
-    room = Room.CHANGED
-    while room is not Room.TAKEN:
-        hopeless = call is None and link.out_of_reach
-        room = await link.send_when_room(message, 0.0 if hopeless else deadline)
-        if room is Room.CHANGED:
-            assert address.node is not None
-            kernel.link_to(address, address.node, handler)  # raises `NodeDown` if the link is closing
-            if link.down and call is not None:
-                raise call.node_down(link.why, "no")
-        if room is Room.FULL:
-            raise _full(link, address, handler)
-    if call is not None:
-        link.waiting[call.number] = call
+    return (to, waits is True) if isinstance(to, str | int) else ("", False)
 
 
 def _full(link: Link, address: Address, handler: str) -> LinkFull:
@@ -281,15 +308,3 @@ def _full(link: Link, address: Address, handler: str) -> LinkFull:
             f"node {name} cannot be reached ({link.why}), and the outbox to it is full ({held}): {address}, {handler!r}"
         )
     return LinkFull(text, node=link.peer, target=f"{address.to}.{handler}")
-
-
-async def send_when_room(
-    kernel: "Kernel", link: Link, message: Outgoing, address: Address, handler: str, deadline: float
-) -> None:
-    """Queue a message once the actor's mailbox, and then the outbox, has room."""
-    await kernel.pushback.wait(link, address, handler, deadline)
-    await wait_for_room(kernel, link, message, address, handler, deadline)
-    flow: Flow = link.flows.get(address.to) or kernel.pushback.new_flow(link, address.to)
-    flow.cost += len(message.body) + MESSAGE_COST
-    if flow.cost >= flow.window:
-        kernel.pushback.filled(link, flow, address)

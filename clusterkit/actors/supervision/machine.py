@@ -30,7 +30,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from clusterkit.actors.supervision_events import (
+from clusterkit.actors.supervision.events import (
     Answer,
     BackOff,
     Begun,
@@ -257,7 +257,7 @@ class Supervision:
         )
 
     def _retry(self, event: RetryDue) -> _Work:
-        waiting = [child for child in self._children.values() if child.delay and child.delay.ends_with == event]
+        waiting = [child for child in self._affected_by(event.key) if child.delay and child.delay.ends_with == event]
         if waiting:
             for sibling in waiting:
                 sibling.state, sibling.delay = ChildState.STOPPED, None
@@ -265,6 +265,11 @@ class Supervision:
         child = self._at(event.key, event.run)
         has_failed = child is not None and child.state is ChildState.RESTARTING and child.delay is None
         return self._restart(child) if child is not None and has_failed else ()
+
+    def _affected_by(self, key: Key) -> Iterable[_Child]:
+        """Return the children that may be waiting for the restart of one, which may have been deleted since."""
+        own = [self._children[key]] if key in self._children else []
+        return own if self._policy.strategy == "one_for_one" else self._children.values()
 
     # -- starting and stopping
 
@@ -409,14 +414,14 @@ class Supervision:
             return
         self._request = event.request
         if child.state is ChildState.RESTARTING:
-            self._give_up_restart()
+            self._give_up_restart(event.key)
         yield from self._stop(child)
         self._retire(child)
         self._answer(event.request, "ok")
 
-    def _give_up_restart(self) -> None:
+    def _give_up_restart(self, key: Key) -> None:
         """Report the exits of the children that were stopped for a restart that is now abandoned."""
-        for child in self._children.values():
+        for child in self._affected_by(key):
             if child.state is ChildState.STOPPED:
                 self._release(child)
 

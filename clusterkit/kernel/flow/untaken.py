@@ -1,17 +1,18 @@
 """Undeliverable casts and info messages: logs them, and explains them to the sending node.
 
 A wrong name or wrong arguments are a programming error, but a cast has no reply that would reveal it. So when REFUSED
-(`clusterkit.kernel.pushback`) gives such a reason, the sender asks the other node which messages were refused and why,
-with one request at a time. A node of an earlier release replies that there is no such server.
+(`clusterkit.kernel.flow.pushback`) gives such a reason, the sender asks the other node which messages were refused
+and why, with one request at a time. A node of an earlier release replies that there is no such server.
 """
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from clusterkit.errors import NoSuchServer
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Outcome, Question
+from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.events import DeadLetter
+from clusterkit.kernel.flow.pushback import Pushback
 from clusterkit.kernel.mailbox import advice_for
 from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
@@ -19,9 +20,6 @@ from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack_call, pack_reply
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 UNTAKEN = "clusterkit.untaken"  # the service name for the request
 _MISTAKES = {
@@ -44,8 +42,9 @@ _REPLY_LANE = int(Lane.REPLY)
 class Untaken:
     """Undeliverable messages to this node, and from this node to others."""
 
-    def __init__(self, kernel: "Kernel") -> None:
-        self._kernel = kernel
+    def __init__(self, endpoint: Endpoint, pushback: Pushback) -> None:
+        self._endpoint = endpoint
+        self._pushback = pushback
         self._reasons: dict[Link, dict[tuple[str, Code], str]] = {}  # by peer, until it asks
         self._refused: dict[Link, Counter[tuple[str | int, str]]] = {}  # by peer, while a request is in flight
         self._explained: dict[Link, list[tuple[str, str, str]]] = {}  # by peer: a reply may overtake its REFUSED
@@ -54,12 +53,12 @@ class Untaken:
 
     def refuse(self, request: Request, to: str | int, target: str, code: Code, reason: str) -> None:
         """Report a message that no mailbox or handler accepted. ``target`` names the actor and handler for display."""
-        kernel, link = self._kernel, request.link
-        kernel.dead(kernel.id, target, reason, "no", code)
-        kernel.losses.add(kernel.id.name, target, code, reason)
+        endpoint, link = self._endpoint, request.link
+        endpoint.dead(endpoint.id, target, reason, "no", code)
+        endpoint.losses.add(endpoint.id.name, target, code, reason)
         if link is None or link.role is not Role.NODE:
             return
-        kernel.pushback.refuse(link, to, code)
+        self._pushback.refuse(link, to, code)
         if code in _MISTAKES:
             reasons = self._reasons.setdefault(link, {})
             if len(reasons) < _MAX_REPORTED:
@@ -91,9 +90,9 @@ class Untaken:
         asked = dict(refused)
         refused.clear()
         request = Question(
-            self._kernel.loop, Address(link.peer, UNTAKEN), "", lambda outcome: self._answered(link, asked, outcome)
+            self._endpoint.loop, Address(link.peer, UNTAKEN), "", lambda outcome: self._answered(link, asked, outcome)
         )
-        number = self._kernel.new_number()
+        number = self._endpoint.new_number()
         request.send(link, number, pack_call(number, UNTAKEN, "", _REPLY_TIMEOUT, encode([]), None))
 
     def _answered(self, link: Link, asked: dict[tuple[str | int, str], int], outcome: Outcome) -> None:
@@ -102,7 +101,7 @@ class Untaken:
         if isinstance(value, NoSuchServer):  # a node of an earlier release
             reports = [(str(to), code, _MISTAKES[Code(code)]) for to, code in asked]
         for target, _, reason in reports:
-            self._kernel.events.notify(DeadLetter(link.peer, target, reason, "no"))
+            self._endpoint.events.notify(DeadLetter(link.peer, target, reason, "no"))
         if reports:
             self._explained[link] = reports
         self._log(link, asked)
@@ -118,7 +117,7 @@ class Untaken:
             named = [report for report in reports if report[1] == code and report[0].startswith(f"{actor}.")]
             target = ", ".join(report[0] for report in named) or actor
             reason = "; ".join(report[2] for report in named) or _REASONS.get(code, code)
-            self._kernel.losses.add(link.peer.name, target, code, reason, count)
+            self._endpoint.losses.add(link.peer.name, target, code, reason, count)
 
     def forget(self, link: Link) -> None:
         """Forget the peer's session."""

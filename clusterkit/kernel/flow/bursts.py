@@ -2,7 +2,7 @@
 
 A remote cast returns once it is queued, so many may be under way when the mailbox fills. The default mailbox accepts
 them, up to its limit in bytes, and tells their node that it is full (`FULL`). That node asks for room as it would ask
-a mailbox that blocks (`clusterkit.kernel.pushback`), and until the answer comes its casts raise `MailboxFull`.
+a mailbox that blocks (`clusterkit.kernel.flow.pushback`), and until the answer comes its casts raise `MailboxFull`.
 
 Rules:
 
@@ -11,21 +11,17 @@ Rules:
 - A limit that the program has set is exact, so none of this applies to it.
 """
 
-from typing import TYPE_CHECKING
-
 from clusterkit.errors import MailboxFull, NodeDown
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Outcome, Question
+from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.flow.pushback import Pushback, parse_request
 from clusterkit.kernel.mailbox import Inbox, advice_for
-from clusterkit.kernel.pushback import parse_request
 from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack_call, pack_reply
 from clusterkit.wire.session import Lane, Notice
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 FULL = "clusterkit.full"  # the service name for the request
 _REPLY_TIMEOUT = 60.0  # seconds
@@ -34,10 +30,11 @@ _REPLY_TIMEOUT = 60.0  # seconds
 class Bursts:
     """The full default mailboxes that one node has, and those that it sends to."""
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def __init__(self, endpoint: Endpoint, pushback: Pushback) -> None:
         self.full: set[tuple[Link, str | int]] = set()
         """The actors of other nodes that have no room for casts."""
-        self._kernel = kernel
+        self._endpoint = endpoint
+        self._pushback = pushback
         self._telling: set[tuple[Link, str | int]] = set()  # `FULL` is under way
         self._unaware: set[Link] = set()  # peers that do not know `FULL`
 
@@ -59,8 +56,8 @@ class Bursts:
                 self._unaware.add(link)
 
         self._telling.add((link, to))
-        request = Question(self._kernel.loop, Address(link.peer, FULL, pinned=True), "", answered)
-        request.lane, number = Lane.REPLY, self._kernel.new_number()  # ahead of this node's own messages
+        request = Question(self._endpoint.loop, Address(link.peer, FULL, pinned=True), "", answered)
+        request.lane, number = Lane.REPLY, self._endpoint.new_number()  # ahead of this node's own messages
         request.send(link, number, pack_call(number, FULL, "", _REPLY_TIMEOUT, encode([to, True]), None))
 
     # -- the sender's side
@@ -72,12 +69,12 @@ class Bursts:
         if (link, to) not in self.full and not link.parting:
             self.full.add((link, to))
             address = Address(link.peer, to)
-            self._kernel.pushback.ask(link, address, lambda _: self.full.discard((link, to)), is_for_room=True)
+            self._pushback.ask(link, address, lambda _: self.full.discard((link, to)), is_for_room=True)
 
     def check(self, link: Link, address: Address, handler: str) -> None:
         """Raise `MailboxFull` if an actor has no room. While the link is not open, only the outbox limits senders."""
         if (link, address.to) in self.full and link.open:
-            self._kernel.counters["mailbox_full"] += 1
+            self._endpoint.counters["mailbox_full"] += 1
             text = f"the mailbox of {address} is full, so this message was not sent{advice_for(address.to)}"
             raise MailboxFull(text, node=link.peer, target=f"{address.to}.{handler}")
 

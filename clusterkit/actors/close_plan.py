@@ -1,0 +1,91 @@
+"""The needs of a closing node's capabilities and program. `clusterkit.node.lifecycle` meets them."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextvars import ContextVar
+from enum import Enum, auto
+from functools import partial
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.runtime import now, wait_for_event
+
+logger = logging.getLogger("clusterkit.node")
+
+_TO_ENTER = 8  # iterations of the event loop in which tasks that were just started or woken reach their blocks
+
+AFTER_DELIVERY: ContextVar[Callable[[Callable[[], None]], object]] = ContextVar("clusterkit_after_delivery")
+"""In a stream: takes a function to call when the reader has been sent all that the generator has yielded."""
+
+
+class Stage(Enum):
+    """When a capability closes one of its parts."""
+
+    FIRST = auto()  # the whole node still works, and the step has its own time; skipped if the node does not drain
+    BEFORE_ACTORS = auto()  # all actors still run: end what feeds them, and what they may wait for forever
+    AFTER_PROGRAM = auto()  # the program's actors have drained, and the node's own, such as the store's, still run
+    AFTER_ACTORS = auto()  # only the links still work
+
+
+class ClosePlan:
+    """The closing steps of one node's capabilities, and the open blocks of ``delay_close``."""
+
+    def __init__(self) -> None:
+        self.begun = asyncio.Event()
+        self.drains = False
+        """Whether the node is closing normally, and has not been cancelled."""
+        self.deadline = 0.0
+        """The loop time by which a closing node must be closed."""
+        self.steps: dict[Stage, list[Callable[[], Awaitable[object]]]] = {stage: [] for stage in Stage}
+        self._blocks: set[object] = set()
+        self._has_waited = False
+        self._cut_off = 0  # blocks that were entered after the wait, and then cancelled
+        self._wake: Callable[[], object] = lambda: None
+
+    def add(self, stage: Stage, step: Callable[[], Awaitable[object]]) -> None:
+        """Run a step in a stage, before those that were added earlier. It is repeated if it is cancelled."""
+        self.steps[stage].insert(0, step)
+
+    @contextmanager
+    def delay(self) -> Iterator[None]:
+        """Make `wait_for_blocks` wait for this block, which may run in any thread."""
+        self._blocks.add(block := object())
+        after_delivery = AFTER_DELIVERY.get(lambda release: release())
+        is_late = self._has_waited
+        try:
+            yield
+        except asyncio.CancelledError:
+            self._cut_off += is_late
+            raise
+        finally:
+            after_delivery(partial(self._release, block))
+
+    def _release(self, block: object) -> None:
+        self._blocks.discard(block)
+        self._wake()
+
+    async def wait_for_blocks(self, node: str, deadline: float) -> None:
+        """Wait until no block is open, or until the deadline."""
+        released = asyncio.Event()
+        self._wake = partial(asyncio.get_running_loop().call_soon_threadsafe, released.set)
+        try:
+            while True:
+                released.clear()
+                for _ in range(_TO_ENTER):
+                    await asyncio.sleep(0)
+                if not self._blocks or now() >= deadline:
+                    break
+                await wait_for_event(released, deadline - now())
+        finally:
+            self._wake = lambda: None
+        self._has_waited = True
+        self.add(Stage.AFTER_ACTORS, partial(self._log_cut_off, node))
+        if self._blocks:
+            text = (
+                "%d block(s) of delay_close on %s did not end within Config.drain_timeout, and the node closes anyway"
+            )
+            logger.warning(text, len(self._blocks), node)
+
+    async def _log_cut_off(self, node: str) -> None:
+        if self._cut_off:
+            logger.warning("%d block(s) of delay_close on %s began too late, and were cancelled", self._cut_off, node)

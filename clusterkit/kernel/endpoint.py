@@ -1,0 +1,148 @@
+"""`Endpoint`: the identity, mailboxes and links of one node, and its reports of what cannot be delivered.
+
+This is all that the parts of the kernel are given, and it knows none of them. `clusterkit.kernel.kernel` adds them.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable
+from itertools import count
+from typing import get_args
+
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import (
+    Executed,
+    NodeDown,
+)
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.events import DEAD_LETTER_CODES, DeadLetter, NodeEvent
+from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
+from clusterkit.kernel.home import Home
+from clusterkit.kernel.listeners import Listeners
+from clusterkit.kernel.losses import LossLog
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import Request
+from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
+from clusterkit.runtime import clock
+from clusterkit.transport.link import Link
+from clusterkit.transport.links import Links
+from clusterkit.wire.channel import OVERHEAD
+from clusterkit.wire.messages import Code, pack_error
+from clusterkit.wire.proof import Role
+from clusterkit.wire.session import Fate, Lane
+
+logger = logging.getLogger("clusterkit.kernel")
+
+_ERROR_HEAD = 64  # bytes of an ERROR message besides its payload
+_REPLY_LANE, _NEW = int(Lane.REPLY), int(Fate.NEW)  # looking up an enum member costs 100 ns
+_COUNTED = (
+    "dead_letters",
+    "late_replies",
+    "mailbox_full",
+    "refused_there",
+    "expired",
+    "cancelled",
+    "cycles",
+    "restarts",
+)
+
+
+class Endpoint:
+    """It belongs to the event loop on which it was created. ``link_needed`` may create the link to a member."""
+
+    links: Links  # set by the kernel, because the links deliver to its parts
+
+    def __init__(self, me: NodeId, config: Config, link_needed: Callable[[str], None]) -> None:
+        self.id = me
+        self.config = config
+        self.max_message = config.large_limit or config.message_limit - OVERHEAD
+        """The bytes of the largest message that this node sends or accepts, in pieces or whole."""
+        self.home = Home(me.name)
+        self.loop = self.home.loop
+        self.now = clock()
+        self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))
+        self.dead_letters: Counter[str] = Counter(dict.fromkeys(DEAD_LETTER_CODES, 0))
+        """The number of dead letters by code."""
+        self.telemetry = Telemetry()
+        self.events: Listeners[NodeEvent] = Listeners(get_args(NodeEvent), logger)
+        self.losses = LossLog(self.loop)
+        self._boxes: dict[str | int, Inbox] = {}
+        self.find: Callable[[str | int], Inbox | None] = self._boxes.get  # the mailbox of a name or serial on this node
+        self._numbers = count(1)
+        self.new_number: Callable[[], int] = self._numbers.__next__  # for a call or a monitor; never reused
+        self._link_needed = link_needed
+
+    @property
+    def closed(self) -> bool:
+        """Whether nothing can be sent any more."""
+        return self.home.is_closed
+
+    def check_loop(self) -> None:
+        """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
+        self.home.check_loop()
+
+    def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
+        """Return the link for messages to ``address``. Raises `NodeDown` if there is none."""
+        if self.links.get(node.name) is None:
+            self._link_needed(node.name)
+        link = self.links.get(node.name)
+        if link is not None and not link.parting and not (address.pinned and node.incarnation != link.peer.incarnation):
+            return link
+        raise self._no_link(address, node, f"{address.to}.{handler}")
+
+    def _no_link(self, address: Address, node: NodeId, target: str) -> NodeDown:
+        """Return the error for a message to a node to which there is no usable link."""
+        me, link = self.id, self.links.get(node.name)
+        if link is not None and link.parting:
+            return NodeDown(f"the link to {node.name} is being closed", node=node, target=target, reason="leaving")
+        if link is not None or (address.pinned and node.name == me.name):
+            text = f"{address} belongs to an earlier incarnation of {node.name}"
+            return NodeDown(text, node=node, target=target, reason="restarted")
+        known = ", ".join(sorted(other.peer.name for other in self.links if other.role is Role.NODE)) or "none"
+        return NodeDown(
+            f"no node {node.name!r} is known here (known: {known})", node=node, target=target, reason="unknown"
+        )
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """Fail a call."""
+        if not request.expects_reply:
+            return
+        link = request.link
+        if link is None:
+            request.expects_reply = False
+            call = request.call
+            if isinstance(error, BaseException):
+                call.fail(raised_here(error))
+            else:
+                call.fail(call.refusal(code, error, self.id, maybe=maybe))
+            return
+        limit = link.max_body - _ERROR_HEAD
+        trace = self.config.tracebacks and link.role is Role.NODE
+        payload = pack_exception(error, limit, trace=trace) if isinstance(error, BaseException) else pack_text(error)
+        request.expects_reply = False
+        self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
+
+    def _send_back(self, request: Request, link: Link, body: bytes) -> None:
+        request.body, request.lane = body, _REPLY_LANE
+        request.by_name, request.fate = False, _NEW
+        if link.session is not request.session or not link.send(request):
+            text = "the caller's session has ended, or the outbox to it is full"
+            self.dead(request.peer, "reply", text, "maybe", "no_caller")
+
+    def mailbox_full(self, inbox: Inbox, request: Request) -> None:
+        """Report that a full mailbox did not accept a request."""
+        self.counters["mailbox_full"] += 1
+        if self.telemetry.wants(MAILBOX_FULL):
+            who = {"server": inbox.shown, "overflow": inbox.overflow, "sender": str(request.peer)}
+            self.telemetry.tell(MAILBOX_FULL, {"depth": len(inbox)}, who)
+
+    def dead(self, node: NodeId, target: str, reason: str, executed: Executed, code: str) -> None:
+        """Report an undelivered message. ``reason`` is free text, and ``code`` is one of `DEAD_LETTER_CODES`."""
+        self.counters["dead_letters"] += 1
+        self.dead_letters[code] += 1
+        logger.debug("dead letter for %s on %s: %s", target, node.name, reason)
+        self.events.notify(DeadLetter(node, target, reason, executed))
+        if self.telemetry.wants(DEAD_LETTER):
+            letter = {"target": target, "node": str(node), "reason": reason, "executed": executed, "code": str(code)}
+            self.telemetry.tell(DEAD_LETTER, {"count": 1}, letter)

@@ -1,0 +1,1 @@
+"""Messages that travel in pieces. Read `sender`, then `receiver`."""

@@ -1,0 +1,560 @@
+"""`Node`: one member of a cluster. It wires the lower layers together and has no logic of its own."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from math import inf
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, get_origin, overload
+
+from clusterkit.actors import gen_server
+from clusterkit.actors.addressing import named_ref, peer_id
+from clusterkit.actors.capability import Provided, Shortcut
+from clusterkit.actors.close_plan import ClosePlan, Stage
+from clusterkit.actors.inspection import ActorInfo, ClassInfo
+from clusterkit.actors.multicall import Replies, check_handler, named_on, to_many
+from clusterkit.actors.process import Process
+from clusterkit.actors.ref import Ref
+from clusterkit.actors.signals import Down
+from clusterkit.actors.stopping import signal_of_main
+from clusterkit.actors.subclasses import BaseNode, host_of, separate
+from clusterkit.actors.table import ActorTable
+from clusterkit.config import Config
+from clusterkit.core.checks import Duration, check_type, to_seconds
+from clusterkit.core.identity import NodeId, parse_host_port
+from clusterkit.core.redaction import hides_variables
+from clusterkit.core.trackers import detach
+from clusterkit.errors import NameConflict, ServerDown, UsageError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.gossip.group import Group
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.importing.moved import former_arguments
+from clusterkit.jobs import isolation
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.events import E
+from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.telemetry import Telemetry
+from clusterkit.locks.locks import Locks
+from clusterkit.node.lifecycle import Lifecycle, NodePlan
+from clusterkit.registry.services import Services
+from clusterkit.runtime import Tasks, now
+from clusterkit.settings.node import Cookie, resolve_settings
+from clusterkit.settings.reloading import Reloader
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.url import SqliteUrl
+from clusterkit.transport.base import Network
+from clusterkit.transport.tls import TLS
+from clusterkit.wire.cookies import Keys
+from clusterkit.wire.proof import Party, prepare_cookies
+
+if TYPE_CHECKING:
+    from clusterkit.actors import supervisor
+    from clusterkit.admin.server import Commands
+    from clusterkit.client.gateway import Gateway
+    from clusterkit.jobs.member import Jobs
+    from clusterkit.keyed.classes import ActorClasses
+    from clusterkit.store.stores import Stores
+    from clusterkit.topics.topics import Topics
+
+    class GenServer(gen_server.GenServer):
+        """The base class of actors, as type checkers see it: ``self.node`` is a `Node`."""
+
+        @property
+        def node(self) -> "Node":
+            """The node that this actor runs on."""
+
+    class Supervisor(GenServer, supervisor.Supervisor):
+        """The base class of supervisors, as type checkers see it."""
+
+else:
+    from clusterkit.actors.gen_server import GenServer
+
+A = TypeVar("A", bound=gen_server.GenServer)
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Node(BaseNode):
+    """A member of a cluster. It runs actors and can reach the actors of all other members.
+
+    Open it with ``async with``::
+
+        async with Node("a@10.0.0.1:7000", cookie="at least 16 bytes long") as node:
+            await node.ring.join("shop", ["b@10.0.0.2:7000"])
+
+    - ``address``: either ``"name@host:port"`` or the name of a group.
+      With ``"name@host:port"``, other nodes reach this one at that address. Port 0 picks a free port, which `id` shows.
+      With a group name such as ``"chat"``, the node picks a free port and a name (chat-1, chat-2, ...), and joins the
+      ring of that group while it opens. It finds the group's nodes on this machine by itself, and nodes on other
+      machines through ``seeds`` or CLUSTERKIT_SEEDS (docs/operations/deployment.md).
+      The default is CLUSTERKIT_ADDRESS, or else CLUSTERKIT_GROUP.
+    - ``listen``: the ``"host:port"`` to bind if it differs from the address, for example in a container. For a group it
+      is ``"host"`` or ``"host:port"``, and the workers of a machine take consecutive ports from that one.
+    - ``advertise``: for a group only, the host and first port that other machines dial, if they differ from ``listen``.
+    - ``cookie``: the shared secret of the cluster, at least 16 bytes long. You may pass a list of up to four: the node
+      connects with the first and accepts all of them. A `pathlib.Path` names a file with the cookie, which is reloaded
+      when it changes. The default is CLUSTERKIT_COOKIE, or the files named by CLUSTERKIT_COOKIE_FILE.
+    - ``tls``: encrypts all connections, with certificates on both sides.
+    - ``config``: limits and timeouts.
+    - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts. The
+      workers of a group on one machine may share one.
+    - ``database``: ``"sqlite:///shop.db"`` or ``"postgresql://app@db.internal/shop"``, in which all members keep their
+      stores, actors by key and locks (docs/operations/storage.md). The default is CLUSTERKIT_DATABASE; ``""`` means no
+      database.
+    - ``seeds``: for a group only. A node with an address passes its seeds to ``node.ring.join``.
+    - ``network``: a replacement for TCP, for tests. It cannot be combined with ``tls``.
+    - ``environ``: the variables to read instead of `os.environ`; ``{}`` for none. Each argument that you omit, and each
+      field that ``config`` does not set, comes from its CLUSTERKIT_* variable (docs/operations/configuration.md).
+    - ``ready``: with False, lookups with ``alive=True`` skip this node until the program calls
+      ``node.ring.set_ready(True)``. Use it if starting the actors takes more than a second.
+
+    Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
+    ring, within one and a half `Config.drain_timeout`. After an exception or a cancellation nothing is drained,
+    and closing takes at most half a second. A closed node cannot be opened again.
+
+    Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
+    """
+
+    @hides_variables
+    def __init__(  # noqa: PLR0913 - all but one are keywords
+        self,
+        address: str | None = None,
+        *,
+        listen: str | None = None,
+        advertise: str | None = None,
+        cookie: Cookie | None = None,
+        tls: TLS | None = None,
+        config: Config | None = None,
+        state_dir: str | os.PathLike[str] | None = None,
+        network: Network | None = None,
+        seeds: Seeds = (),
+        database: str | None = None,
+        environ: Mapping[str, str] | None = None,
+        ready: bool = True,
+    ) -> None:
+        self = host_of(self)  # noqa: PLW0642 - an instance of a subclass keeps the library's state in a plain node
+        settings = self._settings = resolve_settings(
+            address,
+            listen=listen,
+            advertise=advertise,
+            cookie=cookie,
+            tls=tls,
+            config=config,
+            state_dir=state_dir,
+            network=network,
+            seeds=seeds,
+            database=database,
+            environ=environ,
+            ready=ready,
+        )
+        self._config, self._network = settings.config, settings.network
+        self._keys = prepare_cookies(settings.cookie) if settings.cookie is not None else ()
+        self._prepare(is_tagged=False)
+        Provided.load_all(Node)  # not while the node opens, when its watchdog would see a blocked loop
+
+    def _prepare(self, *, is_tagged: bool, is_apart: bool = False) -> None:
+        """Create the parts that exist before the node opens."""
+        settings, group = self._settings, None
+        if settings.is_group:
+            group = Group(
+                settings.address,
+                settings.seeds,
+                listen=settings.listen,
+                advertise=settings.advertise,
+                is_networked=bool(settings.config.discovery) and not isinstance(settings.database, SqliteUrl),
+                is_tagged=is_tagged,
+                is_apart=is_apart,
+            )
+        self._group = group
+        given = NodeId.parse(settings.address if group is None else group.provisional)
+        bind = (given.host, given.port) if group or settings.listen is None else parse_host_port(settings.listen)
+        self._tasks = Tasks(f"node/{given.name}")
+        self._actors = ActorTable(self, self._tasks)
+        plan = NodePlan(given, bind, group, settings, self._make_kernel, self._make_capabilities, bool(self._keys))
+        self._life = Lifecycle(plan, self._actors, self._tasks)
+        self._kernel: Kernel | None = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        separate(cls, Node)
+
+    def __repr__(self) -> str:
+        kernel = self._kernel
+        state = "not started" if kernel is None else "closed" if kernel.closed else f"ring {self.ring.id!r}"
+        return f"<Node {self._life.address if kernel is None else kernel.id} {state}>"
+
+    # -- capabilities, in the order in which they are opened
+
+    services = Provided(Services)
+    """The service registry: the resources that this node and the other members offer."""
+
+    topic: "Provided[Topics]" = Provided("clusterkit.topics.topics:Topics")
+    """Topics, by name: ``node.topic("room:42")`` is a `Topic`."""
+
+    store: "Provided[Stores]" = Provided("clusterkit.store.stores:Stores")
+    """Stores, by name: ``node.store("carts")`` is a `Store`."""
+
+    locks = Provided(Locks)
+    """The distributed locks of the cluster, by name, and their state."""
+
+    lock, semaphore = Shortcut(locks, Locks.lock), Shortcut(locks, Locks.semaphore)
+    elected, once = Shortcut(locks, Locks.elected), Shortcut(locks, Locks.once)
+
+    actors: "Provided[ActorClasses]" = Provided("clusterkit.keyed.classes:ActorClasses")
+    """Actors by key: ``node.actors(Cart)`` is an `Actors`, with one actor for each key."""
+
+    _commands: "Provided[Commands]" = Provided("clusterkit.admin.server:Commands")
+    _gateway: "Provided[Gateway]" = Provided("clusterkit.client.gateway:Gateway")
+    # Closes before the gateway, because the processes of jobs are its clients.
+    _jobs = Provided(LazyJobs)
+
+    @property
+    def jobs(self) -> "Jobs":
+        """Background jobs and cron: ``await node.jobs.enqueue(thumbnail, "cat.png")``."""
+        return self._jobs.get() if isolation.current is None else cast("Jobs", isolation.current.jobs)
+
+    # -- opening and closing
+
+    async def open(self) -> Self:
+        """Open the node and return it, for code that cannot use ``async with``: ``node = await Node(...).open()``.
+
+        Close it with `aclose`. Raises `UsageError` if the node was opened before, and `ListenError` if it cannot
+        listen.
+        """
+        return await self.__aenter__()
+
+    async def __aenter__(self) -> Self:
+        if isolation.current is not None and self._kernel is None:
+            isolation.current.adopt(self)
+        # The name is taken on another machine with the same host name, or else by a service with another local folder.
+        for is_apart in (False, True):
+            try:
+                await self._life.open()
+                return self
+            except NameConflict:
+                if self._group is None or not self._group.addresses.is_networked:
+                    raise
+                self._prepare(is_tagged=True, is_apart=is_apart)
+        await self._life.open()
+        return self
+
+    def _make_kernel(self, me: NodeId) -> Kernel:
+        detach()  # the node's tasks and capabilities take their contexts from these two
+        self._tasks.context.run(detach)
+        if not self._keys and self._group is not None:
+            # Nodes of earlier releases and commands know only the group's cookie, so a dial tries that second.
+            cookies = filter(None, (self._life.database_secret, self._group.cookie))
+            self._keys = Keys.of([[key for cookie in cookies for key in prepare_cookies(cookie)]])
+        party = Party(me.name, me.incarnation, database=self.database.identity if self.database else "")
+        self._kernel = Kernel(me, party, self._keys, self._network, self._config)
+        return self._kernel
+
+    def _make_capabilities(self) -> None:
+        for provided in Provided.all_of(Node):
+            provided.open(self)
+        self.close_plan.add(Stage.BEFORE_ACTORS, Reloader(self._settings, self.kernel, self.set_cookies).aclose)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self.aclose(drain=kind is None)
+
+    async def aclose(self, *, drain: bool = True, leave: bool | None = None) -> None:
+        """Stop the actors, leave the ring and close all connections.
+
+        With ``drain``, the node first stops being chosen for keys, and runs the callbacks of ``ring.before_leave``.
+        Running handlers, queued messages and unacknowledged messages get a total of `Config.drain_timeout` seconds to
+        finish. What is left then is logged, and the actors get half as long again for their ``terminate``. The
+        callbacks, `delay_close`, and handing over the replicas of a store may each take as long as the draining.
+        Without ``drain``, closing takes half a second.
+
+        With ``leave=False`` the node remains a member that is marked down, and if it has a state directory, it rejoins
+        the ring when it restarts. The default is `Config.leave_on_close`.
+
+        Closing cannot be interrupted. If the caller is cancelled, draining stops, and the cancellation takes effect
+        once the node is closed. Closing a closed node does nothing, and a concurrent second call waits for the first.
+        Raises `UsageError` if called from one of this node's actors, because the node waits for its actors.
+        """
+        await self._life.aclose(drain=drain, leave=leave)
+
+    async def wait_closing(self) -> None:
+        """Return when this node begins to close, so that a long poll can answer, a feeder end or a batcher flush."""
+        self.kernel.check_loop()
+        await self.close_plan.begun.wait()
+
+    def delay_close(self) -> AbstractContextManager[None]:
+        """Let a normal close wait for a block, while the whole node still works: ``with node.delay_close():``.
+
+        The node waits until no block is open, for up to `Config.drain_timeout`. A block that is entered after that
+        delays nothing. In a stream, the node also waits until the reader has the block's items.
+        """
+        return self.close_plan.delay()
+
+    @property
+    def close_plan(self) -> ClosePlan:
+        """The steps and the deadline of this node's close. For capabilities; not part of the public interface."""
+        return self._life.close_plan
+
+    async def run_until_signal(self) -> str:
+        """Wait for SIGINT or SIGTERM and return its name. A second signal terminates the process immediately.
+
+        Returns "closed" if another task closes the node. Only the main thread receives signals, so stop a node in
+        another thread with ``asyncio.run_coroutine_threadsafe(node.aclose(), loop)``. Raises `ServerDown` if an actor
+        fails that was started with ``link=True`` from outside any actor.
+        """
+        kernel = self.kernel
+        signalled = self._tasks.spawn(signal_of_main(), "signal")
+        try:
+            failed = self._actors.failed
+            await asyncio.wait({signalled, failed}, return_when=asyncio.FIRST_COMPLETED)
+            if signalled.cancelled():
+                await self.aclose()  # the node is already closing: wait until it is closed
+                return "closed"
+            if signalled.done():
+                return signalled.result()
+            raise ServerDown(failed.result(), node=kernel.id, executed="maybe")
+        finally:
+            signalled.cancel()
+            await asyncio.wait({signalled})
+
+    # -- parts and events
+
+    @property
+    def id(self) -> NodeId:
+        """The name, address and incarnation of this node."""
+        return self.kernel.id
+
+    @property
+    def ring(self) -> GossipRing:
+        """The ring: its members and the owners of keys, with methods to join and leave."""
+        if (ring := self._life.ring) is None:
+            raise self._not_started()
+        return ring
+
+    @property
+    def ready(self) -> bool:
+        """Whether this member has joined its ring and can use its storage. Costs no I/O, so it suits a readiness probe."""
+        return not self.why_not_ready
+
+    @property
+    def why_not_ready(self) -> str:
+        """Why `ready` is false, with the remedy if there is one. Empty if the node is ready."""
+        return self._life.why_not_ready or self.store.obstacle
+
+    @property
+    def config(self) -> Config:
+        """The settings of this node."""
+        return self._config
+
+    @property
+    def kernel(self) -> Kernel:
+        """The messages and links of this node. For capabilities; not part of the public interface."""
+        if self._kernel is None:
+            raise self._not_started()
+        return self._kernel
+
+    @property
+    def database(self) -> Database | None:
+        """The open database, if the node has one. For capabilities; not part of the public interface."""
+        return self._life.database
+
+    def _not_started(self) -> UsageError:
+        name = self._life.address.name
+        return UsageError(f"node {name} is not started: use `async with node:` or `await node.open()` first")
+
+    @former_arguments(told="callback")
+    def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
+        """Call ``callback`` with each event of the given type, and return a function that unsubscribes it.
+
+        The types are `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown`, `StoreConflict` and
+        `StoreDataLoss`. Any other type raises `UsageError`. For membership events, use ``node.ring.on``.
+        """
+        return self.kernel.events.on(kind, callback)
+
+    def stats(self) -> dict[str, int]:
+        """Return the counters of this node by name, such as "handled", "dead_letters" and "crashes"."""
+        kernel = self.kernel
+        actors = {
+            "actors": len(self._actors),
+            "handled": self._actors.handled,
+            "crashes": kernel.counters["crashes"],
+        }
+        stalls = {"loop_stalls": watchdog.stalls if (watchdog := self._life.watchdog) is not None else 0}
+        return {**kernel.links.stats(), **kernel.counters, **actors, **stalls}
+
+    @property
+    def telemetry(self) -> Telemetry:
+        """Measurements of calls, actors and the event loop. Attach callbacks here to receive them."""
+        return self.kernel.telemetry
+
+    @hides_variables
+    def set_cookies(self, cookie: str | bytes | Sequence[str | bytes]) -> None:
+        """Replace the cookie, or the list of up to four cookies, while the node is running.
+
+        Connections that were made with a cookie that is no longer in the list are reopened without losing messages. An
+        invalid cookie raises `ConfigError` and changes nothing.
+        """
+        self._keys = prepare_cookies(cookie)
+        if self._kernel is not None and not self._kernel.closed:
+            self._kernel.check_loop()
+            self._kernel.links.set_keys(self._keys)
+
+    # -- actors
+
+    async def start(self, actor: A, *, name: str | None = None, link: bool = False) -> Ref[A]:
+        """Start an actor, and return a reference to it once its ``init`` has run.
+
+        ``name`` registers the actor on this node, and must not begin with "clusterkit.". ``link=True`` links it to the
+        actor that starts it. If it is started from outside any actor, it is linked to the node instead, and
+        `run_until_signal` raises `ServerDown` if it fails.
+
+        An exception from ``init`` is raised here, except that `Stop` becomes `ServerDown`. Raises `NameInUse` if
+        another actor has the name, and `UsageError` if the actor is already running or the node is not open.
+        """
+        return await self._actors.start(actor, name, link=link)
+
+    def spawn(
+        self,
+        actor: gen_server.GenServer,
+        name: str | None = None,
+        *,
+        parent: Process | None = None,
+        on_end: Callable[[Process, object], bool] | None = None,
+        make: Callable[..., Process] = Process,
+    ) -> Process:
+        """Start an actor and return its process immediately. For capabilities and supervisors; programs use `start`."""
+        process = self._actors.spawn(actor, name, parent, on_end, make)
+        if name is not None:
+            self.services.actor_starts(name, process.started)
+        return process
+
+    async def stop(
+        self, ref: Ref[Any] | str, reason: object = "normal", *, timeout: Duration = 5.0, drain: bool = True
+    ) -> None:
+        """Stop an actor on this node, given by reference or name, and return when it has stopped.
+
+        With ``drain`` the actor first handles its queued messages. Without it their callers get `ServerDown`. New
+        messages, `Down`, `Exit` and timers are no longer handled. An actor that stops itself does so when the running
+        handler returns.
+
+        After ``timeout`` seconds its handlers are cancelled, the dropped messages are logged, and ``terminate`` gets up
+        to two more seconds. It is skipped if one handler has had the actor to itself for all of that time.
+
+        ``reason`` is passed to ``terminate`` and to monitors. A supervisor restarts a permanent child that is stopped
+        this way, so use `Supervisor.stop_child` for those. Raises `NoSuchServer` if there is no such actor.
+        """
+        await self._actors.stop(ref, reason, timeout=_limit(timeout), drain=drain)
+
+    async def suspend(self, ref: Ref[Any] | str, *, timeout: Duration = 5.0) -> None:
+        """Stop an actor from handling messages until `resume`. Messages are queued, up to the limit of its mailbox.
+
+        Returns when the running handler has finished. If that takes more than ``timeout`` seconds, it raises
+        `TimeoutError`, and the actor is still suspended once the handler finishes. Raises `NoSuchServer` if there is no
+        such actor.
+        """
+        await self._actors.hold(ref, _limit(timeout), held=True)
+
+    async def resume(self, ref: Ref[Any] | str, *, timeout: Duration = 5.0) -> None:
+        """Let a suspended actor handle messages again. Raises the same errors as `suspend`."""
+        await self._actors.hold(ref, _limit(timeout), held=False)
+
+    def monitor(self, ref: Ref[Any]) -> AbstractAsyncContextManager[Awaitable[Down]]:
+        """Wait for an actor on any node to stop: ``async with node.monitor(ref) as down: print(await down)``.
+
+        ``await down`` returns a `Down` with the reason. Leaving the block removes the monitor. Inside an actor, use
+        `GenServer.monitor`. Raises `UsageError` if there are more than 65,536 monitors for actors on one other node.
+        """
+        return self._actors.monitor(ref)
+
+    def inspect(self) -> list[ActorInfo]:
+        """List the actors of this node by serial number, with their queues and running handlers. O(actors)."""
+        return self._actors.inspect()
+
+    def inspect_classes(self) -> dict[str, ClassInfo]:
+        """Return totals for this node's actors and their queues by class name. About ten times as fast as `inspect`."""
+        return self._actors.inspect_classes()
+
+    def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
+        """Refer to an actor by its class and name: on this node, or ``on`` another one.
+
+        ``on`` is the name, address or `NodeId` of a node. Nothing is sent, and the actor need not exist: its name is
+        looked up for each message. Raises `ConfigError` for invalid arguments.
+        """
+        return named_ref(self.kernel, cls, name, on)
+
+    @overload
+    def whereis(self, name: str, /) -> Ref[GenServer] | None: ...
+    @overload
+    def whereis(self, name: str, cls: type[A], /) -> Ref[A] | None: ...
+    def whereis(self, name: str, cls: type[gen_server.GenServer] = GenServer, /) -> Ref[Any] | None:
+        """Return a reference to the actor that is currently registered under a name on this node, or None.
+
+        Raises `UsageError` if the actor is not an instance of ``cls``.
+        """
+        check_type("name", name, str, "a str")
+        check_type("cls", cls := get_origin(cls) or cls, type, "the class of the actor")
+        process = self._actors.get(name)
+        if process is not None and not isinstance(process.actor, cls):
+            raise UsageError(f"{name!r} is a {type(process.actor).__name__}, not a {cls.__name__}")
+        return process.ref if process is not None else None
+
+    # -- many nodes
+
+    async def ping(self, peer: NodeId | str, *, timeout: Duration = 5.0) -> float:
+        """Return the round-trip time to another node in seconds. Raises `NodeDown` or `CallTimeout`."""
+        seconds, start = to_seconds("timeout", timeout), now()
+        await self.kernel.call(Address(peer_id(self.kernel, peer), COMMAND_SERVER), "ping", (), {}, seconds)
+        return now() - start
+
+    @overload
+    async def multicall(
+        self,
+        nodes: Iterable[NodeId | str],
+        name: str,
+        method: Callable[Concatenate[A, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Replies[R]: ...
+    @overload
+    async def multicall(
+        self, nodes: Iterable[NodeId | str], name: str, event: str, data: Any = ..., /
+    ) -> Replies[Any]: ...
+    async def multicall(
+        self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
+    ) -> Replies[Any]:
+        """Call the actor with a given name on several nodes concurrently.
+
+        Returns when every call has succeeded or failed: ``ok`` holds the results and ``failed`` the errors, by node.
+        The error of a call is never raised. Raises `UsageError` if ``method`` cannot be called.
+        """
+        check_handler(method, "call")
+        return await to_many(named_on(self, nodes, name), lambda ref: ref.call(method, *args, **kwargs))
+
+    @overload
+    async def abcast(
+        self,
+        nodes: Iterable[NodeId | str],
+        name: str,
+        method: Callable[Concatenate[A, P], Coroutine[Any, Any, None]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Replies[None]: ...
+    @overload
+    async def abcast(
+        self, nodes: Iterable[NodeId | str], name: str, event: str, data: Any = ..., /
+    ) -> Replies[None]: ...
+    async def abcast(
+        self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
+    ) -> Replies[None]:
+        """Cast to the actor with a given name on several nodes concurrently.
+
+        Returns `Replies` as `multicall` does. ``ok`` holds the nodes for which the message was queued.
+        """
+        check_handler(method, "cast")
+        return await to_many(named_on(self, nodes, name), lambda ref: ref.cast(method, *args, **kwargs))
+
+
+def _limit(timeout: Duration | None) -> float:
+    return inf if timeout is None else to_seconds("timeout", timeout)
