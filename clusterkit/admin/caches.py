@@ -3,6 +3,7 @@
 The cache modules are imported only when there is a group, so a node without a cache does not load them.
 """
 
+from collections.abc import Iterator
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -13,13 +14,15 @@ from clusterkit.errors import NoSuchServer
 
 if TYPE_CHECKING:
     from clusterkit.cache.group import CacheGroup
+    from clusterkit.cache.loads import LoadCounts
 
+_META = "clusterkit.cache"  # the key under which a node announces its groups
 _PREFIX = "clusterkit.cache."
 
 
 def find_groups(node: Host) -> dict[str, "CacheGroup"]:
     """The groups that this node takes part in, by name."""
-    names = [actor.name for actor in node.inspect() if actor.name is not None and actor.name.startswith(_PREFIX)]
+    names = [_PREFIX + name for name in node.ring.presence.meta.get(_META, ())]
     found = [group for name in names if (group := _group(node, name)) is not None]
     return {group.name: group for group in sorted(found, key=lambda group: group.name)}
 
@@ -46,6 +49,22 @@ def pick_group(node: Host, name: str) -> "CacheGroup":
 def describe_caches(node: Host) -> list[dict[str, Any]]:
     """Return the counters and the size of each group."""
     return [{"group": name} | asdict(group.stats) for name, group in find_groups(node).items()]
+
+
+def counts_of(group: "CacheGroup") -> "LoadCounts":
+    """Return what a group has counted beyond its ``stats``."""
+    return group._loads.counts  # noqa: SLF001 - hidden from programs
+
+
+def measure_caches(node: Host) -> Iterator[tuple[str, str, int]]:
+    """Yield the name of a metric, the name of a group, and the value."""
+    for name, group in find_groups(node).items():
+        stats = group.stats
+        yield "clusterkit_cache_hits_total", name, stats.hits + stats.hot_hits
+        yield "clusterkit_cache_misses_total", name, counts_of(group).misses
+        yield "clusterkit_cache_loads_total", name, stats.loads
+        yield "clusterkit_cache_load_failures_total", name, stats.load_errors
+        yield "clusterkit_cache_bytes", name, stats.bytes
 
 
 async def invalidate(

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from clusterkit.admin.caches import measure_caches
 from clusterkit.admin.jobs import measure_jobs
 from clusterkit.admin.metrics_table import BUCKETS, METRICS
 from clusterkit.admin.views import AdminNode
@@ -85,7 +86,7 @@ class Metrics:
         self.begin()
         samples: dict[str, list[Sample]] = {metric.name: [] for metric in METRICS}
         for name, *sample in self._read():
-            samples.setdefault(name, []).append(sample)  # also those of `TASK_METRICS`
+            samples.setdefault(name, []).append(sample)  # also those of `TASK_METRICS` and `CACHE_METRICS`
         return samples
 
     def _read(self) -> Iterator[Iterable[Any]]:
@@ -118,6 +119,7 @@ class Metrics:
         yield "clusterkit_locks_entered_total", locks.counters["entered"]
         yield "clusterkit_locks_lost_total", locks.counters["lost"]
         yield from measure_jobs(self._node)
+        yield from measure_caches(self._node)
 
     def _read_links(self) -> Iterator[Iterable[Any]]:
         for link in self._node.kernel.links:

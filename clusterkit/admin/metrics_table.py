@@ -136,3 +136,12 @@ TASK_METRICS: Final = (
     ),
 )
 """The metrics that are exported only once a Django task has run."""
+
+CACHE_METRICS: Final = (
+    Metric("clusterkit_cache_hits_total", "counter", "Reads on this node that its own memory answered.", ("cache",)),
+    Metric("clusterkit_cache_misses_total", "counter", "Reads on this node that needed a peer or a load.", ("cache",)),
+    Metric("clusterkit_cache_loads_total", "counter", "Calls of the loader on this node.", ("cache",)),
+    Metric("clusterkit_cache_load_failures_total", "counter", "Loads that failed on this node.", ("cache",)),
+    Metric("clusterkit_cache_bytes", "gauge", "Size of the entries and copies on this node.", ("cache",)),
+)
+"""The metrics that are exported only while a node has a `CacheGroup`."""

@@ -14,6 +14,7 @@ from clusterkit.admin.replies import ProblemReport, RowReport
 from clusterkit.admin.status_access import Certificates, DatabaseMembers, Isolation, LockBackend
 from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters, FailingCalls, Row
 from clusterkit.admin.status_warnings import (
+    FailingCaches,
     FailingJobs,
     HeldLocks,
     LingeringJobs,
@@ -45,6 +46,7 @@ ROWS: tuple[type[Row], ...] = (
     UnsavedState,
     LingeringJobs,
     FailingJobs,
+    FailingCaches,
 )
 """The rows, in the order in which they are printed."""
 

@@ -1,4 +1,4 @@
-"""The rows of ``clusterkit status`` about slow handlers, jobs, locks and subscribers, and about state that is not saved.
+"""The rows of ``clusterkit status`` about slow handlers, jobs, caches, locks and subscribers, and about unsaved state.
 
 Any of these may be intended, so their problems are warnings. The rows read only this node's memory: they send no
 message and use no lock backend, so they also work while the cluster does not.
@@ -10,6 +10,7 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from clusterkit.actors.process import Process
+from clusterkit.admin.caches import counts_of, find_groups
 from clusterkit.admin.problems import Problem, Thresholds, positional
 from clusterkit.admin.status_rows import Row
 from clusterkit.admin.topics import SUBSCRIBER
@@ -65,12 +66,12 @@ class StuckHandlers(Row):
             if (process := find_process(self._node, actor.serial)) is None:
                 continue
             if (current := process.current) is not None:
-                task = process.side.running.get(current, process.task)
+                task = process.background.running.get(current, process.task)
                 yield _Running(process, current.handler, now() - process.since, task)
-            for request, task in process.side.running.items():
+            for request, task in process.background.running.items():
                 is_awaited = request.deadline is not None and request.deadline > now()
                 if request is not current and (thresholds.handler is not None or not is_awaited):
-                    yield _Running(process, request.handler, now() - process.side.since[request], task)
+                    yield _Running(process, request.handler, now() - process.background.since[request], task)
 
     def _limit(self, run: _Running, thresholds: Thresholds) -> float:
         if thresholds.handler is not None:
@@ -183,6 +184,20 @@ class FailingJobs(Row):
                 state = ["--state=failed"] if is_final else []  # a retried job may be in any state by now
                 command = ("jobs", "list", *state, f"--name={name}")
                 yield Problem(what, seen.text, seen.count, seen.at, harmless=True, command=command)
+
+
+class FailingCaches(Row):
+    """Caches whose loads have failed on this node, or were too slow for its readers."""
+
+    name = "caches"
+
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """List the recent failures by cache, each with the latest error."""
+        for name, group in find_groups(self._node).items():
+            for seen in counts_of(group).problems:
+                if seen.at >= since:
+                    what, command = f"cache {name!r} {seen.kind}", ("cache", "stats", *positional(name))
+                    yield Problem(what, seen.text, seen.count, seen.at, harmless=True, command=command)
 
 
 class UnsavedState(Row):

@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from clusterkit.actors.host import Host
-from clusterkit.actors.subclasses import host_of
+from clusterkit.actors.subclasses import BaseNode, host_of
 from clusterkit.cache.handover import Handover
 from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
 from clusterkit.cache.loads import CURRENT_SLOT, Loaded, Loader, LoadFailure, Loads, Outcome
@@ -31,7 +31,7 @@ from clusterkit.cache.server import CacheServer
 from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key
 from clusterkit.core.checks import Duration, check_seconds, to_seconds
 from clusterkit.core.identity import NodeId, check_name
-from clusterkit.errors import ConfigError, LoadFailed, NoSuchServer, UnknownKey, UsageError
+from clusterkit.errors import CallTimeout, ConfigError, LoadFailed, NoSuchServer, UnknownKey, UsageError
 from clusterkit.importing.moved import former_arguments
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.exceptions import unpack_exception
@@ -42,6 +42,7 @@ from clusterkit.values.payload import PayloadError, decode
 _MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
 _MARGIN = 1_024  # bytes of a message in addition to the value
 _MAX_VALUES, _MAX_INVALIDATIONS = 256 << 10, 64 << 10  # bytes in one message
+_STALE_SHARE, _STALE_MARGIN = 0.2, 0.25  # the end of a wait in which a stale value will do: a share, at most seconds
 
 T = TypeVar("T")
 
@@ -57,7 +58,8 @@ class CacheGroup:
     - ``max_bytes``: the maximum size of the values on this node; ``hot_fraction`` of it is for copies of hot keys
     - ``ttl``: how long a value is kept; with None, until it is invalidated or evicted
     - ``negative_ttl``: how long a missing key is remembered
-    - ``stale_if_error``: how long after its ttl a value is still served if the source fails
+    - ``stale_if_error``: how long after its ttl a value is still served if the source fails, or if the caller
+      is about to time out
     - ``hot_ttl``: how long a copy is kept
     - ``hot_rate``: the requests per second at which other nodes start to keep a copy of a key
     - ``load_limit``, ``load_timeout``: the maximum number of concurrent loads, and the maximum duration of each.
@@ -94,7 +96,7 @@ class CacheGroup:
         if not callable(loader) and (owns or loader is not None):
             raise ConfigError(f"loader is {loader!r}: it must be a function of a key, or None with owns=False")
         node = self._node = host_of(node)
-        if not hasattr(type(node), "kernel"):
+        if not isinstance(node, BaseNode):
             raise ConfigError(f"node is {node!r:.80}: it must be an open clusterkit.Node")
         self._ring = node.ring
         self._kernel = node.kernel
@@ -166,8 +168,8 @@ class CacheGroup:
     async def get(self, key: str, *, timeout: Duration = 5.0) -> Any:
         """Return the value of a key, from this node, its owner, or the source. Each caller gets its own copy.
 
-        Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the load
-        continues), and `ConfigError` unless the key is a str of 1 to 1,024 bytes.
+        Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (a load that
+        has begun continues), and `ConfigError` unless the key is a str of 1 to 1,024 bytes.
         """
         if (entry := self._find(key)) is None:
             loaded = await self._fetch_missing(key, timeout)
@@ -196,6 +198,10 @@ class CacheGroup:
         """Fetch a key that this node does not hold."""
         return self._miss(checked_key(key), self._deadline(timeout))
 
+    def _stale_at(self, deadline: float) -> float:
+        """Return when a caller settles for an expired value. There must be time left to fetch it from the owner."""
+        return deadline - min(_STALE_MARGIN, (deadline - self._time()) * _STALE_SHARE)
+
     def _deadline(self, timeout: Duration) -> float:
         deadline = self._time() + check_seconds("timeout", timeout)
         return deadline if AMBIENT.get() is None else inherited(deadline)[0]
@@ -219,12 +225,13 @@ class CacheGroup:
             raise ConfigError(f"keys must be a list, for example [{keys!r}]")
         wanted = list(dict.fromkeys(checked_key(key) for key in keys))
         deadline, found, came = self._deadline(timeout), Found(), dict[str, Any]()
-        waiting = iter(wanted)
+        waiting, stale_at = iter(wanted), self._stale_at(deadline)
 
         async def fetch() -> None:
             for key in waiting:
                 try:
-                    loaded = Loaded(entry, "hit") if (entry := self._find(key)) else await self._miss(key, deadline)
+                    entry = self._find(key)
+                    loaded = Loaded(entry, "hit") if entry else await self._miss(key, deadline, stale_at)
                     came[key] = self._value(key, loaded.entry, loaded.cause)
                 except Exception as error:  # noqa: BLE001 - each failure is a result
                     found.failed[key] = error
@@ -236,10 +243,37 @@ class CacheGroup:
         found.update({key: came[key] for key in wanted if key in came})
         return found
 
-    def _miss(self, key: str, deadline: float) -> Awaitable[Loaded]:
+    def _miss(self, key: str, deadline: float, stale_at: float | None = None) -> Awaitable[Loaded]:
         """Obtain a key that this node does not hold. If the caller is a loader, other loads may run meanwhile."""
-        obtaining, slot = self._obtain(key, deadline), CURRENT_SLOT.get()
+        self._loads.counts.misses += 1
+        obtaining, slot = self._obtain_or_stale(key, stale_at, deadline), CURRENT_SLOT.get()
         return obtaining if slot is None else slot.lend_during(obtaining)
+
+    async def _obtain_or_stale(self, key: str, stale_at: float | None, deadline: float) -> Loaded:
+        """Obtain a key, or its expired value if there is no other by ``stale_at``."""
+        obtaining = self._obtain(key, deadline)
+        if self._store.limits.stale_if_error:
+            stale_at = self._stale_at(deadline) if stale_at is None else stale_at
+            obtaining = self._requests.with_fallback(obtaining, stale_at, lambda: self._obtain_stale(key, deadline))
+        try:
+            return await obtaining
+        except CallTimeout:
+            if self.is_owner(key) and (stale := await self._obtain_stale(key, deadline)) is not None:
+                return stale  # the loop was too busy to get to it earlier
+            self._note_late("the read timed out")
+            raise
+
+    async def _obtain_stale(self, key: str, deadline: float) -> Loaded | None:
+        if self._closed or not self._propagation.informed.is_set():
+            return None
+        owner = self._owner(key)
+        stale = self._loads.serve_stale(key) if owner is None else await self._requests.ask_stale(key, owner, deadline)
+        if stale is not None:
+            self._note_late("an expired value was served")
+        return stale
+
+    def _note_late(self, result: str) -> None:
+        self._loads.counts.problems.add("did not get a value in time", self._time(), text=result)
 
     async def _obtain(self, key: str, deadline: float) -> Loaded:
         """Ask the owner of a key, or load it here if there is none to ask."""
@@ -249,6 +283,8 @@ class CacheGroup:
             outcome = await self._requests.ask(key, owner, deadline)
             if outcome is not None:
                 return self._settle(outcome)
+        if deadline <= self._time():  # as for the rest of a long `get_many`
+            raise self._requests.too_late(key, None)
         loading = self._loads.wait(key, brief=not self.is_owner(key))
         return self._settle(await self._requests.in_time(key, loading, deadline))
 

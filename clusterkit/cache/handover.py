@@ -3,6 +3,7 @@
 - A new owner that lacks a key first asks the key's former owners.
 - A leaving node stops owning keys, and offers its values to their new owners, the most recently used first. They
   fetch the values that they lack. Until then, the first rule finds the values.
+- With ``stale_if_error``, both rules also move expired values, which keep their age.
 
 Values are never pushed, but always fetched by the node that will hold them. That node therefore knows which
 invalidations arrived during the fetch (`clusterkit.cache.invalidations`).
@@ -16,7 +17,7 @@ from clusterkit.cache.invalidations import Invalidation, pack_invalidations, pac
 from clusterkit.cache.loads import Loaded
 from clusterkit.cache.peers import CachePeers
 from clusterkit.cache.propagation import Call, Propagation
-from clusterkit.cache.replies import MAX_OFFERED, read_entry, read_reply
+from clusterkit.cache.replies import MAX_OFFERED, read_entry, read_expired, read_reply
 from clusterkit.cache.store import CacheEntry, CacheStore
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError
@@ -55,18 +56,23 @@ class Handover:
         self, key: str, skip: Callable[[str], bool], pass_over: Callable[[NodeId, Exception], None]
     ) -> CacheEntry | None:
         """Return the value that a former owner still holds, or None. Former owners that do not answer are skipped."""
+        began, lacks_key = self._store.log.seq, self._store.own.peek(key) is None
         for node in self._peers.former(key):
             if skip(node.name):
                 continue
             invalidations = self._store.log.about(key, now(), self._propagation.behind(node.name))
             request = key, pack_invalidations(invalidations)
             try:
-                _, found, _ = read_reply(await self._ask(node, "peek", request, self._timeout / 2), now)
+                reply = await self._ask(node, "peek", request, self._timeout / 2)
+                _, found, _ = read_reply(reply, now)
+                expired = read_expired(reply, now)
             except Exception as error:  # noqa: BLE001 - ask the next one, and finally the source
                 pass_over(node, error)
                 continue
             if isinstance(found, Loaded):
                 return found.entry
+            if expired is not None and lacks_key:
+                self._store.keep_stale(key, expired, began, now())
         return None
 
     async def offer_all(self, deadline: float) -> None:
@@ -108,7 +114,9 @@ class Handover:
             values = await self._ask(giver, "give", (keys, pack_invalidations(invalidations)), _TIMEOUT)
             at = now()
             for key, kind, body, left in zip(*[iter(values)] * 4, strict=True):
-                stored += self._store.keep(key, read_entry(kind, body, left, now), began, at)
+                entry = read_entry(kind, body, left, now)
+                keep = self._store.keep if left is None or left > 0 else self._store.keep_stale
+                stored += keep(key, entry, began, at)
             if not values:
                 break
             keys = keys[keys.index(values[-4]) + 1 :]

@@ -3,6 +3,9 @@
 All callers that want a key, on this node and others, share its load. If one gives up, the load continues for the
 others. The key's former owners are asked first, then the source. If the key is invalidated during a load, the current
 callers still get its value, but new callers start a new load.
+
+A load that has to queue for a slot is dropped when its last caller has gone, so the queue is never longer than the
+number of callers. A load that has begun always finishes, because the source may be doing its work anyway.
 """
 
 import asyncio
@@ -18,6 +21,7 @@ from clusterkit.cache.results import Source
 from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
 from clusterkit.core.checks import Duration, check_count, check_seconds
 from clusterkit.core.foreign_errors import printable
+from clusterkit.core.tally import Tally
 from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import LoadFailed, MessageTooLarge, NoSuchServer, UnknownKey, UnsupportedPayload
 from clusterkit.kernel.cancellation import Observed, is_cancelled
@@ -67,20 +71,32 @@ Callback = Callable[[Outcome | None], object]
 class Load:
     """One load, its local callers, and callbacks for other nodes. The callbacks get None if the load is slow."""
 
+    key: str
     waiting: list[asyncio.Future[Outcome]] = field(default_factory=list)
     callbacks: list[Callback] = field(default_factory=list)
     timer: ResettableTimer = field(default_factory=ResettableTimer)
+    """Set while another node waits, which includes the time between two of its requests."""
+    queued: asyncio.Task[Any] | None = None
+    """The task of the load, while it waits for its first slot."""
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether any caller still waits. The latest one is the most likely to."""
+        return self.timer.is_set or any(not future.done() for future in reversed(self.waiting))
 
 
 @dataclass(slots=True)
 class LoadCounts:
-    """Counters of the loads."""
+    """Counters of the loads, and of the reads that this node could not answer from its memory."""
 
+    misses: int = 0
     loads: int = 0
     errors: int = 0
     unknown: int = 0
     handed_over: int = 0
     stale: int = 0
+    problems: Tally[str] = field(default_factory=lambda: Tally(limit=2))
+    """Failed loads and late reads, for ``clusterkit status``."""
 
 
 class Slot:
@@ -179,18 +195,40 @@ class Loads:
         self._threads = Threads(limit, f"clusterkit/cache/{group}", idle=_IDLE)
         self._tasks = Tasks(f"cache/{group}")
 
-    def wait(self, key: str, *, brief: bool) -> asyncio.Future[Outcome]:
+    async def wait(self, key: str, *, brief: bool) -> Outcome:
         """Load a key, or join its load. With ``brief``, a node that is not the owner keeps it only for ``hot_ttl``."""
+        if (stale := self._serve_during_retry(key)) is not None:
+            return stale
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        self._load(key, brief=brief).waiting.append(future)
-        return future
+        load = self._load(key, brief=brief)
+        load.waiting.append(future)
+        try:
+            return await future
+        finally:
+            if load.queued is not None:  # not immediately, so that a caller that asks again keeps its place
+                future.get_loop().call_soon(self._drop_if_unwanted, load)
 
     def call_back(self, key: str, callback: Callback, *, brief: bool) -> None:
         """Load a key for another node. The callback gets the outcome, and before that None if the load is slow."""
+        if (stale := self._serve_during_retry(key)) is not None:
+            callback(stale)
+            return
         load = self._load(key, brief=brief)
-        load.callbacks.append(callback)
-        if not load.timer.is_set:
+        if not load.callbacks:
             load.timer.call_later(self._slow_after, self._report_slow, load)
+        load.callbacks.append(callback)
+
+    def serve_stale(self, key: str) -> Loaded | None:
+        """Return the expired value of a key, if ``stale_if_error`` allows it."""
+        if (entry := self._store.find_stale(key, now())) is None:
+            return None
+        self.counts.stale += 1
+        return Loaded(entry, "hit")
+
+    def _serve_during_retry(self, key: str) -> Loaded | None:
+        """Return the expired value of a key whose last load has failed, if another caller has started the next one."""
+        entry = self._store.find_stale(key, now()) if key in self._running else None
+        return self.serve_stale(key) if entry is not None and entry.reload_failed else None
 
     def forget(self, invalidation: Invalidation) -> None:
         """Let new callers start a new load of the invalidated keys."""
@@ -205,22 +243,34 @@ class Loads:
     def _load(self, key: str, *, brief: bool) -> Load:
         load = self._running.get(key)
         if load is None:
-            load = self._running[key] = Load()
+            load = self._running[key] = Load(key)
             self._tasks.spawn(self._run(key, load, brief=brief), "load")
         return load
 
     def _report_slow(self, load: Load) -> None:
         callbacks, load.callbacks = load.callbacks, []
+        if callbacks:  # their nodes have this long to ask again
+            load.timer.call_later(self._slow_after, self._report_slow, load)
         for callback in callbacks:
             callback(None)
+        self._drop_if_unwanted(load)
+
+    def _drop_if_unwanted(self, load: Load) -> None:
+        if load.queued is not None and not load.is_wanted:
+            load.queued.cancel()
+            self._remove(load)  # now, so that no caller joins it before its task has ended
+
+    def _remove(self, load: Load) -> None:
+        load.queued = None
+        if self._running.get(load.key) is load:
+            del self._running[load.key]
 
     async def _run(self, key: str, load: Load, *, brief: bool) -> None:
         outcome: Outcome = _CLOSED
         try:
-            outcome = await self._obtain(key, brief=brief)
+            outcome = await self._obtain(key, load, brief=brief)
         finally:
-            if self._running.get(key) is load:
-                del self._running[key]
+            self._remove(load)
             load.timer.cancel()
             for future in load.waiting:
                 if not future.done():
@@ -228,7 +278,7 @@ class Loads:
             for callback in load.callbacks if outcome is not _CLOSED else ():
                 callback(outcome)
 
-    async def _obtain(self, key: str, *, brief: bool) -> Outcome:
+    async def _obtain(self, key: str, load: Load, *, brief: bool) -> Outcome:
         max_age = self._store.limits.hot_ttl if brief else None
         began = self._store.log.seq
         if (entry := await self._ask_former(key)) is not None:
@@ -236,7 +286,11 @@ class Loads:
             self._store.keep(key, entry, began, now(), max_age=max_age)
             return Loaded(entry, "peer")
         cause = None
+        if self._free.locked():
+            load.queued = asyncio.current_task()
+            self._drop_if_unwanted(load)  # its callers may have left while the former owners were asked
         async with Slot(self._free, self._threads):
+            load.queued = None
             began = self._store.log.seq
             try:
                 entry = self._checked(key, await Observed(self._ask_source(key)))
@@ -269,19 +323,20 @@ class Loads:
             entry = entry_of(value, self._max_value)
         except MessageTooLarge as error:
             raise UnsupportedPayload(str(error)) from None
-        if len(entry.body) + len(key.encode()) > self._max_value:
-            raise UnsupportedPayload(f"the value has {len(entry.body)} bytes; the maximum is {self._max_value}")
+        if len(entry.body) > (room := self._max_value - len(key.encode())):
+            raise UnsupportedPayload(f"the value has {len(entry.body)} bytes; the maximum is {room}")
         return entry
 
     def _failed(self, key: str, error: BaseException) -> Outcome:
         self.counts.errors += 1
+        self.counts.problems.add("failed to load a value", now(), text=_text_of(error))
         if self._loader is not None and self._warnings.allows(now=now()):
             fields = {"cache": self._group, "key": key}
             text = "the loader of cache %r failed for the key %.200r: %s"
             logger.warning(text, self._group, key, _text_of(error), exc_info=printable(error), extra=fields)
-        if (stale := self._store.find_stale(key, now())) is not None:
-            self.counts.stale += 1
-            return Loaded(stale, "hit")
+        if (stale := self.serve_stale(key)) is not None:
+            stale.entry.reload_failed = True
+            return stale
         return LoadFailure(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
 
 

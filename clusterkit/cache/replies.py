@@ -40,6 +40,12 @@ def read_reply(reply: Any, time: Callable[[], float]) -> tuple[int, Outcome | No
     return code, None, False
 
 
+def read_expired(reply: Reply, time: Callable[[], float]) -> CacheEntry | None:
+    """Return the expired value that a former owner has sent with ABSENT, or None. Raises `ValueError`."""
+    code, kind, body, left, _ = reply
+    return read_entry(kind, body, left, time) if code == ABSENT and left is not None else None
+
+
 def read_entry(kind: Any, body: Any, left: Any, time: Callable[[], float]) -> CacheEntry:
     """Return the value of another node as an entry; raises `ValueError`."""
     if type(body) is not bytes or type(kind) is not int or not 0 <= kind <= _MISSING:

@@ -15,7 +15,7 @@ makes the owner load it.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from clusterkit.cache.invalidations import Invalidation, pack_invalidations
@@ -24,7 +24,7 @@ from clusterkit.cache.propagation import Call, Propagation
 from clusterkit.cache.replies import ABSENT, LOADING, MAX_BATCH, MAX_KEYS, Answers, read_many, read_reply
 from clusterkit.cache.store import CacheStore
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import CallError, CallTimeout, NoSuchServer
+from clusterkit.errors import CallError, CallTimeout, ClusterError, NoSuchServer
 from clusterkit.runtime import Tasks, until
 
 logger = logging.getLogger("clusterkit.cache")
@@ -181,14 +181,46 @@ class Requests:
                 return outcome
         return await self._lead(key, owner, deadline)
 
-    async def in_time(self, key: str, future: asyncio.Future[T], deadline: float) -> T:
-        """Wait for a future; raises `CallTimeout` at the deadline."""
+    async def ask_stale(self, key: str, owner: NodeId, deadline: float) -> Loaded | None:
+        """Return the expired value that an owner may still serve, or None."""
+        began, timeout = self._store.log.seq, deadline - self._time()
         try:
-            return await until(deadline, future)
-        except TimeoutError:
-            raise self._too_late(key, None) from None
+            _, found, _ = read_reply(await self._call(owner, "stale", self._request(key, owner), timeout), self._time)
+        except (ClusterError, ValueError):  # 0.5.0 lacks this request, and `ask` deals with an owner that has failed
+            return None
+        return found if isinstance(found, Loaded) and not self._store.log.is_stale(key, began) else None
 
-    def _too_late(self, key: str, node: NodeId | None) -> CallTimeout:
+    async def with_fallback(self, work: Awaitable[T], at: float, fallback: Callable[[], Awaitable[T | None]]) -> T:
+        """Await ``work``. From the time ``at``, run ``fallback`` alongside it, whose result wins unless it is None."""
+        found: T | None = None
+        is_waiting = True
+
+        async def look() -> None:
+            nonlocal found
+            if is_waiting and (found := await fallback()) is not None and is_waiting:
+                interruption.reschedule(0)
+
+        timer = asyncio.get_running_loop().call_at(at, lambda: self._tasks.spawn(look(), "fallback"))
+        try:
+            async with asyncio.timeout(None) as interruption:
+                return await work
+        except TimeoutError:
+            if found is None:
+                raise
+            return found
+        finally:
+            is_waiting = False
+            timer.cancel()
+
+    async def in_time(self, key: str, result: Awaitable[T], deadline: float) -> T:
+        """Wait for a result; raises `CallTimeout` at the deadline."""
+        try:
+            return await until(deadline, result)
+        except TimeoutError:
+            raise self.too_late(key, None) from None
+
+    def too_late(self, key: str, node: NodeId | None) -> CallTimeout:
+        """Return the error of a read whose deadline has passed."""
         text = f"no value for {key!r} of cache {self._group!r} before the deadline"
         return CallTimeout(text, node=node, target=f"clusterkit.cache.{self._group}.get", executed="maybe")
 
@@ -226,7 +258,7 @@ class Requests:
                 if isinstance(error, CallTimeout) and left <= timeout:
                     if left > timeout * _ALIVE_WITHIN:  # other callers need not wait for it
                         self.pass_over(owner, error)
-                    raise self._too_late(key, owner) from None
+                    raise self.too_late(key, owner) from None
                 self.pass_over(owner, error)
                 return None
             if code == LOADING:

@@ -9,6 +9,7 @@ key that its sender knows, and they are applied first.
     get    key, served, invalidations  ->  [code, kind, body, left, hot]      its value, loaded if necessary
     many   key, key, ...               ->  [kind, body, left, hot, ...]       held values; kind -1: ask for it alone
     peek   key, invalidations          ->  as for get, or ABSENT              the held value; nothing is loaded
+    stale  key, served, invalidations  ->  as for peek                        also an expired value; not in 0.5.0
     drop   invalidations               ->  true                               apply these
     relay  name, invalidations         ->  whether that node has them now     the sender cannot reach it
     missed after, age                  ->  [after, invalidation ...]          those made here, as many as fit
@@ -18,6 +19,7 @@ key that its sender knows, and they are applied first.
 
 ``code``: 0 held, 1 loaded, 2 still loading: ask again, 3 failed (``body`` is the error), 4 absent: ask another node.
 ``left`` is the time to live in seconds, nil for no limit. ``kind``: 0 packed, 1 bytes, 2 the source has no such key.
+``give`` and the ABSENT of ``peek`` carry an expired value with a ``left`` of zero or less. 0.5.0 does not keep it.
 """
 
 from collections.abc import Awaitable, Callable
@@ -125,10 +127,19 @@ class CacheServer(GenServer):
         at = now()
         if invalidations is not None:
             self._propagation.apply(unpack_invalidations(invalidations))
-        entry = self._store.find(key, at)
-        if entry is None or entry.is_missing:
+        if (entry := self._store.find_to_give(key, at)) is None:
             return _ABSENT
+        if entry.until <= at:
+            return ABSENT, entry.kind, entry.body, entry.until - at, False
         return HIT, entry.kind, entry.body, entry.left(at), False
+
+    @call
+    async def stale(self, key: str, served: int = 0, invalidations: Any = None) -> Reply:
+        """Return the expired value of a key, for a caller that cannot wait for its load any longer."""
+        if invalidations is not None:
+            self._propagation.apply(unpack_invalidations(invalidations))
+        stale = self._loads.serve_stale(key)
+        return _ABSENT if stale is None else self._reply(stale, served)
 
     @call
     async def drop(self, invalidations: Any) -> bool:
@@ -174,11 +185,10 @@ class CacheServer(GenServer):
         at, size = now(), 0
         values: list[Any] = []
         for key in islice(keys, MAX_OFFERED):
-            entry = self._store.find(key, at)
-            if entry is None or entry.is_missing:
+            if (entry := self._store.find_to_give(key, at)) is None:
                 continue
             size += len(entry.body) + len(key)
             if values and size > self._handover.max_message:
                 break
-            values += key, entry.kind, entry.body, entry.left(at)
+            values += key, entry.kind, entry.body, entry.until - at if entry.until <= at else entry.left(at)
         return values

@@ -1,6 +1,7 @@
 """The values that one node holds: its own entries and copies of hot ones, and when they may be stored and served.
 
-- An entry is *fresh* until its time to live has passed. After that it is *stale*, and served only if the source fails.
+- An entry is *fresh* until its time to live has passed. After that it is *stale*, and served only if the source fails
+  or does not answer in time.
 - A key that the source does not have can be remembered as *missing*.
 - A *copy* of a key that another node owns lives for seconds. Copies have separate space, and never evict owned entries.
 - A value is not stored if its key was invalidated while it was fetched (`clusterkit.cache.invalidations`).
@@ -97,7 +98,18 @@ def checked_key(key: object) -> str:
 class CacheEntry:
     """One packed value. Each reader unpacks its own copy."""
 
-    __slots__ = ("asked", "asked_since", "body", "is_bytes", "is_missing", "kind", "rate", "served", "until")
+    __slots__ = (
+        "asked",
+        "asked_since",
+        "body",
+        "is_bytes",
+        "is_missing",
+        "kind",
+        "rate",
+        "reload_failed",
+        "served",
+        "until",
+    )
 
     def __init__(self, kind: int, body: bytes, until: float = _FOREVER) -> None:
         self.kind = kind  # a `ValueKind` as a plain int, for messages
@@ -105,6 +117,7 @@ class CacheEntry:
         self.is_missing = kind == _MISSING
         self.body = body
         self.until = until
+        self.reload_failed = False
         self.served = 0  # for a copy: how often it was served since the last report to its owner
         self.asked = 0  # requests from other nodes in the current window
         self.asked_since = -_FOREVER
@@ -170,6 +183,13 @@ class CacheStore:
                 return entry
         return None
 
+    def find_to_give(self, key: str, now: float) -> CacheEntry | None:
+        """Return the fresh or stale value of a key for its new owner, or None."""
+        entry = self.own.get(key)
+        if entry is None or entry.is_missing or entry.until + self.limits.stale_if_error <= now:
+            return None
+        return entry
+
     # -- storing
 
     def keep(self, key: str, entry: CacheEntry, began: int, now: float, *, max_age: float | None = None) -> bool:
@@ -183,12 +203,22 @@ class CacheStore:
                 entry.until = min(entry.until, now + limit)
         if self.log.is_stale(key, began):
             return False
-        if entry.until <= now:
+        # An expired note that the key is gone stays in place of its value, which a former owner could bring back.
+        is_deletion = entry.is_missing and self.limits.stale_if_error and self.own.peek(key) is not None
+        if entry.until <= now and not is_deletion:
             self.own.drop(key)
             return False
         self.copies.drop(key)
         if (before := self.own.peek(key)) is not None:
             entry.asked, entry.asked_since, entry.rate = before.asked, before.asked_since, before.rate
+        return self.own.put(key, entry, len(entry.body))
+
+    def keep_stale(self, key: str, entry: CacheEntry, began: int, now: float) -> bool:
+        """Store a former owner's stale entry, unless it is invalidated or superseded; return whether stored."""
+        if entry.until + self.limits.stale_if_error <= now or self.log.is_stale(key, began):
+            return False
+        if any(held is not None and held.until >= entry.until for held in (self.own.peek(key), self.copies.peek(key))):
+            return False
         return self.own.put(key, entry, len(entry.body))
 
     def keep_copy(self, key: str, entry: CacheEntry, began: int, now: float) -> bool:

@@ -12,7 +12,7 @@ from typing import Any
 
 from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.metrics import Sample
-from clusterkit.admin.metrics_table import METRICS, TASK_METRICS, Metric
+from clusterkit.admin.metrics_table import CACHE_METRICS, METRICS, TASK_METRICS, Metric
 from clusterkit.admin.server import metrics_of
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
@@ -104,7 +104,8 @@ def _ask(node: Node) -> Reading:
 
 def to_families(readings: Mapping[str, Reading]) -> list[Any]:
     """Convert readings, keyed by node name, to metric families of prometheus-client."""
-    used = [metric for metric in TASK_METRICS if any(metric.name in reading for reading in readings.values())]
+    optional = *TASK_METRICS, *CACHE_METRICS
+    used = [metric for metric in optional if any(metric.name in reading for reading in readings.values())]
     return [_to_family(metric, readings) for metric in (*METRICS, *used)]
 
 

@@ -158,9 +158,12 @@ def _select(client: "TransferClient", ids: Sequence[str], task: str | None) -> l
     default=3,
     help="How long a new process must keep running before the next worker is restarted.",
 )
+@click.option("--spread", is_flag=True, help="Start each worker on the host with the fewest workers per core.")
 @_connection
 @click.pass_obj
-def restart(settings: Settings, ids: tuple[str, ...], task: str | None, wait: float, settle: float) -> None:
+def restart(
+    settings: Settings, ids: tuple[str, ...], task: str | None, wait: float, settle: float, *, spread: bool
+) -> None:
     """Restart workers one at a time, and stop at the first one that does not come up again.
 
     With --task, workers that are done or are being stopped are skipped. If you interrupt the command, the current
@@ -171,7 +174,7 @@ def restart(settings: Settings, ids: tuple[str, ...], task: str | None, wait: fl
     names = [row["id"] for row in rows]
     for done, name in enumerate(names):
         try:
-            row = restart_one(client, name, wait, settle)
+            row = restart_one(client, name, wait, settle, spread=spread)
         except Failure as failure:
             restarted, untouched = ", ".join(names[:done]) or "none", ", ".join(names[done + 1 :]) or "none"
             failure.hint = "; ".join(filter(None, (failure.hint, f"restarted: {restarted}; not touched: {untouched}")))
@@ -181,11 +184,15 @@ def restart(settings: Settings, ids: tuple[str, ...], task: str | None, wait: fl
     print_answer({"restarted": names}, lambda _: f"restarted {counted(len(names), 'worker')}", settings.output)
 
 
-def restart_one(client: "TransferClient", name: str, wait: float, settle: float) -> Row:
+def restart_one(client: "TransferClient", name: str, wait: float, settle: float, *, spread: bool = False) -> Row:
     """Restart a worker, and return its row when its new process has run for ``settle`` seconds or has finished."""
     from clusterkit.runtime import machine_time
 
-    former = _process_of(client.send("restart", {"worker": name})["former"])
+    answer = client.send("restart", {"worker": name, "spread": spread})
+    if spread and not answer.get("spread"):
+        message = f"this Transfer cannot spread workers, so {name} restarts on the same host"
+        raise Failure(ExitCode.REFUSED, "failed", message, "upgrade the Portals to a release after 0.5.0")
+    former = _process_of(answer["former"])
     deadline, process, since = machine_time() + wait, None, 0.0
     while True:
         row = _look(client, name)
@@ -194,7 +201,8 @@ def restart_one(client: "TransferClient", name: str, wait: float, settle: float)
             return row
         why = row.get("why") or f"it is {state}"
         has_changed = process is not None and state != "unknown" and (state != "running" or _process_of(row) != process)
-        if has_changed or state in ("waiting", "failed", "stopping", "stopped") or (is_new and row.get("restarts")):
+        has_exited = row.get("restarts") and (is_new or state == "waiting")  # it also waits for its first start
+        if has_changed or has_exited or state in ("failed", "stopping", "stopped"):
             hint = "its output is in the logs folder of its agent"
             raise Failure(ExitCode.REFUSED, "failed", f"{name} did not stay up: {why}", hint)
         if state == "running" and is_new:

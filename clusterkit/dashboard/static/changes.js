@@ -80,7 +80,11 @@ async function changeAll(change, name, state) {
   const summary = () => `${CHANGES[change].done} ${plural(changed, "job")}`;
   while (after !== null) {
     toast(`${summary()} so far. Keep this page open.`, "ok", Infinity);
-    const [answer, error] = await send(change, { name, state, after });
+    const [answer, error, isUnknown] = await send(change, { name, state, after });
+    if (isUnknown) {
+      const known = changed ? `${summary()}. The outcome for the others` : "The outcome";
+      return toast(`${known} is unknown, so check the list. ${error}`, "fail", 5 * TOAST);
+    }
     if (error) return toast(`${summary()}, and then stopped. ${error}`, "fail", 5 * TOAST);
     [changed, skipped, after] = [changed + answer.changed, skipped + answer.skipped, answer.next];
   }
@@ -88,7 +92,7 @@ async function changeAll(change, name, state) {
   toast(`${summary()}.${note}`, "ok");
 }
 
-/** Send a change, and return the answer and the error, one of which is null. */
+/** Send a change, and return the answer or null, the error or null, and whether the outcome is unknown. */
 async function send(change, body) {
   try {
     // Behind a proxy without HTTPS, only this token shows the server that the change comes from its own page.
@@ -97,9 +101,11 @@ async function send(change, body) {
     const headers = { "content-type": "application/json", "x-clusterkit-token": (await given.json()).token };
     const request = { method: "POST", headers, redirect: "manual" };
     const response = await fetch(`api/changes/${change}`, { ...request, body: JSON.stringify(body) });
-    return response.ok ? [await response.json(), null] : [null, capital(await refusal(response))];
+    if (response.ok) return [await response.json(), null];
+    // 409 is an error of the cluster, which may come in the middle of a batch. So may the timeout of a proxy.
+    return [null, capital(await refusal(response)), response.status === 409 || response.status >= 500];
   } catch {
-    return [null, "The server did not answer. The change may or may not have been made."];
+    return [null, "The server did not answer. The change may or may not have been made.", true];
   }
 }
 

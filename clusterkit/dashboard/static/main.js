@@ -77,6 +77,7 @@ document.addEventListener("submit", (event) => {
   if (!target) return;
   event.preventDefault();
   const query = new URLSearchParams(new FormData(event.target));
+  if (query.has("id")) query.set("id", query.get("id").trim()); // in a key or a prefix, a space may be meant
   location.hash = `${target}${target.includes("?") ? "&" : "?"}${query}`;
 });
 

@@ -200,7 +200,7 @@ class Agent:
         for name, running in self._processes.running.items():
             if name in workers:
                 workers[name] |= {"pid": running.pid, "since": running.since, **self._loads.get(name, {})}
-        return AgentHost(agent, tasks, os.cpu_count() or 1, workers, self._facts)
+        return AgentHost(agent, tasks, os.cpu_count() or 1, workers, self._facts, can_spread=True)
 
     # -- the records
 

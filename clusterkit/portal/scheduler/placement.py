@@ -11,6 +11,8 @@ Rules:
 - A host that cannot start anything, for example because its disk is full, reports no tasks and only its running
   workers, so its other workers move.
 - A worker that is restarted keeps its host, whose agent never starts it before its old process has exited.
+- With ``spread``, that agent takes its host out of the record after the exit. A Transfer cannot do so safely, because
+  a report also lacks a worker that has only just started.
 - The result depends only on the arguments, so several Transfers reach the same decision.
 
 The caller writes each move conditionally on the record that it has read. After reading that record, it fetches the
@@ -52,14 +54,16 @@ def _needs_host(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> bo
 
 
 def stopped_for_restart(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[str]:
-    """Return the restarting workers that their hosts no longer report.
+    """Return the restarting workers that their hosts no longer report, and are not about to give up.
 
     >>> workers = {name: Worker("resize", "one", done=True, restart=True) for name in ("resize-1", "resize-2")}
     >>> stopped_for_restart(workers, {"one": AgentHost("a", workers={"resize-1": {"state": "stopping"}})})
     ['resize-2']
     """
     reported = {worker for host in hosts.values() for worker in host.workers}
-    return [name for name, worker in workers.items() if worker.restart and name not in reported]
+    able = {name for name, host in hosts.items() if host.can_spread}
+    leaving = {name for name, worker in workers.items() if worker.spread and worker.host in able}
+    return [name for name, worker in workers.items() if worker.restart and name not in reported and name not in leaving]
 
 
 def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:

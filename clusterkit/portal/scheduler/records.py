@@ -43,11 +43,13 @@ class Worker:
     """Whether it may have started and must not start again, because its task has ``restart = "never"``."""
     restart: bool = False
     """Whether it starts again once its host has stopped it. ``done`` is set too, so agents of any release stop it."""
+    spread: bool = False
+    """With ``restart``: whether its agent clears ``host`` when it has stopped it, so that it is placed afresh."""
 
     def pack(self) -> str:
         """Return the JSON text, without fields that have their default."""
         fields = {"task": self.task, "host": self.host, "agent": self.agent, "done": self.done}
-        fields |= {"failure": self.failure, "once": self.once, "restart": self.restart}
+        fields |= {"failure": self.failure, "once": self.once, "restart": self.restart, "spread": self.spread}
         return to_json({name: value for name, value in fields.items() if value})
 
     @classmethod
@@ -58,8 +60,8 @@ class Worker:
         if not (task and is_name(task) and is_name(host) and is_name(agent)):
             return None
         failure = readable(found.get("failure", ""))
-        done, once, restart = (found.get(flag) is True for flag in ("done", "once", "restart"))
-        return cls(task, host, agent, done, failure, once, done and restart)
+        done, once, restart, spread = (found.get(flag) is True for flag in ("done", "once", "restart", "spread"))
+        return cls(task, host, agent, done, failure, once, done and restart, done and restart and spread)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +77,14 @@ class AgentHost:
     """By worker id: the agent's report on each worker that it is running or has not stopped yet."""
     facts: Mapping[str, Any] = field(default_factory=dict)
     """The load of the machine, for display."""
+    can_spread: bool = False
+    """Whether its agent acts on `Worker.spread`. Those of 0.5.0 and earlier do not."""
 
     def pack(self) -> str:
         """Return the JSON text."""
         named = {"agent": self.agent, "tasks": sorted(self.tasks), "cores": self.cores}
-        return to_json({**self.facts, **named, "workers": self.workers})
+        abilities = {"can_spread": True} if self.can_spread else {}
+        return to_json({**self.facts, **named, **abilities, "workers": self.workers})
 
     @classmethod
     def read(cls, text: str) -> "AgentHost | None":
@@ -92,7 +97,8 @@ class AgentHost:
         if type(cores) is not int or not 1 <= cores <= _MAX_CORES:
             return None
         known = {name: report for name, report in workers.items() if is_name(name) and isinstance(report, dict)}
-        return cls(agent, frozenset(filter(is_name, tasks)), cores, known, found)
+        can_spread = found.pop("can_spread", False) is True
+        return cls(agent, frozenset(filter(is_name, tasks)), cores, known, found, can_spread)
 
 
 def fault_of_id(name: str) -> str:

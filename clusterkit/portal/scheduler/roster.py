@@ -38,8 +38,8 @@ class Roster:
     >>> records = {"resize-1": Worker("resize", "one")}
     >>> roster.step(0.0, records, "run 1")
     Orders(start={}, signals={})
-    >>> roster.records_to_write(records, "run 1")
-    {'resize-1': Worker(task='resize', host='one', agent='run 1', done=False, failure='', once=False, restart=False)}
+    >>> roster.records_to_write(records, "run 1")["resize-1"].pack()
+    '{"task":"resize","host":"one","agent":"run 1"}'
     >>> list(roster.step(0.1, roster.records_to_write(records, "run 1"), "run 1").start)
     ['resize-1']
     """
@@ -135,7 +135,7 @@ class Roster:
         return why if restart == "never" else None
 
     def records_to_write(self, records: Mapping[str, Worker], agent: str, *, accept: bool = True) -> dict[str, Worker]:
-        """Return the records that this agent must change, for workers that it accepts and workers that are finished.
+        """Return the records that this agent must change, for workers that it accepts, has finished or gives up.
 
         Without ``accept`` the agent will start nothing, and gives back the run-once workers that it has not started.
         """
@@ -147,6 +147,10 @@ class Roster:
                 changed[name] = replace(record, agent=agent, once=self.tasks[record.task].restart == "never")
             elif not accept and record.once and name in self._unstarted:
                 changed[name] = Worker(record.task, record.host)
+        for name, record in records.items():
+            # Having no process is not enough, because one may be starting. Only `step` removes a worker.
+            if record.spread and record.host == self.host and name not in self._workers:
+                changed[name] = Worker(record.task, done=True, restart=True)
         return changed
 
     def take_obsolete(self) -> set[str]:

@@ -216,12 +216,14 @@ class Transfer:
         await in_batches(_MAX_CONCURRENT, (self._do(self._keys.delete(WORKERS + name)) for name in known))
         return [name for name in names if name in found]
 
-    async def restart(self, worker: str) -> bool:
+    async def restart(self, worker: str, *, spread: bool = False) -> bool:
         """Stop a worker's process and start a new one on the same host. Return False if there is no such worker.
 
         This returns when the request is in the Portal, and any Transfer then completes it. A worker that has failed or
         is done starts again too. Raises `ConfigError` for a worker that may run only once, and `NoQuorum` during a
         `failure`.
+
+        With ``spread``, it gets a host as a new worker does. That raises `ConfigError` if its agent is too old.
         """
         self._check_available()
         while True:
@@ -230,8 +232,13 @@ class Transfer:
                 return False
             if record.once:
                 raise ConfigError(f'{worker} has restart = "never": to run it again, stop it and create it again')
+            if spread and (host := self._hosts.values.get(record.host)) is not None and not host.can_spread:
+                raise ConfigError(
+                    f"{worker} cannot move: upgrade the agent of {record.host!r} to a release after 0.5.0"
+                )
+            restarting = Worker(record.task, record.host, done=True, restart=True, spread=spread)
             seen = self._workers.versions.get(worker)
-            if await self._write({worker: (Worker(record.task, record.host, done=True, restart=True), item.version)}):
+            if await self._write({worker: (restarting, item.version)}):
                 break
         deadline = now() + _TIMEOUT  # from here on, `workers` must not describe the former process
         while self._workers.versions.get(worker) in (seen, item.version) and now() < deadline and not self.is_ending:

@@ -222,10 +222,12 @@ class _SchedulerFront:
         data = await _read_json(request)
         if not isinstance(data, dict) or not isinstance(name := data.get("worker"), str):
             raise ConfigError('name the worker, as in {"worker": "resize-1"}')
+        if not isinstance(spread := data.get("spread", False), bool):
+            raise ConfigError("spread must be true or false")
         former = next((row for row in self._transfer.workers() if row["id"] == name), None)
-        if former is None or not await self._transfer.restart(name):
+        if former is None or not await self._transfer.restart(name, spread=spread):
             raise _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-worker", f"unknown worker: {readable(name)}")
-        return JSONResponse({"former": former}, headers=_HEADERS)
+        return JSONResponse({"former": former} | ({"spread": True} if spread else {}), headers=_HEADERS)
 
 
 async def _read_json(request: Request) -> Any:

@@ -16,6 +16,8 @@ from clusterkit import ConfigError
 from clusterkit.dashboard.views import VIEWS
 from tests.conftest import COOKIE
 
+pytestmark = pytest.mark.quick
+
 STATIC = Path(clusterkit.__file__).parent / "dashboard" / "static"
 
 

@@ -18,6 +18,8 @@ from clusterkit.runtime import in_thread
 from tests.certificates import Authority
 from tests.conftest import NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 HUNG = 30.0  # seconds
 SET = bytes.fromhex("00000000 0000000c 0a036b6579120576616c7565")
 

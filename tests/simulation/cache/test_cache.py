@@ -26,6 +26,8 @@ from tests.simulation.cache.cache_rules import Caches, caches_under_faults
 from tests.support.marks import long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
+pytestmark = pytest.mark.quick
+
 SEEDS = 10
 """Every fault that is found by chance is found within them."""
 EVERY_RUN = 2

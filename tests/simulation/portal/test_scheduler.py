@@ -15,6 +15,8 @@ from clusterkit.store.local import LocalStore
 from clusterkit.testing import simulate
 from tests.simulation.portal.scheduler_hosts import TASKS, SimulatedProcesses, Way, World
 
+pytestmark = pytest.mark.quick
+
 SETTLED = 20.0  # seconds after the last fault
 
 

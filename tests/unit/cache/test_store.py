@@ -438,3 +438,26 @@ def test_invalidated_load_does_not_replace_a_newer_value() -> None:
     keep(cache, "x", b"new")
     assert not own(cache, began)
     assert held(cache.find("x", 0.0)) == b"new"
+
+
+def test_a_new_owner_is_given_a_value_for_as_long_as_it_may_be_served() -> None:
+    cache = store(ttl=10, negative_ttl=10, stale_if_error=5)
+    keep(cache, "x", 1)
+    cache.keep("gone", missing(), cache.log.seq, 0.0)
+    assert [held(cache.find_to_give("x", now)) for now in (9, 14, 15)] == [1, 1, None]
+    assert cache.find_to_give("gone", 0.0) is cache.find_to_give("other", 0.0) is None
+
+
+def test_a_stale_value_of_a_former_owner_is_kept_unless_it_is_too_old_superseded_or_invalidated() -> None:
+    cache = store(stale_if_error=5, hot_ttl=1)
+    began = cache.log.seq
+
+    def offer(key: str, until: int) -> bool:
+        return cache.keep_stale(key, CacheEntry(ValueKind.BYTES, b"%d" % until, until), began, 20.0)
+
+    assert [offer("x", until) for until in (15, 17, 16, 18)] == [False, True, False, True]
+    assert (cache.find("x", 20.0), held(cache.find_stale("x", 20.0))) == (None, b"18")
+    keep_copy(cache, "hot", 1, 18.0)
+    assert not offer("hot", 18)
+    invalidate(cache, what(KEY, "x"))
+    assert not offer("x", 19)

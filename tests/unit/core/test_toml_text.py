@@ -23,3 +23,9 @@ def test_utf16_with_a_byte_order_mark_is_read(encoding: str) -> None:
 def test_another_encoding_is_refused_with_the_line() -> None:
     with pytest.raises(ValueError, match="line 2 .* save the file as UTF-8"):
         parse_toml(b'ring = "x"\nstate-dir = "d\xe9mo"')
+
+
+@pytest.mark.parametrize("rest", [b"=" + b"[" * 50_000, b"=" + b"[" * 101 + b"]" * 101, b".a" * 101 + b"=1"], ids=len)
+def test_deep_nesting_is_refused(rest):
+    with pytest.raises(ValueError, match="nested too deeply"):
+        parse_toml(b"a" + rest)
