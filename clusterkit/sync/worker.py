@@ -61,6 +61,7 @@ def run_worker(  # noqa: PLR0913 - keyword options
     if not declared.slots:
         raise ConfigError(f"the program's calls of work(queues=) leave no job for the queue {queue[0]!r}")
     retried: set[str] = set()
+    limit = ""
     output = WorkerOutput(say, log_level)
     shared.forget("jobs")  # they start below, when all is prepared
 
@@ -69,6 +70,8 @@ def run_worker(  # noqa: PLR0913 - keyword options
         output.attempt_ended(measured, job)
 
     async def work(node: Node) -> str:
+        nonlocal limit
+        limit = f", or after {node.kernel.config.job_drain_limit:,.10g} s (--job-drain-timeout)"
         if prepare is not None:
             await prepare(node)
         node.telemetry.attach("clusterkit.job.stop", report)
@@ -88,7 +91,7 @@ def run_worker(  # noqa: PLR0913 - keyword options
     blocking = cluster.Node(shared.group)  # so that `only_node` finds the worker from any thread
     with output:
         try:
-            output.say(f"{shared.wait_for_signal(work)}: stopping when the running jobs have finished")
+            output.say(f"{shared.wait_for_signal(work)}: stopping when the running jobs have finished{limit}")
         finally:
             if shared.is_open:
                 shared.run(Node.aclose)  # although the modules may still refer to it

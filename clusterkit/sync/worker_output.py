@@ -1,8 +1,8 @@
 """The output of a worker: its own lines, and the log unless the program has set one up.
 
-A failed attempt is both a line and a record in the log, which error trackers and the program's handlers need. The
-terminal gets only one of them. If a handler of the program prints the record there, the line is left out. Otherwise the
-line is printed, and only the traceback of the record follows it.
+A failed attempt is both a line and a record in the log, which error trackers and the program's handlers need. If a
+handler of the program prints the record to the terminal, the line is left out. Otherwise the record follows the line,
+with its level, on which people alert, and its traceback.
 """
 
 import logging
@@ -121,7 +121,8 @@ class WorkerOutput:
         if self._level is None or (level >= self._level and not self._log(level, text)):
             self._write(with_time(one_line(text)))
         if failure is not None and self._console is not None:
-            self._print_rest(self._console, failure, has_reason=bool(job["reason"]))
+            with suppress(OSError, ValueError):  # stderr is closed
+                print(self._console.format(failure), file=self._console.stream, flush=True)
 
     def _log(self, level: int, text: str) -> bool:
         """Give the line of an attempt that has not failed to the log, if the program prints that."""
@@ -131,13 +132,6 @@ class WorkerOutput:
         if is_printed := _is_printed_by_program(record):
             logger.handle(record)
         return is_printed
-
-    def _print_rest(self, console: _ConsoleHandler, failure: logging.LogRecord, *, has_reason: bool) -> None:
-        """Print what the line lacks: the traceback, or all of a failure that could not be stored."""
-        whole = console.format(failure)  # this sets `exc_text`
-        if text := failure.exc_text if has_reason else whole:
-            with suppress(OSError, ValueError):  # stderr is closed
-                print(text, file=console.stream, flush=True)
 
 
 def _is_no_failure(record: logging.LogRecord) -> bool:

@@ -1,6 +1,6 @@
 """Celery's ``shared_task`` on top of jobs, so that a project keeps its calls of ``delay``. See docs/start/celery.md.
 
-It does not import Celery, and uses only the public interface of clusterkit. Read `task`, `result` and `nodes` first.
+It does not import Celery, and uses only the public interface of clusterkit. Read `task`, `calls` and `result` first.
 """
 
 from typing import TYPE_CHECKING
@@ -14,11 +14,14 @@ from clusterkit.contrib.celery.exceptions import (
     TaskRevokedError,
     TimeoutError,  # noqa: A004
 )
-from clusterkit.contrib.celery.result import AsyncResult
+from clusterkit.contrib.celery.options import configure
+from clusterkit.contrib.celery.result import AsyncResult, EagerResult
 from clusterkit.contrib.celery.task import Task, shared_task
+from clusterkit.contrib.celery.utils.log import get_task_logger
 
 __all__ = [
     "AsyncResult",
+    "EagerResult",
     "EncodeError",
     "MaxRetriesExceededError",
     "Retry",
@@ -26,6 +29,8 @@ __all__ = [
     "Task",
     "TaskRevokedError",
     "TimeoutError",
+    "configure",
+    "get_task_logger",
     "shared_task",
 ]
 

@@ -68,12 +68,17 @@ def _has_loop() -> bool:
 
 def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
     """Call a function that uses the blocking methods of a node. ``method`` names the caller in an error."""
-    if not _has_loop():
-        return work()
-    if cluster.runs_on_this_loop:
+    if _has_loop() and cluster.runs_on_this_loop:
         raise UsageError(
             f"{method} would block the event loop that runs the node: use `await asyncio.to_thread({method}, ...)`"
         )
+    return without_loop(work)
+
+
+def without_loop(work: Callable[[], T]) -> T:
+    """Call a function in this thread, or in another one if an event loop runs here."""
+    if not _has_loop():
+        return work()
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(copy_context().run, work).result()
 

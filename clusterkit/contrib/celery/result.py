@@ -1,7 +1,9 @@
 """`AsyncResult`: the state and the result of a task, in Celery's terms."""
 
+import json
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from math import inf
 from time import monotonic  # noqa: TID251 - the adapter uses nothing private
@@ -12,7 +14,8 @@ from weakref import WeakValueDictionary
 from clusterkit.contrib.celery import unsupported
 from clusterkit.contrib.celery.failures import original_of
 from clusterkit.contrib.celery.nodes import Cluster, blocking, find_cluster
-from clusterkit.contrib.celery.retrying import seconds_until
+from clusterkit.contrib.celery.retrying import Retry, seconds_until
+from clusterkit.contrib.celery.values import untag
 from clusterkit.errors import JobCancelled, JobFailed, UnknownJob
 from clusterkit.jobs import JobInfo
 
@@ -54,18 +57,44 @@ class AsyncResult(Generic[R_co]):
         return AsyncResult, (self.id,)
 
     @property
-    def state(self) -> State:
-        """The state. A task is "PENDING" until its first attempt has ended, and so is an unknown id."""
-        cluster = find_cluster()
-        info = blocking(cluster, "result.ready", lambda: self._info(cluster))
-        if info is None:
-            return "PENDING"
-        has_retried = info.attempts > (1 if info.state == "running" else 0)
-        return _ENDED.get(info.state, "RETRY" if has_retried else "PENDING")
+    def task_id(self) -> str:
+        """The same as ``id``."""
+        return self.id
+
+    @property
+    def state(self) -> str:
+        """The state. Until the first attempt ends or calls ``update_state``, it is "PENDING", as for an unknown id."""
+        return _state_of(self._look())[0]
+
+    @property
+    def status(self) -> str:
+        """The same as `state`."""
+        return self.state
+
+    @property
+    def result(self) -> Any:
+        """The result or the exception of a task that has ended, the ``meta`` of its state, or its reason to retry."""
+        info = self._look()
+        if info is not None and info.is_finished:
+            return AsyncResult(self.id).get(0, propagate=False)
+        return _state_of(info)[1]
+
+    @property
+    def info(self) -> Any:
+        """The same as `result`."""
+        return self.result
 
     def ready(self) -> bool:
         """Return whether the task has ended."""
         return self.state in _ENDED.values()
+
+    def successful(self) -> bool:
+        """Return whether the task has returned."""
+        return self.state == "SUCCESS"
+
+    def failed(self) -> bool:
+        """Return whether the task has failed, and is not retried."""
+        return self.state == "FAILURE"
 
     @overload
     def get(self, timeout: float | timedelta | None = None, propagate: Literal[True] = True) -> R_co: ...
@@ -93,6 +122,10 @@ class AsyncResult(Generic[R_co]):
             raise error
         return error
 
+    def _look(self) -> JobInfo | None:
+        cluster = find_cluster()
+        return blocking(cluster, "result.ready", lambda: self._info(cluster))
+
     def _info(self, cluster: Cluster) -> JobInfo | None:
         try:
             return cluster.jobs.handle(self.id).info()
@@ -112,8 +145,44 @@ class AsyncResult(Generic[R_co]):
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            advice = "a result has id, get, ready and state; node.jobs.handle(id) has more"
+            advice = "a result has id, state, result, get, ready, successful and failed; node.jobs.handle(id) has more"
             raise unsupported.no_attribute("AsyncResult", name, unsupported.RESULT, advice)
+
+
+class EagerResult(AsyncResult[R_co]):
+    """The result of a task that has run in its caller. It is not stored, so ``AsyncResult(id)`` does not find it."""
+
+    state = "SUCCESS"  # these hide the properties, which would ask a node
+    result: Any = None
+
+    def __init__(self, id: str | UUID, ret_value: Any, state: str, traceback: str | None = None) -> None:  # noqa: A002
+        super().__init__(id)
+        self.result, self.state, self.traceback = ret_value, state, traceback
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return EagerResult, (self.id, self.result, self.state, self.traceback)
+
+    def get(self, timeout: float | timedelta | None = None, propagate: bool = True, **_: Any) -> Any:  # noqa: ARG002
+        """Return the result, or raise the task's exception. Without ``propagate`` it returns that."""
+        if propagate and self.failed():
+            raise self.result
+        return self.result
+
+
+def _state_of(info: JobInfo | None) -> tuple[str, Any]:
+    """Return the state of a task. Until it has ended, also return the ``meta`` or the exception that belongs to it."""
+    if info is None:
+        return "PENDING", None
+    if info.is_finished:
+        return _ENDED[info.state], None
+    if info.state == "running" and info.progress is not None:
+        with suppress(ValueError, LookupError, TypeError):  # it is not from ``update_state``
+            update = untag(json.loads(info.progress.details))
+            return update["state"], update["meta"]
+    if info.attempts <= (1 if info.state == "running" else 0):
+        return "PENDING", None
+    reason = original_of(JobFailed(info.error or "", error=info.error or "", traceback=info.traceback or ""))
+    return "RETRY", None if isinstance(reason, Retry) else reason
 
 
 if not TYPE_CHECKING:

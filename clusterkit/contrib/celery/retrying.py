@@ -10,8 +10,6 @@ from typing import Any
 
 from clusterkit.jobs import RetryJob
 
-_MAX_BACKOFF = 600  # seconds
-
 
 class Retry(RetryJob):
     """Is raised by `Task.retry`. ``exc`` is the reason, and ``when`` a number of seconds or a datetime."""
@@ -36,10 +34,10 @@ class MaxRetriesExceededError(Exception):
     """Is raised by `Task.retry` without ``exc`` when no retries are left."""
 
 
-def backoff(factor: float, retries: int) -> int:
-    """Return whole seconds from 0 to a limit that doubles with each retry."""
-    doublings = min(retries, _MAX_BACKOFF.bit_length())
-    return random.randint(0, min(_MAX_BACKOFF, int(max(1, factor)) << doublings))  # noqa: S311
+def backoff(factor: float, retries: int, maximum: int = 600, *, has_jitter: bool = True) -> int:
+    """Return whole seconds that double with each retry up to a maximum, or with jitter any number up to those."""
+    limit = min(maximum, int(max(1, factor)) << min(retries, maximum.bit_length()))
+    return random.randint(0, limit) if has_jitter else limit  # noqa: S311
 
 
 def moment(value: Any, option: str) -> datetime:

@@ -6,16 +6,19 @@ calls it, it applies Celery's rules for retries and results. Any other call is a
 
 # ruff: noqa: SLF001 - programs see requests and results, so what only this module needs of them is private
 
+import asyncio
 import inspect
+import json
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from copy import copy, deepcopy
+from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import partial, update_wrapper
 from importlib import import_module
-from math import inf
+from itertools import takewhile
+from types import MappingProxyType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -24,7 +27,6 @@ from typing import (
     Literal,
     ParamSpec,
     Protocol,
-    TypedDict,
     TypeVar,
     Unpack,
     cast,
@@ -32,11 +34,20 @@ from typing import (
 )
 from uuid import UUID, uuid4  # noqa: TID251 - the adapter uses nothing private
 
-from clusterkit.contrib.celery import failures, unsupported
-from clusterkit.contrib.celery.nodes import find_cluster, has_django, send
-from clusterkit.contrib.celery.result import TASKS, AsyncResult
+from clusterkit.contrib.celery import unsupported
+from clusterkit.contrib.celery.calls import IGNORE, RUNNING, STORE, Attempt, Request, then, within
+from clusterkit.contrib.celery.failures import ExceptionInfo
+from clusterkit.contrib.celery.nodes import find_cluster, has_django, send, without_loop
+from clusterkit.contrib.celery.options import (
+    TaskOptions,
+    check_retries,
+    check_retry_kwargs,
+    exception_classes,
+    settings,
+)
+from clusterkit.contrib.celery.result import TASKS, AsyncResult, EagerResult
 from clusterkit.contrib.celery.retrying import MaxRetriesExceededError, Retry, backoff, moment, seconds_until
-from clusterkit.contrib.celery.values import Value, storable
+from clusterkit.contrib.celery.values import Value, as_received, storable, tag
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.jobs import FailJob, RetryJob, current_job, job
 
@@ -47,7 +58,7 @@ T = TypeVar("T")
 
 logger = logging.getLogger("clusterkit.contrib")
 
-_KEEP_RESULT = 86_400  # seconds
+_EAGER_RETRIES = 1_000  # in place of no limit, since the caller waits for them
 _LONG_AGO = datetime(2000, 1, 1, tzinfo=UTC)
 
 try:  # from Python 3.14 on, a signature would evaluate annotations, whose names may not be defined yet
@@ -56,76 +67,59 @@ except ModuleNotFoundError:
     _AS_TEXT = {}
 
 
-class TaskOptions(TypedDict, total=False):
-    """The options of `shared_task`, except ``bind``."""
-
-    name: str | None
-    queue: str | None
-    autoretry_for: Iterable[type[BaseException]]
-    max_retries: int | None
-    default_retry_delay: float
-    retry_backoff: bool | float
-    ignore_result: bool
-    time_limit: float | None
-    soft_time_limit: float | None
-
-
-class Request:
-    """One call of a task, as ``self.request``. In a direct call, ``id`` is None."""
-
-    def __init__(self, task_id: str | None = None, attempt: int = 0) -> None:
-        self.id = task_id
-        self.retries = max(attempt - 1, 0)
-        self.called_directly = not attempt
-        self._attempt = attempt  # 0 in a direct call, whatever a test assigns to the attributes above
-        self._arguments: tuple[object, object] = (None, None)  # in an attempt: as they are, and as they began
-        self._retry: Retry | None = None  # it takes place even if the task catches the exception
-        self._max_retries: int | None = None  # from a call of `Task.retry`; ``autoretry_for`` then keeps to it too
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Any:
-            advice = "a request has id, retries and called_directly; node.jobs.handle(id).info() has more"
-            raise unsupported.no_attribute("request", name, unsupported.REQUEST, advice)
-
-
 class Task(Generic[P, R_co]):
-    """A function that `shared_task` has decorated. Calling it runs it directly, and `delay` enqueues it."""
+    """A function that `shared_task` has decorated. Calling it runs it directly, and `delay` enqueues it.
+
+    A subclass for ``base=`` may set options as class attributes, and override `__call__` and the five handlers.
+    """
 
     MaxRetriesExceededError = MaxRetriesExceededError
     __name__: str
     __qualname__: str
 
-    def __init_subclass__(cls) -> None:
-        raise TypeError(unsupported.describe("subclasses of Task", unsupported.DECORATOR["base"]))
+    queue: str | None = None
+    autoretry_for: Iterable[type[BaseException]] = ()
+    max_retries: int | None = 3
+    default_retry_delay: float = 180
+    retry_kwargs: Mapping[str, Any] = MappingProxyType({})
+    retry_backoff: float = False
+    retry_backoff_max: float = 600
+    retry_jitter: bool = True
+    acks_late: bool | None = None
+    ignore_result: bool = False
+    keep_result: float | timedelta = 86_400
+    time_limit: float | None = None
+    soft_time_limit: float | None = None
 
-    def __init__(self, function: Callable[..., R_co], *, bind: bool, options: TaskOptions) -> None:
+    def __init__(
+        self, function: Callable[..., R_co] | None = None, *, bind: bool = False, options: TaskOptions | None = None
+    ) -> None:
+        if function is None:  # from the ``__init__`` of a subclass
+            return
+        base, options = type(self), options or {}
         self.name = options.get("name") or f"{function.__module__}.{function.__name__}"
-        self.queue = options.get("queue")
-        self.autoretry_for = _exception_classes(options.get("autoretry_for", ()))
-        self.max_retries = _check_retries(options.get("max_retries", 3))
-        self.default_retry_delay = seconds_until(options.get("default_retry_delay", 180), "default_retry_delay")
-        self.retry_backoff = seconds_until(options.get("retry_backoff") or 0, "retry_backoff")
-        self.ignore_result = bool(options.get("ignore_result"))
-        self.time_limit = options.get("time_limit") or None
-        self.soft_time_limit = options.get("soft_time_limit") or None
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise ConfigError(f"{self.name} is a generator: a task returns one result")
-        self._may_retry = bind or bool(self.autoretry_for)
+        # Each task gets a class of its own, whose ``__call__`` surrounds any override in a base class.
+        self._call_base = lambda *args, **kwargs: base.__call__(self, *args, **kwargs)  # a test may patch it later
+        self.__class__ = type(base.__name__, (base,), {**options, "__call__": Task._enter, "run": Task.run})
+        self._take_options()
+        self._may_retry = bind or bool(self.autoretry_for) or base is not Task
         self._function = partial(function, self) if bind else function
-        self._call: ContextVar[tuple[object, Request] | None] = ContextVar(self.name, default=None)  # with its attempt
+        self._call: ContextVar[tuple[object, Request] | None] = ContextVar(self.name, default=None)  # with its job
         self._default_request = Request()
         self._resemble(function, bind=bind)
-        soft = seconds_until(self.soft_time_limit or 0, "soft_time_limit")
-        if 0 < seconds_until(self.time_limit or 0, "time_limit") < soft:
-            raise ConfigError(f"the soft_time_limit of {self.name} must not be greater than its time_limit")
+        base.__init__(self)
+        soft, hard = self._limits()
         job(
             name=self.name,
             queue=self.queue,
             retries=0,
-            keep_result=_KEEP_RESULT,
+            requeue=self.acks_late is None or bool(self.acks_late),
+            keep_result=self.keep_result,
+            keep_connections=False,
             timeout=self.time_limit,
-            soft_timeout=None if self.soft_time_limit == self.time_limit else self.soft_time_limit,
+            soft_timeout=None if 0 < hard <= soft else self.soft_time_limit,
             process=bool(self.time_limit or self.soft_time_limit),  # nothing can interrupt a thread
             enqueue_on_commit=False,
         )(self)
@@ -133,6 +127,41 @@ class Task(Generic[P, R_co]):
         is_in_class = "." in self.__qualname__ and "<locals>" not in self.__qualname__
         if is_in_class and self.__module__ in sys.modules:  # a worker looks only at the globals of a module
             vars(sys.modules[self.__module__])[self.__qualname__] = self
+
+    def _take_options(self) -> None:
+        """Complete the options of the decorator and the base classes with the project's defaults, and check them."""
+        soft, hard = self._limits()
+        if 0 < hard < soft:  # it is no error if one of them is a default
+            raise ConfigError(f"the soft_time_limit of {self.name} must not be greater than its time_limit")
+        own = {name for kind in takewhile(lambda kind: kind is not Task, type(self).__mro__) for name in vars(kind)}
+        defaults = settings().get("task_defaults", {})
+        self._lacks_defaults = not defaults
+        for name, value in defaults.items():
+            if name not in own or (getattr(self, name) is None and name != "max_retries"):
+                setattr(self, name, value)
+        self.autoretry_for = exception_classes(self.autoretry_for)
+        self.max_retries = check_retries(self.max_retries)
+        self.default_retry_delay = seconds_until(self.default_retry_delay, "default_retry_delay")
+        self.retry_kwargs = check_retry_kwargs(self.retry_kwargs)
+        self.retry_backoff = seconds_until(self.retry_backoff or 0, "retry_backoff")
+        self.retry_backoff_max = max(0, seconds_until(self.retry_backoff_max, "retry_backoff_max"))
+        self.ignore_result = bool(self.ignore_result)
+        self.time_limit = self.time_limit or None
+        self.soft_time_limit = self.soft_time_limit or None
+        if self.acks_late not in (None, False, True):
+            raise ConfigError(f"acks_late is {self.acks_late!r:.80}: it must be True or False")
+
+    def _limits(self) -> tuple[float, float]:
+        """Return the soft and the hard time limit in seconds, with 0 for none."""
+        soft = seconds_until(self.soft_time_limit or 0, "soft_time_limit")
+        return soft, seconds_until(self.time_limit or 0, "time_limit")
+
+    def _check_defaults(self) -> None:
+        if self._lacks_defaults and settings().get("task_defaults"):
+            raise ConfigError(
+                f"{self.name} was defined before task_defaults was set, and so lacks those options: import its module"
+                " after django.setup(), or after your call of configure"
+            )
 
     def _resemble(self, function: Callable[..., R_co], *, bind: bool) -> None:
         """Take the name and the parameters of the function, but not its annotations, which a job would enforce."""
@@ -181,20 +210,24 @@ class Task(Generic[P, R_co]):
         args: Sequence[Any] | None = None,
         kwargs: Mapping[str, Any] | None = None,
         task_id: str | UUID | None = None,
-        *,
+        *others: None,
         countdown: float | timedelta | None = None,
         eta: datetime | str | None = None,
         expires: float | timedelta | datetime | str | None = None,
         queue: str | None = None,
+        ignore_result: bool | None = None,
         **options: Any,
     ) -> AsyncResult[R_co]:
         """Enqueue the task, to start after ``countdown`` seconds or at ``eta``.
 
         It is dropped unless it starts before ``expires``. Seconds count from now, and a datetime without a zone is in
         UTC. If ``task_id`` belongs to a task that has not ended, nothing is enqueued. Raises `TypeError` for arguments
-        that do not fit or cannot be stored, and what ``submit`` raises.
+        that do not fit or cannot be stored, and what ``submit`` raises. With ``task_always_eager`` it calls `apply`.
         """
+        self._check_defaults()
         advice = "use the options of node.jobs.submit(task, args, kwargs)"
+        options.update(zip(("producer", "link", "link_error", "shadow"), others, strict=False))
+        options = {name: value for name, value in options.items() if value is not None}  # an override passes all on
         unsupported.refuse_options("apply_async", options, unsupported.APPLY_ASYNC, advice)
         args, kwargs = args or (), kwargs or {}
         if not isinstance(args, list | tuple) or not isinstance(kwargs, Mapping):
@@ -207,21 +240,64 @@ class Task(Generic[P, R_co]):
             raise TypeError(f"the arguments do not fit {self.name}{self.__signature__}: {error}") from None
         stored_args = [storable(value, f"args[{index}]") for index, value in enumerate(args)]
         stored_kwargs = {name: storable(value, f"kwargs[{name!r}]") for name, value in kwargs.items()}
-        timing = _timing(countdown, eta, expires)
+        options = _timing(countdown, eta, expires)
+        if settings().get("task_always_eager"):
+            received = {name: as_received(value) for name, value in stored_kwargs.items()}
+            return self.apply([*map(as_received, stored_args)], received, task_id=task_id)
         result = AsyncResult[R_co](task_id or uuid4())
-        result._is_ignored = self.ignore_result
+        result._is_ignored = self.ignore_result if ignore_result is None else ignore_result
+        if result._is_ignored != self.ignore_result:
+            options["headers"] = {IGNORE if ignore_result else STORE: result.id}
         cluster = find_cluster()
 
         def submit() -> None:
             add = partial(cluster.jobs.submit, self, stored_args, stored_kwargs, id=result.id, queue=queue or None)
-            handle = add(**timing)
+            handle = add(**options)
             if handle.is_duplicate and handle.purge():  # Celery lets a program use the id of an ended task again
-                add(**timing)
+                add(**options)
 
         send(cluster, submit)
         return result
 
     # -- running
+
+    def apply(
+        self,
+        args: Sequence[Any] | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        task_id: str | UUID | None = None,
+        retries: int | None = None,
+        throw: bool | None = None,
+        **options: Any,
+    ) -> EagerResult[R_co]:
+        """Run the task here, with its handlers and retries, but without delays and time limits. It needs no node.
+
+        An exception is logged and becomes the result. With ``throw`` it is raised instead, and so is a `Retry`.
+        """
+        for name in ("countdown", "eta", "expires", "queue", "ignore_result"):
+            options.pop(name, None)
+        unsupported.refuse_options("apply", options, {}, "it takes task_id=, retries= and throw=")
+        task_id, attempt = str(task_id or uuid4()), retries or 0
+        throw = settings().get("task_eager_propagates", False) if throw is None else throw
+        while True:
+            attempt += 1
+            request = Request(task_id, attempt, is_eager=True)
+            request.args, request.kwargs = args or (), kwargs or {}
+            call = current_job(warn=False), request
+            try:
+                result = within(self._call, call, Attempt(self, request, None, throw=throw).run)
+                if inspect.iscoroutine(result):
+                    result = without_loop(partial(asyncio.run, result))
+                return EagerResult(task_id, result, "SUCCESS")
+            except Exception as error:
+                if throw:
+                    raise
+                if not isinstance(error, Retry):
+                    logger.exception("task %s (%s) failed", task_id, self.name)
+                    return EagerResult(task_id, error, "FAILURE", str(ExceptionInfo(error)))
+                if error is not request._retry:  # a test has patched `retry`
+                    return EagerResult(task_id, error, "RETRY")
 
     @property
     def request(self) -> Request:
@@ -256,15 +332,17 @@ class Task(Generic[P, R_co]):
         if request.called_directly:
             raise exc or Retry(f"{self.name} was called directly, so it cannot be retried")
         if max_retries is not None:
-            request._max_retries = _check_retries(max_retries)
+            request._max_retries = check_retries(max_retries)
         limit = self.max_retries if max_retries is None else max_retries
+        if limit is None and request.is_eager:
+            limit = _EAGER_RETRIES
         if limit is not None and request.retries >= limit:
             raise exc or MaxRetriesExceededError(f"task {request.id} ({self.name}) has no retries left, of {limit}")
         if eta and not countdown:
             when: float | datetime = moment(eta, "eta")
         else:
             when = self.default_retry_delay if countdown is None else seconds_until(countdown, "countdown")
-        if request._arguments[0] != request._arguments[1]:
+        if request._stored_arguments not in (None, (request.args, request.kwargs)):
             logger.warning(
                 "task %s (%s) has changed its arguments, but its retry gets the original ones, unlike with Celery."
                 " To continue with the changed ones, enqueue a new task",
@@ -276,102 +354,72 @@ class Task(Generic[P, R_co]):
             raise retry
         return retry
 
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Run the function."""
+    def update_state(self, task_id: str | None = None, state: str | None = None, meta: Any = None) -> None:
+        """Set the ``state`` and the ``info`` of the result until this attempt ends. They are stored a moment later.
+
+        Only a worker stores them. Raises `EncodeError` and `MessageTooLarge` as for a result, and `UsageError` for
+        the id of a task that does not run in this process.
+        """
+        attempt = RUNNING.get(str(task_id or self.request.id))
+        if attempt is None and task_id not in (None, self.request.id):
+            raise UsageError(f"task {task_id!r:.80} does not run in this process: a task updates only its own state")
+        details = json.dumps({"state": tag(state, "state"), "meta": tag(meta, "meta")})
+        if attempt is not None and attempt.job is not None:
+            attempt.job.progress(0, message=state or "", details=details)
+
+    def _enter(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Begin an attempt if a worker is calling, and otherwise a direct call."""
         run, enclosing = current_job(warn=False), self._call.get()
         is_attempt = run.name == self.name and (enclosing is None or enclosing[0] is not run)
         request = Request(run.id, run.attempt) if is_attempt else copy(self._default_request)
-        if is_attempt and self._may_retry:
-            request._arguments = (args, kwargs), deepcopy((args, kwargs))
-        token = self._call.set((run, request))
-        try:
-            result = self._function(*args, **kwargs)
-        except Exception as error:
-            self._raised(request, error)
-            raise
-        finally:
-            self._call.reset(token)
-        is_async = inspect.iscoroutine(result)
-        return cast("R_co", self._await(run, request, result) if is_async else self._returned(request, result))
+        request.args, request.kwargs = list(args) if is_attempt else args, kwargs
+        if not is_attempt:
+            return within(self._call, (run, request), partial(self._call_base, *args, **kwargs))
+        self._check_defaults()
+        return within(self._call, (run, request), Attempt(self, request, run).run)
 
-    async def _await(self, run: object, request: Request, work: Any) -> Any:
-        token = self._call.set((run, request))
-        try:
-            result = await work
-        except Exception as error:
-            self._raised(request, error)
-            raise
-        finally:
-            self._call.reset(token)
-        return self._returned(request, result)
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Call `run`. A base class can override this to surround each call, also a direct one."""
+        return self.run(*args, **kwargs)
 
-    def _returned(self, request: Request, result: Any) -> Any:
-        if not request._attempt:
-            return result
-        if request._retry is not None:
-            raise request._retry
-        if isinstance(result, AsyncResult):  # from ``return other.delay()``; this is how Celery stores it
-            result = [[result.id, None], None]
-        try:
-            return None if self.ignore_result else storable(result, "result")
-        except Exception as error:
-            failures.add_note(error)
-            raise
+    def run(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Call the function, and `retry` after an exception of ``autoretry_for``."""
+        return cast("R_co", then(partial(self._function, *args, **kwargs), self._autoretry, lambda result: result))
 
-    def _raised(self, request: Request, error: Exception) -> None:
-        """Raise the exception that ends the call, unless that is ``error`` itself."""
-        if not request._attempt:
-            self._autoretry(request, error)  # a test may have patched `retry`
+    def _autoretry(self, error: Exception) -> None:
+        request, options = self.request, dict(self.retry_kwargs)
+        is_decided = isinstance(error, RetryJob | FailJob) or (request._attempt and request._retry is not None)
+        if is_decided or not isinstance(error, tuple(self.autoretry_for)):
             return
-        try:
-            if request._retry is None:
-                self._retry_after(request, error)
-        except Retry:
-            raise
-        except Exception as last:  # no retries are left
-            failures.add_note(last)
-            raise
-        if request._retry is None:
-            failures.add_note(error)
-        elif request._retry is not error:
-            raise request._retry
-
-    def _retry_after(self, request: Request, error: Exception) -> None:
-        is_patched = getattr(self.retry, "__func__", None) is not Task.retry  # a mock must not get a second call
-        if not isinstance(error, RetryJob):
-            self._autoretry(request, error)
-        elif getattr(error, "use_attempt", True) and not is_patched:  # raised without `retry`, but limited like it
-            self.retry(exc=error.__cause__, countdown=getattr(error, "delay", None), throw=False)
-
-    def _autoretry(self, request: Request, error: Exception) -> None:
-        """Call `retry` for an exception of ``autoretry_for``, with the options that Celery would give it."""
-        if not isinstance(error, self.autoretry_for) or isinstance(error, RetryJob | FailJob):
-            return
-        options: dict[str, Any] = {}
         if self.retry_backoff:
-            options["countdown"] = backoff(self.retry_backoff, request.retries)
+            maximum = int(self.retry_backoff_max)
+            options["countdown"] = backoff(self.retry_backoff, request.retries, maximum, has_jitter=self.retry_jitter)
         if request._max_retries is not None:
             options["max_retries"] = request._max_retries
         raise self.retry(exc=error, **options)
 
+    # -- handlers
+
+    def before_start(self, task_id: str, args: Any, kwargs: Any) -> None:
+        """Is called before each attempt. Its exception fails the task, whereas that of another handler is logged."""
+
+    def on_success(self, retval: Any, task_id: str, args: Any, kwargs: Any) -> None:
+        """Is called when the function has returned, before the result is stored."""
+
+    def on_retry(self, exc: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Is called when an attempt has asked for a retry."""
+
+    def on_failure(self, exc: Exception, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Is called when an exception fails the task, but not when its process is killed, as at a ``time_limit``."""
+
+    def after_return(self, status: str, retval: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Is called after `on_success` and `on_failure`."""
+
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            advice = "a task has delay, delay_on_commit, apply_async, retry and request; node.jobs has more"
+            advice = "a task has delay, apply_async, apply, run, retry, update_state and request; node.jobs has more"
             raise unsupported.no_attribute("Task", name, unsupported.TASK, advice)
-
-
-def _exception_classes(given: Any) -> tuple[type[BaseException], ...]:
-    classes = tuple(given) if isinstance(given, Iterable) else (None,)
-    if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in classes):
-        raise ConfigError(f"autoretry_for is {given!r:.80}: it must be a tuple of exception classes, as in (OSError,)")
-    return cast("tuple[type[BaseException], ...]", classes)
-
-
-def _check_retries(number: Any) -> int | None:
-    if number is None or (isinstance(number, int | float) and number >= 0):
-        return None if number in (None, inf) else int(number)
-    raise ConfigError(f"max_retries is {number!r:.80}: it must be 0 or more, or None for no limit")
 
 
 def _timing(countdown: Any, eta: Any, expires: Any) -> dict[str, Any]:
@@ -411,16 +459,25 @@ def shared_task(function: Any = None, /, *, bind: bool = False, **options: Any) 
     - ``name``: by default the module and the name of the function.
     - ``queue``: for workers that take only some queues.
     - ``bind``: the function gets the task as its first argument, for ``self.retry`` and ``self.request``.
+    - ``base``: a subclass of `Task`. Each of its attributes is a further option.
     - ``autoretry_for``: the exceptions that are retried. Otherwise a task is retried only if it calls ``retry``.
     - ``max_retries``, ``default_retry_delay``: by default 3, and 180 seconds. None allows any number.
-    - ``retry_backoff``: an automatic retry waits a random time of up to so many seconds, doubled each time up to 600.
+    - ``retry_kwargs``: the options that an automatic retry gives to ``retry``.
+    - ``retry_backoff``, ``retry_backoff_max``: it waits so many seconds, doubled each time up to the maximum, 600.
+    - ``retry_jitter``: unless this is False, it waits a random part of that time.
+    - ``acks_late``: with False, a task whose worker dies or stops while it runs fails, instead of starting again.
+    - ``keep_result``: the seconds for which a task that has succeeded is kept, with its arguments; by default a day.
     - ``ignore_result``: the result is not stored, and ``get`` does not wait.
     - ``soft_time_limit``, ``time_limit``: the seconds after which the task gets `SoftTimeLimitExceeded`, and after
       which it is killed. With either, it runs in a child process of the worker.
 
     Raises `TypeError` for Celery's other options, with what to use instead, and `ConfigError` for invalid values.
     """
-    others = {name: value for name, value in options.items() if name not in TaskOptions.__annotations__}
+    base = options.pop("base", None) or settings().get("task_defaults", {}).get("base") or Task
+    if not isinstance(base, type) or not issubclass(base, Task):
+        raise TypeError(f"base is {base!r:.80}: it must be a subclass of clusterkit.contrib.celery.Task")
+    others = {name: value for name, value in options.items() if name != "name" and not hasattr(base, name)}
+    others |= {name: None for name in unsupported.DECORATOR if hasattr(base, name)}
     advice = f"use @job, or one of bind, {', '.join(TaskOptions.__annotations__)}"
     unsupported.refuse_options("shared_task", others, unsupported.DECORATOR, advice)
 
@@ -429,6 +486,8 @@ def shared_task(function: Any = None, /, *, bind: bool = False, **options: Any) 
             raise ConfigError(
                 f"@shared_task is for a function, not for {function!r:.80}; options are keywords, as in name="
             )
-        return Task(function, bind=bind, options=cast("TaskOptions", options))
+        task = base.__new__(base)  # the ``__init__`` of a subclass takes no arguments
+        Task.__init__(task, function, bind=bind, options=cast("TaskOptions", options))
+        return task
 
     return decorate if function is None else decorate(function)

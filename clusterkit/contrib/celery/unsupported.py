@@ -7,19 +7,14 @@ E = TypeVar("E", bound=Exception)
 
 _PAGE = "docs/start/celery.md"
 _CANVAS = "write a parent job that uses current_job().call and current_job().map"
-_HOOKS = "use hooks.around, or put an ordinary decorator below @shared_task"
 _JSON = "arguments and results always follow the rules of Celery's JSON; for other types, use @job with annotations"
 _QUEUES = "use queue=, and --queue for the worker"
 _HEADERS = "pass an argument, or fill work.headers in hooks.on_send and read it in hooks.around"
-_ALWAYS_LATE = "remove it: a task always runs again if its worker dies"
-_COUNTDOWN = "compute the delay yourself, and call self.retry(countdown=...)"
 _RUNNING = "node.jobs.handle(id).info().state says whether a task is running"
-_TESTS = "call the task directly, or call delay inside clusterkit.testing.IsolatedJobs(eager=True)"
 _ON_DECORATOR = "give it to @shared_task"
 _NEW_TASK = "a retry keeps the arguments and the queue: remove it, or enqueue a new task with apply_async"
 _MAY_WAIT = "remove it: a task may wait for another one, if a worker has a free slot for that"
 _CANCEL = "use node.jobs.handle(id).cancel()"
-_LOGGER = "use logging.getLogger"
 _CRON = 'put @cron("0 3 * * *") or @cron(every=90) above @shared_task'
 
 
@@ -30,13 +25,11 @@ def _all(names: str, advice: str) -> dict[str, str]:
 NAMES = {
     **_all("Celery current_app", "decorate tasks with @shared_task, and give the settings to a node"),
     **_all("chain chord chunks group signature subtask xmap xstarmap canvas GroupResult ResultSet", _CANVAS),
-    **_all("EagerResult", _TESTS),
     **_all("allow_join_result", _MAY_WAIT),
     **_all("OperationalError", "catch NoQuorum"),
     **_all("signals", "use hooks.around and hooks.on_send"),
     **_all("crontab schedules", _CRON),
     **_all("current_task", "use bind=True, or current_job()"),
-    **_all("get_task_logger get_logger", _LOGGER),
     **_all("states", 'compare with the strings "PENDING", "RETRY", "SUCCESS", "FAILURE" and "REVOKED"'),
     **_all("Ignore Reject", "return from the task, or raise FailJob"),
     **_all("TimeLimitExceeded WorkerLostError", "get() raises JobFailed"),
@@ -46,7 +39,7 @@ NAMES = {
 SCHEDULES = _all("crontab schedule solar", _CRON)
 
 SIGNALS = {
-    **_all("task_prerun task_postrun task_success task_failure task_retry", "use hooks.around"),
+    **_all("task_prerun task_postrun task_success task_failure task_retry", "use base=, or hooks.around"),
     **_all("before_task_publish after_task_publish task_sent", "use hooks.on_send"),
     **_all("task_received task_revoked task_rejected task_unknown", "use node.telemetry.attach"),
     **_all(
@@ -58,12 +51,13 @@ SIGNALS = {
 }
 
 DECORATOR = {
-    **_all("base on_failure on_success on_retry after_return before_start throws", _HOOKS),
-    **_all("acks_late acks_on_failure_or_timeout reject_on_worker_lost", _ALWAYS_LATE),
-    **_all("retry_backoff_max retry_jitter", f"use @job(backoff=, max_backoff=), or {_COUNTDOWN}"),
     **_all("serializer compression pydantic typing", _JSON),
     **_all("exchange routing_key", _QUEUES),
-    "retry_kwargs": "use max_retries= and default_retry_delay=",
+    "reject_on_worker_lost": "acks_late=True runs a task once more if its whole worker dies. If only the process of a"
+    " task with a time limit is killed, the task fails; @job(process=True) is retried then",
+    "acks_on_failure_or_timeout": "use autoretry_for=, with a soft_time_limit for a task that takes too long",
+    "throws": "catch the exceptions in the task, since each failure is logged as an error",
+    "Request": "use on_failure, which sees a soft_time_limit but no time_limit",
     "dont_autoretry_for": "narrow autoretry_for=, or catch the exception and raise FailJob",
     "rate_limit": "use @job(rate_limit=(10, 60)), which counts for the whole cluster",
     "priority": "use @job(priority=), where the highest number starts first",
@@ -76,7 +70,7 @@ APPLY_ASYNC = {
     **_all("link link_error chain chord", _CANVAS),
     **_all("exchange routing_key", _QUEUES),
     **_all("serializer compression", _JSON),
-    **_all("time_limit soft_time_limit ignore_result max_retries", _ON_DECORATOR),
+    **_all("time_limit soft_time_limit max_retries", _ON_DECORATOR),
     **_all("retry retry_policy", "catch NoQuorum, and repeat node.jobs.submit(task, args, id=...) with the same id"),
     "priority": "use node.jobs.submit(task, args, priority=), where the highest number starts first",
     "headers": _HEADERS,
@@ -88,27 +82,18 @@ GET = {"disable_sync_subtasks": _MAY_WAIT}
 
 TASK = {
     **_all("s si signature subtask map starmap chunks replace add_to_chord", _CANVAS),
-    **_all("on_failure on_success on_retry after_return before_start", _HOOKS),
     **_all("app backend", "use the node: node.jobs has the queue and the results"),
     **_all("push_request pop_request", 'use patch.object(task.request, "retries", 2) around a direct call'),
-    "apply": _TESTS,
-    "run": "call the task directly",
+    **_all("name _call _lacks_defaults", "a class alone is no task, so pass it to @shared_task(base=...)"),
     "apply_async_on_commit": "use transaction.on_commit(lambda: task.apply_async(...))",
-    "update_state": "use current_job().progress(done, total), and read node.jobs.handle(id).info().progress",
     "AsyncResult": "import AsyncResult from clusterkit.contrib.celery",
-    "get_logger": _LOGGER,
+    "get_logger": "use get_task_logger",
 }
 
-REQUEST = {
-    "headers": _HEADERS,
-    **_all("args kwargs", "use the parameters of the task"),
-}
+REQUEST = {"headers": _HEADERS}
 
 RESULT = {
-    **_all("result info", "use get(propagate=False) once ready() is true"),
-    **_all("status successful failed", 'use state, which is "SUCCESS" or "FAILURE" at the end'),
     **_all("parent children collect then", _CANVAS),
-    "task_id": "use id",
     "wait": "use get()",
     "revoke": _CANCEL,
     "forget": "use node.jobs.handle(id).purge()",

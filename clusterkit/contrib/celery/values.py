@@ -99,6 +99,11 @@ def untag(tagged: Any) -> Any:
     return tagged
 
 
+def as_received(stored: "Value") -> Any:
+    """Return what a worker gets for a result of `storable`."""
+    return untag(stored.tagged) if isinstance(stored, Tagged) else stored
+
+
 def _is_plain(tagged: Any) -> bool:
     if isinstance(tagged, list):
         return tagged[0] == "bytes" or (tagged[0] == _LIST and all(map(_is_plain, tagged[1:])))

@@ -10,6 +10,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
+from clusterkit.contrib.django.celery_settings import check_celery_settings
 from clusterkit.contrib.django.project import EXAMPLE
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.queues import is_queue_name
@@ -21,7 +22,7 @@ from clusterkit.sync.groups import Settings
 logger = logging.getLogger("clusterkit.contrib")
 
 _RELATIVE_URL = re.compile(r"sqlite3?(?:\+\w+)?:///(?!/|%2F|:memory:)(.+)", re.IGNORECASE)
-_OWN_KEYS = ("group", "modules", "all_jobs", "queues")
+_OWN_KEYS = ("group", "modules", "all_jobs", "queues", "task_defaults", "task_always_eager", "task_eager_propagates")
 
 
 def check_sessions(**_: Any) -> list[Any]:
@@ -137,3 +138,4 @@ else:
     checks.register(check_paths)
     checks.register(check_setting)
     checks.register(check_aliases)
+    checks.register(check_celery_settings)

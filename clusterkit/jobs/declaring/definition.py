@@ -65,6 +65,8 @@ class JobOptions(NamedTuple):
     in_transaction: bool | str = False
     queue: str = ""
     soft_timeout: float = 0.0
+    requeue: bool = True
+    keep_connections: bool = True
 
     @property
     def needs(self) -> str:
@@ -107,6 +109,8 @@ def job(
     enqueue_in_transaction: bool | str = ...,
     queue: str | None = ...,
     soft_timeout: Duration | None = ...,
+    requeue: bool = ...,
+    keep_connections: bool = ...,
 ) -> Callable[[F], F]: ...
 def job(  # noqa: PLR0913 - keyword options
     function: Any = None,
@@ -137,6 +141,8 @@ def job(  # noqa: PLR0913 - keyword options
     enqueue_in_transaction: bool | str = False,
     queue: str | None = None,
     soft_timeout: Duration | None = None,
+    requeue: bool = True,
+    keep_connections: bool = True,
 ) -> Any:
     """Mark a function as a job: ``@job`` or ``@job(retries=5, timeout=60)``. It can still be called directly.
 
@@ -147,6 +153,7 @@ def job(  # noqa: PLR0913 - keyword options
     - ``backoff``, ``max_backoff``: the seconds before the first retry. They double each time, up to the maximum.
     - ``retry_on``: the exceptions that are retried. Any other one fails the job immediately.
     - ``reset_retries``: each new step or wait restores all retries, so that they count for each step and not for the job.
+    - ``requeue``: with False, the job fails instead of starting again if its worker dies or stops while it runs.
     - ``timeout``: the seconds after which an attempt is cancelled and counts as failed.
     - ``soft_timeout``: the seconds after which `SoftTimeout` is raised inside an ``async`` job or one with a ``process``.
     - ``queue``: the class of jobs to which it belongs, for workers that take only some; otherwise it is "default".
@@ -161,6 +168,7 @@ def job(  # noqa: PLR0913 - keyword options
     - ``expires``: a job is dropped unless it starts within so many seconds after it is due.
     - ``enqueue_on_commit``: inside Django's ``atomic``, the job is stored after the commit, and never after a rollback.
     - ``enqueue_in_transaction``: it is stored in that transaction instead. An alias selects one of several databases.
+    - ``keep_connections``: with False, a worker closes Django's connections around it, despite ``CONN_MAX_AGE``.
     - ``unfit_timeout``: the seconds for which a job waits for a worker that its arguments fit, before it fails.
     - ``keep_result``: the seconds for which a job that is done or cancelled stays in the store.
     - ``process``: run it in a child process of the worker, where it can use a core of its own and can be killed.
@@ -209,6 +217,8 @@ def job(  # noqa: PLR0913 - keyword options
         in_transaction=_check_transaction(enqueue_in_transaction, enqueue_on_commit),
         queue="" if queue is None else check_queue(queue),
         soft_timeout=check_soft_timeout(soft_timeout, timeout),
+        requeue=check_flag(requeue, "requeue"),
+        keep_connections=check_flag(keep_connections, "keep_connections"),
     )
 
     def mark(function: F) -> F:

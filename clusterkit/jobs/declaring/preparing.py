@@ -17,7 +17,6 @@ from clusterkit.runtime import wall_time
 
 _LAST_YEAR = 9_000
 _TOO_LARGE_ADVICE = "store the data elsewhere, and pass its key or path"
-SUBMIT_OPTIONS = (*ENQUEUE_OPTIONS, "unique", "unique_key", "replace", "expires", "queue", "connection", "after_commit")
 
 
 class Timing(TypedDict, total=False):
@@ -44,10 +43,14 @@ class ManyOptions(Timing, total=False):
     queue: str | None
     connection: object
     after_commit: object
+    headers: dict[str, str] | None
 
 
 class SubmitOptions(Options, ManyOptions, total=False):
     """The options of ``submit``."""
+
+
+SUBMIT_OPTIONS = ("id", *ManyOptions.__annotations__)
 
 
 class Keys(NamedTuple):

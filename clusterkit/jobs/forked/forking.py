@@ -10,7 +10,8 @@ were in use. If it refuses files:
 
 - Later attempts try to replace it.
 - A job that is found to need such a file moves to the reserve, a nursery that was forked when the program called
-  ``work``. The reserve lacks what the program has set up since, so other jobs never run there while a fork answers.
+  ``work``. The reserve lacks what the program has set up since, so other jobs do not run there while a fork answers.
+- The exception is a job with ``requeue=False``. It begins in the reserve, because a move would start it twice.
 """
 
 import asyncio
@@ -28,6 +29,7 @@ from typing import NamedTuple
 from clusterkit.errors import ClusterError
 from clusterkit.introspection.heap import instances
 from clusterkit.introspection.libraries import forget_django_connections
+from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.forked.child import Program
 from clusterkit.jobs.forked.inheritance import Unfinished, repair_after_fork
 from clusterkit.jobs.forked.nursery import Nurseries, Nursery
@@ -93,9 +95,9 @@ class Forking:
             return self._reserve.nursery
         return None
 
-    def nursery_for(self, name: str, usual: Nursery) -> Nursery:
+    def nursery_for(self, kind: JobType, usual: Nursery) -> Nursery:
         """Return the nursery for a job, given the one that `wait` has returned."""
-        return (self.fallback or usual) if name in self._moved else usual
+        return (self.fallback or usual) if kind.name in self._moved or not kind.options.requeue else usual
 
     def move(self, name: str, file: str) -> None:
         """Run a job in the `fallback` from now on, because it has begun to use a file that `nursery` refuses."""
@@ -222,6 +224,7 @@ class Forking:
                 effects.append("A job that uses such a file fails, because its writes could be lost")
             else:
                 effects.append("A job that uses such a file starts again, in the program as it was at work()")
+                effects.append("Jobs with requeue=False run there from their start")
         if found.locks:
             effects.append(
                 f"Their processes have released {found.locks[0]}, and what it guards may be incomplete there"

@@ -113,7 +113,8 @@ class Processes:
             process = await self._take(source, record.name)
         except (OSError, RuntimeError, ClusterError) as error:  # such as a refusal to fork, or the interpreter's exit
             return failure(error, chance)
-        may_move = source is self._forking and self._forking.fallback not in (None, process.nursery)
+        has_fallback = source is self._forking and self._forking.fallback not in (None, process.nursery)
+        may_move = has_fallback and invocation.kind.options.requeue
         key = self._kernel.links.keys[0]
         order = Order(job.id, record._replace(headers=dict(record.headers)), chance, key, may_move)
         result = await process.run(order, _Listener(begin, report, ask, note, context))
@@ -148,7 +149,7 @@ class Processes:
     async def _take(self, source: Forking | Spawning, name: str) -> "_Process":
         nursery, idle, start = await source.wait(), self._idle[source], None
         if source is self._forking:
-            nursery = self._forking.nursery_for(name, nursery)
+            nursery = self._forking.nursery_for(self._forked[name], nursery)
         for process in idle[::-1]:
             if not (process.is_alive and self._is_in_use(source, process.nursery)):
                 idle.remove(process)

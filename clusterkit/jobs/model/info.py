@@ -45,6 +45,7 @@ class JobProgress:
     done: float
     total: float | None = None
     message: str = ""
+    details: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +177,7 @@ def describe_job(job_id: str, record: JobRecord, wall: float) -> JobInfo:
     is_suspended = record.state == WAITING and record.due > wall and record.waits_at
     waits = [line.partition(" ")[::2] for line in record.waits_at.split("\n")] if is_suspended else []
     args = _plain(record.args) or []
-    has_progress = record.progress or record.total or record.message
+    has_progress = record.progress or record.total or record.message or record.details
     return JobInfo(
         job_id,
         record.name,
@@ -191,7 +192,7 @@ def describe_job(job_id: str, record: JobRecord, wall: float) -> JobInfo:
         _moment(record.due),
         _moment(record.started),
         _moment(record.finished),
-        JobProgress(record.progress, record.total or None, record.message) if has_progress else None,
+        JobProgress(record.progress, record.total or None, record.message, record.details) if has_progress else None,
         _plain(record.result),
         record.error or None,
         record.traceback or None,

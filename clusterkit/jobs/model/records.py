@@ -62,6 +62,7 @@ FEATURES: Final = f"{HISTORY} {VALUES} {UNIQUE} {DEADLINE} {MISSED} {SOFT} {QUEU
 NOT_UNIQUE: Final = "\t"  # the key of a job whose function is unique, but which was exempted on purpose
 HELD: Final = "outbox "  # begins the token of a tentative job that stands for a row of an outbox
 AHEAD: Final = "+"  # ends the token of an attempt that is claimed before it has a slot
+ONCE: Final = "!"  # ends the token of an attempt that is not requeued. Releases up to 0.5 requeue it anyway
 DEFAULT_KEEP: Final = 3_600.0  # seconds
 _RATE_STEPS = 200  # in one period
 
@@ -127,6 +128,8 @@ class JobRecord(NamedTuple):
     """The time by which it must have started. It is cleared when the job may have run."""
     done_in: str = ""
     """Its `queue` once it is done, and so has no needs."""
+    details: str = ""
+    """Of the progress of the running attempt."""
     needs: str = ""
     """The `FEATURES` without which a worker would misread it, separated by spaces. This is the last field."""
 

@@ -24,6 +24,7 @@ from clusterkit.jobs.model.records import (
     HELD,
     MISSED,
     NOT_UNIQUE,
+    ONCE,
     RUNNING,
     TENTATIVE,
     UNIQUE,
@@ -84,6 +85,7 @@ def claim(record: JobRecord, token: str, policy: Policy, now: float) -> JobRecor
         progress=0.0,
         total=0.0,
         message="",
+        details="",
         waits_for="",
         waits_at="",
         unsettled=False,
@@ -172,9 +174,12 @@ def lose(record: JobRecord, now: float, chance: float) -> JobRecord:
 
     After its first loss a job restarts immediately, even without retries: the function may never have been called. That
     is likely if it was claimed ahead of its slot, so such an attempt does not count. A lost job is not claimed ahead again.
+    With ``requeue=False`` it fails, since the function may have been called.
     """
     error = f"WorkerLost: {member_of(record.worker)} died or stopped responding during attempt {record.attempts}"
     lost = record._replace(losses=record.losses + 1, error=error, traceback="", expires=0.0)
+    if record.token.endswith(ONCE):
+        return give_up(lost, error, "", now)
     if record.token.endswith(AHEAD):
         return release(lost)
     return fail(lost, error, "", now, chance) if record.losses and record.attempts > 1 else lost._replace(state=WAITING)
@@ -183,6 +188,14 @@ def lose(record: JobRecord, now: float, chance: float) -> JobRecord:
 def release(record: JobRecord) -> JobRecord:
     """Return a job to its place in the queue without counting the attempt, because its worker is stopping."""
     return record._replace(state=WAITING, attempts=record.attempts - 1, expires=0.0)
+
+
+def abandon(record: JobRecord, now: float) -> JobRecord:
+    """End an attempt that has started, and whose living worker cannot record how it ends."""
+    if not record.token.endswith(ONCE):
+        return release(record)
+    error = f"WorkerLost: {member_of(record.worker)} stopped at its job_drain_timeout, or a failover lost the outcome"
+    return give_up(record, error, "", now)
 
 
 def refuse(record: JobRecord, fingerprint: str, error: str, now: float, _chance: float = 0.0) -> JobRecord:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from clusterkit import hooks
 from clusterkit.core.foreign_errors import add_note
-from clusterkit.errors import ConfigError, OperationError
+from clusterkit.errors import ConfigError, OperationError, UsageError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.definition import JobType, job_type
@@ -117,7 +117,10 @@ async def _produce(destination: Destination, request: Request) -> list[Added]:
         request = request._replace(calls=list(request.calls))
         ahead = _prepare(producer, request, request.calls, {})
     remaining = iter(request.calls)
-    with hooks.sending(hooks.Work("job", kind.name, id=job_id, task=task)) as headers:
+    given = request.options.get("headers") or {}
+    if given and (problem := hooks.header_problem(given)):
+        raise UsageError(f"the headers for {kind.name} cannot be sent: {problem}")
+    with hooks.sending(hooks.Work("job", kind.name, id=job_id, headers=dict(given), task=task)) as headers:
         try:
             while calls := list(islice(remaining, BATCH)):
                 if ahead:

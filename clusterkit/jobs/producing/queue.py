@@ -185,6 +185,7 @@ class JobQueue(ScheduleMethods):
         - ``connection``: a connection of Django, psycopg or asyncpg, or a connection or session of SQLAlchemy. The job is
           stored in its transaction, and runs if and only if that commits. See docs/guides/job-transactions.md.
         - ``after_commit``: a session of SQLAlchemy, on any database. The job is stored when that session has committed.
+        - ``headers``: strings by name, which hooks see and the job reads in ``current_job().headers``.
         """
         return (await self._enqueue(Request.for_submit(job, args, kwargs, options)))[0]
 

@@ -3,18 +3,19 @@
 # ruff: noqa: SLF001 - programs see `RunningJob`, so what only this module needs of it is private
 
 import asyncio
+import json
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import cache
-from math import isfinite
+from math import inf, isfinite
 from numbers import Real
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any, Protocol
 
 from clusterkit.actors.subclasses import shown_to_program
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ConfigError, MessageTooLarge, UsageError
 from clusterkit.introspection.frames import caller, places_of, self_of, waiting_places
 from clusterkit.introspection.interpreter import intercept_dropped_coroutines
 from clusterkit.introspection.loops import running_loop
@@ -52,6 +53,7 @@ class RunningJob(steps.Steps):
 
     _link: Link | None
     _background: Background | None = None
+    _room = inf  # the bytes that the arguments leave in its record
 
     def __init__(
         self,
@@ -68,6 +70,8 @@ class RunningJob(steps.Steps):
         self.name = name
         self.task = ""
         """The path of the Django task that it runs; empty for an ordinary job."""
+        self.headers: Mapping[str, str] = {}
+        """From ``submit`` and from `clusterkit.hooks.on_send`."""
         self.attempt = attempt
         """1 for the first attempt."""
         self.is_cancelled = False
@@ -110,8 +114,11 @@ class RunningJob(steps.Steps):
         self._background = self._background or Background(self.id)
         self._background.start(function)
 
-    def progress(self, done: float, total: float | None = None, message: str = "") -> None:
+    def progress(self, done: float, total: float | None = None, message: str = "", *, details: str = "") -> None:
         """Report progress without waiting. The latest report is stored, up to ten times a second.
+
+        A long ``message`` is shortened. ``details`` is text for programs, such as JSON, which is kept whole until the
+        attempt ends. It shares the limit of the arguments, and raises `MessageTooLarge` beyond that.
 
         Raises `asyncio.CancelledError` if `is_cancelled`, which ends a job in a thread.
         """
@@ -120,7 +127,11 @@ class RunningJob(steps.Steps):
         for what, value in (("done", done), ("total", total or 0)):
             if not isinstance(value, Real) or not isfinite(value) or value < 0:
                 raise ConfigError(f"{what} is {value!r:.80}: progress is a number, 0 or more")
-        self._report(JobProgress(float(done), float(total or 0), storable(str(message), _MAX_MESSAGE)))
+        if not isinstance(details, str):
+            raise ConfigError(f"details is {details!r:.80}: it must be a string")
+        if details and len(json.dumps(details, ensure_ascii=False).encode()) > self._room:
+            raise MessageTooLarge(f"the progress of {self.name} needs over {self._room:,} bytes: report less")
+        self._report(JobProgress(float(done), float(total or 0), storable(str(message), _MAX_MESSAGE), details))
 
 
 CURRENT: ContextVar[RunningJob | None] = ContextVar("clusterkit.job", default=None)

@@ -22,18 +22,21 @@ lent_connections: ContextVar[Callable[[], AbstractContextManager[None]] | None] 
 """Replaces `like_a_request` for a job that uses its caller's connections, as an eager job in a test does."""
 
 
-def like_a_request() -> AbstractContextManager[None]:
-    """Return a block in which a job's function treats Django's database connections as a request does."""
+def like_a_request(*, keeps: bool = True) -> AbstractContextManager[None]:
+    """Return a block in which a job's function treats Django's database connections as a request does.
+
+    Unless it ``keeps`` them, they are closed even if ``CONN_MAX_AGE`` has not passed.
+    """
     lent = lent_connections.get()
-    return with_own_connections() if lent is None else lent()
+    return with_own_connections(keeps=keeps) if lent is None else lent()
 
 
-def with_own_connections() -> AbstractContextManager[None]:
+def with_own_connections(*, keeps: bool = True) -> AbstractContextManager[None]:
     """Do what `like_a_request` does for code in a thread or on a loop of its own, to which nobody lends connections."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
         return nullcontext()
-    return _in_thread(connections) if running_loop() is None else _on_loop(connections)
+    return _in_thread(connections, keeps=keeps) if running_loop() is None else _on_loop(connections)
 
 
 async def in_request_thread(work: Callable[[], T]) -> T:
@@ -56,7 +59,7 @@ class _KeptConnections(list[Any]):
 
 
 @contextmanager
-def _in_thread(connections: Any) -> Iterator[None]:
+def _in_thread(connections: Any, *, keeps: bool) -> Iterator[None]:
     """Close broken and expired connections before and after. One that is in a transaction already belongs to a test."""
     foreign = [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
     kept = vars(_thread).setdefault("kept", _KeptConnections())
@@ -66,6 +69,8 @@ def _in_thread(connections: Any) -> Iterator[None]:
         for connection in kept:
             connection.queries_log.clear()
             connection.close_if_unusable_or_obsolete()
+            if not keeps:
+                connection.close()
 
     tidy()
     try:

@@ -23,11 +23,12 @@ from clusterkit.jobs.model.records import WAITING, JobRecord
 from clusterkit.jobs.running.context import CURRENT, RunningJob, dropped_call, hint_for, storable
 from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.soft_limit import SoftLimit
-from clusterkit.jobs.running.steps import Suspended
+from clusterkit.jobs.running.steps import Steps, Suspended
 from clusterkit.jobs.running.stray_threads import ThreadWatch
 from clusterkit.runtime import in_thread
 
 _MAX_ERROR, _MAX_TRACEBACK = 500, 6_000  # characters; with up to four bytes each they fit into `table.RESERVED`
+_WRAPPERS = __name__, Steps.__module__, "clusterkit.contrib.celery.task", "clusterkit.contrib.celery.calls"
 
 Decision = Callable[..., JobRecord]
 """A transition that still needs the job's record and ``now``. It can be pickled."""
@@ -68,7 +69,7 @@ class Invocation(NamedTuple):
         """Call a plain function in this thread. If it returns an awaitable, ``wait`` runs that on an event loop."""
         outcome, waiting = None, hooks.Wait(self._is_waiting)
         try:
-            with ThreadWatch(), like_a_request(), self._hooks(waiting):
+            with ThreadWatch(), like_a_request(keeps=self.kind.options.keep_connections), self._hooks(waiting):
                 outcome = call if isinstance(call := self._bind(), Outcome) else self._call(call, wait)
                 return self._leave_hooks(outcome)
         except BaseException as error:  # noqa: BLE001 - even SystemExit fails only this job
@@ -134,6 +135,7 @@ class Invocation(NamedTuple):
             refusal = partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=self.record.error)
             return Outcome(refusal, ClusterError(self.record.error))
         self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
+        self.job._room = self.max_payload - len(self.record.args) - len(self.record.kwargs)  # noqa: SLF001 - likewise
         return partial(self.kind.function, *args, **kwargs)
 
     def _call_plain(self, call: Callable[[], Any]) -> Any:
@@ -169,6 +171,8 @@ class Invocation(NamedTuple):
     def enter(self) -> None:
         """Mark the current context as that of this attempt."""
         CURRENT.set(self.job)
+        if self.record.headers:
+            self.job.headers = dict(self.record.headers)
         if self.job.task:
             set_tag("clusterkit.job.task", self.job.task)
 
@@ -254,4 +258,4 @@ def _traceback(error: BaseException) -> str:
 def _drop_own_frames(error: BaseException) -> None:
     """Let a traceback begin at the job's own function."""
     with suppress(Exception):
-        BaseException.with_traceback(error, without_modules(error.__traceback__, __name__))
+        BaseException.with_traceback(error, without_modules(error.__traceback__, *_WRAPPERS))

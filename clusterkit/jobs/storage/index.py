@@ -42,8 +42,8 @@ from clusterkit.store.sql.job_tables import (
     TIME_TABLES,
     Write,
     create_in_sqlite,
-    create_job_tables,
     has_job_tables,
+    prepare_job_tables,
     query_in_sqlite,
     write_in_sqlite,
     write_job_rows,
@@ -52,7 +52,7 @@ from clusterkit.store.sql.job_tables import (
 logger = logging.getLogger("clusterkit.jobs")
 
 _FEW = 2_000  # jobs that a listing sorts by reading their records
-_VERY_MANY = 100_000  # jobs for which upkeep creates the index by time before any listing asks for it
+_VERY_MANY = 100_000  # jobs for which upkeep fills the index by time before any listing asks for it
 _SHORT_WORK = 0.25  # seconds for which a listing goes through records before it answers
 _FRESH = 2.0  # seconds for which upkeep relies on the last member that has caught up
 _UPKEEP = 5.0  # seconds for which it goes through records at a time
@@ -190,7 +190,7 @@ class JobIndex(ABC):
 class DatabaseIndex(JobIndex):
     """The index in a database. Each user in a process has an object of its own.
 
-    Without ``creates``, it uses only the tables that exist.
+    Without ``creates``, it creates no table, and does not begin to fill the index by time.
     """
 
     def __init__(self, database: Database, *, creates: bool = True) -> None:
@@ -203,13 +203,12 @@ class DatabaseIndex(JobIndex):
         self._try_at = 0.0
 
     async def is_usable(self, *, warns: bool = False) -> bool:
-        """Create the tables if necessary, and return False if this role may not create or use them."""
+        """Return whether the tables exist and this role may use them. In SQLite, create them if necessary."""
         if not self._is_usable and now() >= self._try_at:
             if not (self._creates or await has_job_tables(self._database, QUEUE_TABLES)):
                 return False
             try:
-                await create_job_tables(self._database)
-                await self._write(Write(b"never", b"", b"", [], []))
+                await prepare_job_tables(self._database)
                 self._is_usable = True
             except StoreError as error:
                 if error.reason != "unusable":
@@ -249,7 +248,7 @@ class DatabaseIndex(JobIndex):
         return await self.find(*arguments) if self.summary.scanned is None else None
 
     async def newest(self, name: str | None, states: list[str], before: Sequence[Any]) -> Newest | None:
-        """Ask the index by time, after creating it if there are many jobs to sort."""
+        """Ask the index by time, after filling it if there are many jobs to sort."""
         if self.summary.scanned is not None:
             return Newest(places=None, more=True)
         if self._count(name, states) <= _FEW:  # `find` leads to these, and that needs no other index

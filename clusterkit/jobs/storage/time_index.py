@@ -1,8 +1,8 @@
 """The index of jobs by the time at which they were enqueued, for listing the newest first.
 
 The index of the queue cannot gain a column, because earlier releases write it too. So this one has tables of its own,
-and its own position in the change log, which makes it right whichever release has changed a job. A database gets these
-tables only when it has many jobs, so other programs do not pay for their upkeep.
+and its own position in the change log, which makes it right whichever release has changed a job. It is filled only when
+there are many jobs, so other programs do not pay for its upkeep. It is in use once its summary has a value.
 """
 
 import asyncio
@@ -23,8 +23,8 @@ from clusterkit.store.sql.job_tables import (
     MAX_NEWEST,
     TIME_TABLES,
     Write,
-    create_job_tables,
     has_job_tables,
+    prepare_job_tables,
     write_job_rows,
 )
 
@@ -68,15 +68,15 @@ class TimeIndex:
         self._try_at = 0.0
 
     async def is_usable(self, *, creates: bool) -> bool:
-        """Return whether the tables exist and this role may write them. With ``creates``, first try to make them."""
+        """Return whether this role may write the index. Without ``creates``, it must also be in use already."""
         if self._is_usable or now() < self._try_at:
             return self._is_usable
         if not (creates or await has_job_tables(self._database, TIME_TABLES)):
             return False
         try:
-            await create_job_tables(self._database, TIME_TABLES)
-            await write_job_rows(self._database, Write(b"never", b"", b"", [], []), TIME_TABLES)
-            self._is_usable = True
+            if creates or any(value for _, value in await self._database.query(sql.TIME_SUMMARY)):
+                await prepare_job_tables(self._database, TIME_TABLES)
+                self._is_usable = True
         except StoreError as error:
             if error.reason != "unusable":
                 raise

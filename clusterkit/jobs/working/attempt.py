@@ -32,7 +32,7 @@ from clusterkit.jobs.model.backlog import Offer
 from clusterkit.jobs.model.constants import DURATIONS
 from clusterkit.jobs.model.info import JobProgress
 from clusterkit.jobs.model.minutes import History
-from clusterkit.jobs.model.records import AHEAD, DONE, FAILED, WAITING, JobRecord, changed
+from clusterkit.jobs.model.records import AHEAD, DONE, FAILED, ONCE, WAITING, JobRecord, changed
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import JobTable, Stored, stored_in
 from clusterkit.jobs.working.execution import LINGERING, Ending, Execution, Runner
@@ -125,7 +125,7 @@ class Attempt:
         self._seat = Seat(slots)
         self._limits: list[ClusterLimit] = []  # those of which it may hold a slot
         is_ahead = slots.attempts > slots.concurrency and not self._needs_slot_first
-        self.token = token + AHEAD if is_ahead else token
+        self.token = token + (AHEAD if is_ahead else "") + ("" if kind.options.requeue else ONCE)
         self._is_plain = not (is_ahead or kind.options.has_limits)  # a job that is claimed ahead shares commits anyway
 
         self._record, self._version = offer.record, offer.version
@@ -166,8 +166,9 @@ class Attempt:
 
     @property
     def _needs_slot_first(self) -> bool:
-        """Whether it must not be claimed ahead: it has limits or a unique key, or has been lost with a worker before."""
-        return self._kind.options.has_limits or self._offer.record.losses > 0 or self._offer.record.is_unique
+        """Whether it must not be claimed ahead: it has limits or a unique key, or the loss of a worker may fail it."""
+        options, record = self._kind.options, self._offer.record
+        return options.has_limits or record.is_unique or record.losses > 0 or not options.requeue
 
     @property
     def changes_order(self) -> bool:
@@ -359,6 +360,8 @@ class Attempt:
     def _ended_by(self, ending: Ending, *, has_run: bool = True) -> JobRecord:
         """Return the record that an ending leads to. Any thread may call this."""
         record = ending(self._with_progress(self._record))
+        if record.details:  # the result needs their room
+            record = record._replace(details="")
         if (record.avoid or record.unfit_since) and has_run:
             record = transitions.after_attempt(record, self._kind.fingerprint, self._unfit_until, wall_time())
         if self._record.expires and (record.avoid or not has_run):  # its function was never called
@@ -377,7 +380,7 @@ class Attempt:
                 with suppress(ClusterError):  # first, since a replacement of the retry may need the same notice
                     await Expiry(self._place.table).withdraw(self.id, self._record)
             is_written = await self._write(record)
-        if not is_written or self._interruption == STOPPED:
+        if not is_written or (self._interruption == STOPPED and record.state != FAILED):
             outcome = "interrupted"
         elif record.state == WAITING and self._execution is not None and self._execution.is_suspended:
             outcome = "suspended"
@@ -393,7 +396,8 @@ class Attempt:
     def _with_progress(self, record: JobRecord) -> JobRecord:
         if (progress := self._progress) is None:
             return record
-        return record._replace(progress=progress.done, total=progress.total or 0.0, message=progress.message)
+        total = progress.total or 0.0
+        return record._replace(progress=progress.done, total=total, message=progress.message, details=progress.details)
 
     # -- the function
 
@@ -437,9 +441,11 @@ class Attempt:
         return ending
 
     def _interrupted_ending(self) -> Ending:
+        if self.phase is Phase.NOT_STARTED and not self._kind.options.requeue:
+            return transitions.release
         if self._interruption == LAPSED:
             return partial(transitions.lose, now=wall_time(), chance=self._place.runner.chance())
-        return transitions.release
+        return partial(transitions.abandon, now=wall_time())
 
     def _start_timer(self, timeout: float) -> None:
         self._timer.call_later(timeout, self.interrupt, TIMED_OUT)
@@ -475,8 +481,8 @@ class Attempt:
         if not is_written:
             self.interrupt(SUPERSEDED)
             return
-        record = self._record
-        await asyncio.wait([body], timeout=_PROGRESS_INTERVAL + len(record.args + record.kwargs) / _PROGRESS_RATE)
+        size = len(self._record.args) + len(self._record.kwargs) + len(self._record.details)
+        await asyncio.wait([body], timeout=_PROGRESS_INTERVAL + size / _PROGRESS_RATE)
 
     def _report(self, progress: JobProgress) -> None:
         """Take a report, possibly in a thread."""

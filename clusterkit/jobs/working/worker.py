@@ -245,7 +245,8 @@ class Worker:
             return worker_of(token) == self.lease.worker and token not in self._attempts
 
         def release(record: JobRecord) -> JobRecord | None:
-            return transitions.release(record) if record.state == RUNNING and is_abandoned(record.token) else None
+            is_lost = record.state == RUNNING and is_abandoned(record.token)
+            return transitions.abandon(record, wall_time()) if is_lost else None
 
         table = self._place.table
         options = {name: pool.kinds[name].options for name, pool in self._pools.items()}
@@ -258,10 +259,9 @@ class Worker:
             else:
                 jobs, after = await table.page(after)
             for job_id, (record, _) in jobs.items():
-                if release(record) and await table.change(job_id, release):
-                    logger.warning(
-                        "job %s (%s) will run again: a failover has lost its outcome", job_id, title_of(record)
-                    )
+                if (ended := release(record)) and await table.change(job_id, release):
+                    fate = "will run again" if ended.state == WAITING else "failed"
+                    logger.warning("job %s (%s) %s: a failover has lost its outcome", job_id, title_of(record), fate)
 
     def _lapsed(self) -> None:
         for attempt in self._attempts.values():
@@ -324,4 +324,4 @@ class Worker:
             await self.runner.aclose()
 
     def _deadline(self, began: float, share: float) -> float:
-        return began + (self._node.closing_deadline - began) * share
+        return began + (self._node.close_plan.deadline - began) * share

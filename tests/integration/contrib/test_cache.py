@@ -11,6 +11,8 @@ from clusterkit import ConfigError
 from clusterkit.contrib.django import Cache
 from tests.support.nodes import QUICK
 
+pytestmark = pytest.mark.quick
+
 LARGE = os.urandom(1_200_000)
 
 

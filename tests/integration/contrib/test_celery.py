@@ -68,6 +68,7 @@ def test_a_task_needs_exactly_one_group(group, database):
 
 @pytest.mark.parametrize("process", [False, True], ids=["thread", "process"])
 @pytest.mark.parametrize("is_async", [False, True], ids=["plain", "async"])
+@pytest.mark.quick
 async def test_a_job_enqueues_tasks_with_its_own_node(start_node, process, is_async):
     def plain():
         return [echo.delay(number).id for number in range(3)]
@@ -341,20 +342,24 @@ def test_what_the_first_release_of_the_adapter_has_stored_is_read():
         ("from clusterkit.contrib.celery.signals import task_prerun", ImportError, "hooks.around"),
         ("from clusterkit.contrib.celery.schedules import crontab", ImportError, "@cron"),
         ("from clusterkit.contrib.celery.exceptions import Ignore", ImportError, "FailJob"),
-        ("from clusterkit.contrib.celery.utils.log import get_task_logger", ImportError, "logging.getLogger"),
         ("from clusterkit.contrib.celery.result import GroupResult", ImportError, "parent job"),
         ("shared_task(rate_limit='1/s')", TypeError, r"@job\(rate_limit"),
-        ("shared_task(base=object, acks_late=True)", TypeError, "for base, .*decorator.*for acks_late, .*runs again"),
+        ("shared_task(priority=1, reject_on_worker_lost=True)", TypeError, "for priority, .*for reject.*task fails"),
+        ("shared_task(base=object)", TypeError, "subclass of clusterkit"),
+        ("shared_task(base=type('Base', (Task,), {'rate_limit': '1/s'}))", TypeError, r"@job\(rate_limit"),
+        ("shared_task(retry_kwargs={'max_retry': 1})(lambda: 1)", TypeError, "max_retry=.*max_retries"),
+        ("shared_task(retry_kwargs=5)(lambda: 1)", ConfigError, "retry_kwargs is 5"),
+        ("shared_task(acks_late='False')(lambda: 1)", ConfigError, "acks_late is 'False'"),
         ("shared_task(max_retry=1)", TypeError, "max_retry=.*max_retries"),
-        ("class Base(Task): ...", TypeError, "decorator"),
+        ("type('Alone', (Task,), {})().delay()", AttributeError, "base="),
         ("echo.apply_async([1], priority=1)", TypeError, "submit"),
         ("echo.apply_async([1], link=echo)", TypeError, "parent job"),
         ("echo.retry(kwargs={})", TypeError, "apply_async"),
         ("echo.retry([1])", TypeError, "args=.*apply_async"),
         ("echo.push_request(retries=1)", AttributeError, "patch.object"),
         ("echo.s(1)", AttributeError, "parent job"),
-        ("echo.apply([1])", AttributeError, "IsolatedJobs"),
-        ("echo.update_state()", AttributeError, "progress"),
+        ("echo.apply([1], link=echo)", TypeError, "link="),
+        ("echo.update_state('other')", UsageError, "its own state"),
         ("echo.request.hostname", AttributeError, "info"),
         ("AsyncResult('a').revoke()", AttributeError, "cancel"),
         ("AsyncResult('a').get(interval=1)", TypeError, "timeout="),
@@ -381,7 +386,7 @@ def test_anything_else_raises_at_once_and_names_what_to_use(code, kind, advice):
     ("code", "kind"),
     [
         ("self.retry(args=[2])", TypeError),
-        ("self.update_state()", AttributeError),
+        ("self.replace()", AttributeError),
         ("from clusterkit.contrib.celery import group", ImportError),
     ],
 )
@@ -430,7 +435,7 @@ def test_the_adapter_imports_only_public_names_and_not_celery():
                 names = [alias.name for alias in statement.names]
                 for module in [statement.module] if isinstance(statement, ast.ImportFrom) else names:
                     if module in [f"clusterkit.{package}" for package in ("errors", "jobs", "sync", "values")]:
-                        assert {*names} <= {*clusterkit.__all__, *sync.__all__}
+                        assert {*names} <= {*clusterkit.__all__, *sync.__all__, "RunningJob"}
                     elif not module.startswith(celery.__name__):
                         assert module.partition(".")[0] not in ("clusterkit", "celery", "kombu"), path
 
@@ -453,3 +458,27 @@ def test_a_retry_gets_the_original_arguments_and_says_so_if_they_were_changed(no
     assert caplog.text.count("changed its arguments") == 1
     assert seen == [(["ada", "bob"], False)] * 4
     assert notify.request.called_directly
+
+
+def test_a_stored_traceback_begins_at_the_function():
+    with IsolatedJobs(eager=True, propagate=False) as queue:
+        shared_task(lambda: 1 / 0).delay()
+        assert queue.enqueued()[0].traceback.count('File "') == 1
+
+
+def test_the_child_of_a_task_that_ignores_its_result_keeps_its_own():
+    @shared_task
+    def parent():
+        seen.append(clusterkit.current_job().blocking.call("child", echo, 7))
+        return object()
+
+    seen = []
+    with IsolatedJobs(eager=True):
+        assert parent.apply_async(ignore_result=True).successful()
+    assert seen == [7]
+
+
+def test_a_later_patch_of_the_class_surrounds_each_call():
+    original = Task.__call__
+    with mock.patch.object(Task, "__call__", lambda task, value: [original(task, value)]), IsolatedJobs(eager=True):
+        assert (echo(1), echo.delay(2).get()) == ([1], [2])

@@ -12,6 +12,8 @@ from clusterkit import ConfigError, UsageError
 from clusterkit.contrib.channels import ChannelLayer, exchange, mailboxes, named
 from tests.support.nodes import QUICK, eventually
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 async def make_layer(group, database, monkeypatch):

@@ -145,7 +145,11 @@ async def test_the_files_of_the_page_for_celery_users_make_a_project_that_works(
     logged = "{'version': 1, 'handlers': {'h': {'class': 'logging.StreamHandler'}}, 'loggers': {'shop': {'handlers': ['h'], 'level': 1}}}"
     with Path("shop/settings.py").open("a") as file:
         file.write(f"del TASKS\nBASE_DIR = os.getcwd()\nINSTALLED_APPS = ['shop']\nLOGGING = {logged}\n")
-    for block in [*blocks_of(ROOT / "docs/start/celery.md"), *blocks_of(ROOT / "docs/behaviour/back-ends.md")]:
+        file.write(
+            "ADMINS = [('', 'admin@example.com')]\n" if django.VERSION < (6,) else "ADMINS = ['admin@example.com']\n"
+        )
+        file.write("EMAIL_BACKEND = 'django.core.mail.backends.console.EmailBackend'\n")
+    for block in blocks_of(ROOT / "docs/start/celery.md"):
         if block.text.startswith("# shop/"):
             with Path(block.text.split()[1]).open("a") as file:
                 file.write(block.text)
@@ -159,7 +163,7 @@ async def test_the_files_of_the_page_for_celery_users_make_a_project_that_works(
     assert re.search("done +index.* done +consume", output, re.DOTALL)
     assert re.search("schedule shop.tasks.count_orders.*starting shop.tasks.send_receipt", output, re.DOTALL)
     assert re.search("done +shop.tasks.send_receipt", output)
-    assert re.search(r"before_start.*\(7,\).*on_success order-7.csv", output, re.DOTALL)
+    assert re.search(r"shop.tasks.export has failed.*\[7\].*DoesNotExist", output, re.DOTALL)
 
 
 async def test_the_chat_example_sends_a_reminder(project, database, monkeypatch):

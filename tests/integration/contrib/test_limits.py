@@ -13,6 +13,8 @@ import clusterkit.contrib.limits  # noqa: F401
 from clusterkit import ConfigError, NodeDown
 from tests.support.nodes import QUICK
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("strategy", strategies.STRATEGIES)
 async def test_a_limit_is_exact_for_blocking_and_async_callers(strategy, group, database):

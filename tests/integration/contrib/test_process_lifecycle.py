@@ -24,14 +24,22 @@ def run(tmp_path, monkeypatch):
     return run
 
 
+# A fork that runs no hooks. After C's own fork(), CPython itself hangs if a thread was waiting for the interpreter.
 FORK_FROM_C = """
-        import ctypes, os, sys, threading
+        import os, sys
+
+        register, muted = os.register_at_fork, []
+        os.register_at_fork = lambda **hooks: register(**{when: unless_muted(hook) for when, hook in hooks.items()})
+
+        def unless_muted(hook):
+            return lambda: muted or hook()
+
+        import threading
         import clusterkit.sync
         from clusterkit.sync import loop
 
         node = clusterkit.sync.Node("shop")
         counters = node.store("counters")
-        sys.setswitchinterval(60)  # a child of a fork from C would wait for a thread that has asked for the interpreter
 
         def fork_from_c():
             parked, gate = threading.Event(), threading.Event()
@@ -42,8 +50,10 @@ FORK_FROM_C = """
 
             loop.start(park())
             parked.wait()
-            if child := ctypes.PyDLL(None).fork():
+            muted.append(True)
+            if child := os.fork():
                 gate.set()
+            muted.clear()
             return child
 """
 

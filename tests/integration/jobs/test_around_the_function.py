@@ -18,6 +18,8 @@ from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.web import lifespan
 from tests.conftest import eventually
 
+pytestmark = pytest.mark.quick
+
 WAIT = 60.0
 PLACES = ["loop", "thread", pytest.param("process", marks=pytest.mark.slow)]
 session = contextvars.ContextVar("session")
@@ -155,7 +157,8 @@ def test_hooks_keep_their_own_errors_apart_from_a_frozen_one():
     assert [type(error) for error in seen] == [Declined, AttributeError]
 
 
-async def test_a_frozen_exception_passes_the_blocks_of_a_node(node, tmp_path):
+async def test_a_frozen_exception_passes_the_blocks_of_a_node(node, tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
 
     async def passes(manager):
         error = Declined()

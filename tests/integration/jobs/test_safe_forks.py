@@ -217,6 +217,26 @@ async def test_a_job_that_needs_a_busy_file_starts_again_once_and_sees_no_error(
 
 
 @pytest.mark.usefixtures("no_waits")
+@pytest.mark.parametrize("is_busy", [True, False])
+async def test_a_job_without_requeue_starts_only_once(node, tmp_path, warnings, is_busy):
+    site, mails, settings = Site(tmp_path / "site.db", "WAL"), tmp_path / "mails", {}
+
+    @job(process=True, retries=0, requeue=False)
+    def send() -> str | None:
+        with mails.open("a") as file:
+            file.write("x")
+        site.save("sent")
+        return settings.get("colour")
+
+    node.jobs.work(send)
+    settings["colour"] = "blue"
+    with in_a_request(site.using("idle") if is_busy else nullcontext()):
+        assert await run(node, send) == (None if is_busy else "blue")
+    assert (mails.read_text(), site.rows()) == ("x", ["sent"])
+    assert any("requeue=False" in warning for warning in warnings()) == is_busy
+
+
+@pytest.mark.usefixtures("no_waits")
 async def test_a_job_returns_to_the_current_set_up_when_its_file_is_free(node, tmp_path):
     site, settings = Site(tmp_path / "site.db", "WAL"), {}
 

@@ -99,7 +99,7 @@ async def test_the_guide_gives_a_running_worker_with_one_module_and_one_command(
     worker = await start(*COMMAND, *shlex.split(command.text)[1:])
     await worker.printed("runs 1 job, 10 at a time: thumbnail")
     program = await start(sys.executable, "-c", producer.text, CLUSTERKIT_WATCHDOG="none")  # it warns of stalls
-    assert (await program.code(), program.lines) == (0, ["small-cat.png"])
+    assert (await program.code(), program.lines) == (0, producer.prints.splitlines())
     await worker.printed("done thumbnail")
     worker.process.terminate()
     assert (await worker.code(), worker.lines[-1]) == (0, "stopped")

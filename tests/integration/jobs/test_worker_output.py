@@ -57,9 +57,8 @@ async def work(start, kind, *options, settings=""):
 
 
 def counts(worker):
-    return [
-        worker.count(text) for text in ("<talk>", "a detail", "a warning", "<fail>", "<fail_in_child>", "Traceback")
-    ]
+    texts = "<talk>", "a detail", "a warning", "<fail>", "<fail_in_child>", "Traceback"
+    return [sum(text in line for line in worker.lines if " clusterkit.jobs: job " not in line) for text in texts]
 
 
 @pytest.mark.parametrize(
@@ -71,9 +70,10 @@ def counts(worker):
         ("django", ("--log-level", "info"), [1, 1, 1, 2, 1, 3]),
     ],
 )
-async def test_attempts_and_the_log_have_a_time_and_each_failure_is_printed_once(start, kind, options, expected):
+async def test_attempts_and_the_log_have_a_time_and_each_traceback_is_printed_once(start, kind, options, expected):
     worker = await work(start, kind, *options)
     assert counts(worker) == expected, worker.lines
+    assert [worker.count(f"ERROR clusterkit.jobs: job <{name}>") for name in ("fail", "fail_in_child")] == [1, 1]
     untimed = [line for line in worker.lines if line and not (TIME.match(line) or line.startswith(OF_TRACEBACK))]
     assert not [line for line in untimed if "<" in line or "a detail" in line or "a warning" in line]
     if options:

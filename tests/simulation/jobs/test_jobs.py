@@ -18,6 +18,8 @@ from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.testing.machine import here
 
+pytestmark = pytest.mark.quick
+
 simulation = pytest.mark.simulation(seed=1)
 
 

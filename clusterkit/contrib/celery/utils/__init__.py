@@ -1,1 +1,1 @@
-"""There are no utilities. This package only tells a program that imports one what to use instead."""
+"""Has only `log`, under the path that Celery has for it."""

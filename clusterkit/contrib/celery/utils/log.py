@@ -1,5 +1,5 @@
-"""There is no task logger. This module only tells a program that imports it what to use instead."""
+"""The logger of a task is an ordinary one."""
 
-from clusterkit.contrib.celery import unsupported
+from logging import getLogger
 
-__getattr__ = unsupported.refusing(__name__, unsupported.NAMES)
+get_task_logger = get_logger = getLogger

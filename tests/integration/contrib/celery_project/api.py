@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 if os.environ["IMPLEMENTATION"] == "celery":
-    from celery import Celery, shared_task
+    from celery import Celery, Task, shared_task
     from celery.exceptions import (
         MaxRetriesExceededError,
         Retry,
@@ -15,6 +15,7 @@ if os.environ["IMPLEMENTATION"] == "celery":
         TimeoutError,  # noqa: A004
     )
     from celery.result import AsyncResult
+    from celery.utils.log import get_task_logger
     from kombu.exceptions import EncodeError
     from kombu.transport.sqlalchemy import Transport
 
@@ -25,7 +26,9 @@ if os.environ["IMPLEMENTATION"] == "celery":
     app.conf.task_default_queue = "default"
     app.conf.worker_prefetch_multiplier = 100  # tasks that wait for their time must not keep others in the broker
     app.conf.worker_enable_remote_control = False
+    app.conf.task_acks_late = False
     app.set_default()
+    configure = app.conf.update
 
     if __name__ == "__main__":  # create the tables and queues, which two processes must not do at once
         with app.connection() as connection:
@@ -40,9 +43,13 @@ else:
         MaxRetriesExceededError,
         Retry,
         SoftTimeLimitExceeded,
+        Task,
         TaskRevokedError,
         TimeoutError,  # noqa: A004
+        configure,
         shared_task,
     )
+    from clusterkit.contrib.celery.utils.log import get_task_logger
 
+    configure(task_defaults={"acks_late": False})
     node = sync.Node("shop", database="sqlite:///jobs.db")

@@ -312,6 +312,127 @@ def check_a_test_may_set_the_request_of_a_direct_call():
         assert tasks.unstorable() == {1, 2}
 
 
+def summary(result):
+    assert (result.task_id, result.status, repr(result.info)) == (result.id, result.state, repr(result.result))
+    return result.status, repr(result.result), result.ready(), result.successful(), result.failed()
+
+
+def check_a_result_describes_each_state():
+    done, failed, waiting = tasks.add.delay(Decimal(2)), tasks.fail.delay("summary", "own"), tasks.steady.delay()
+    wait_for(lambda: done.ready() and failed.ready() and waiting.state == "RETRY")
+    assert summary(done) == ("SUCCESS", "Decimal('3')", True, True, False)
+    assert summary(failed) == ("FAILURE", "Declined('card', 7)", True, False, True)
+    assert summary(waiting) == ("RETRY", "Declined('later', 7)", False, False, False)
+    assert summary(api.AsyncResult("unknown")) == ("PENDING", "None", False, False, False)
+
+
+def check_another_process_reads_a_state_unchanged():
+    meta = {"done": 200, "share": 0.5, "log": ['é"\n' * 5_000], "sum": Decimal("1.10"), "day": date(2030, 1, 2)}
+
+    def follow(task):
+        result = task.delay(task.name, meta)
+        for state, info in (("PROGRESS", meta), ("PACKING", None)):
+            wait_for(lambda state=state: result.state == state)
+            assert summary(api.AsyncResult(result.id)) == (state, repr(info), False, False, False)
+            tasks.note(task.name, "seen")
+        assert outcome(result) == result.info == task.apply([task.name, meta]).get() == "reported"
+
+    follow(tasks.report)
+    follow(tasks.report_in_process)
+
+
+def check_a_call_may_ignore_or_keep_its_result():
+    assert tasks.add.apply_async([1], countdown=3_600, ignore_result=True).get() is None
+    assert outcome(tasks.quiet.apply_async(ignore_result=False)) == "heard"
+    result = tasks.returns_a_model.apply_async(["model"], ignore_result=True)
+    wait_for(lambda: runs("model") == ["succeeded"])
+    assert result.result is None
+
+
+def check_apply_runs_here_with_retries_and_converts_nothing():
+    assert summary(tasks.unstorable.apply()) == ("SUCCESS", "{1, 2}", True, True, False)
+    assert tasks.quiet.apply(countdown=3_600).get() == "heard"
+    assert tasks.identify.apply(task_id="here", retries=2).get() == ["tasks.identify", "here", 2]
+    assert tasks.flaky.apply(["applied"], {"failures": 2}).get() == "done"
+    assert failure(tasks.patient.apply())[0] is api.MaxRetriesExceededError
+    assert "KeyError" in tasks.fail.apply(["applied-failure", "key"]).traceback
+    with raises(KeyError):
+        tasks.fail.apply(["applied-failure", "key"], throw=True)
+    assert outcome(tasks.applies.apply_async([1], task_id="outer")) == ["outer", ["inner", None]]
+
+
+def check_run_is_the_function_and_can_be_patched():
+    assert (tasks.add.run(2, y=3), tasks.identify.run()) == (5, ["tasks.identify", None, 0])
+    assert (tasks.observed.run("only-run"), runs("only-run")) == ("well", [])
+    with mock.patch.object(tasks.add, "run", return_value=7):
+        assert tasks.add(1) == tasks.add.apply([1]).get() == 7
+
+
+def check_the_options_of_automatic_retries():
+    assert failure(tasks.twice.delay("twice")) == (Declined, (2,))
+    for retries, seconds in enumerate([300, 600, 1_000]):
+        with raises(api.Retry) as caught:
+            tasks.steady.apply(retries=retries, throw=True)
+        assert caught.exception.when == seconds
+
+
+def check_the_handlers_of_a_base_class_surround_each_attempt():
+    def events(start, end):
+        key = str(uuid4())
+        result = start([key], {"end": end})
+        wait_for(lambda: result.ready() and any(line.startswith("after_return") for line in runs(key)))
+        return [
+            line.replace(f"before_start True True {{'end': '{end}'}}", "before") for line in runs(key)
+        ], result.state
+
+    def succeeded(end):
+        return ["before", "call 0", f"on_success ['{end}']", f"after_return SUCCESS ['{end}'] None"], "SUCCESS"
+
+    def failed(end):
+        return [f"on_failure KeyError('{end}') KeyError True", f"after_return FAILURE KeyError('{end}') None"]
+
+    for start in (tasks.observed.apply_async, tasks.observed.apply):
+        retried = ["before", "call 0", "on_retry KeyError('badly')", "before", "call 1"]
+        assert events(start, "well") == succeeded("well")
+        assert events(start, "badly") == ([*retried, *failed("badly")], "FAILURE")
+        assert events(start, "early") == (["before", *failed("early")], "FAILURE")
+    assert events(tasks.observed.apply_async, "late") == succeeded("late")
+    assert (tasks.observed("called"), runs("called")) == (["well"], ["call 0"])
+
+
+def check_a_base_class_has_options_and_methods():
+    assert outcome(tasks.labelled.delay("labelled")) == [["special tasks.labelled", 7, False]]
+    assert (tasks.observed.title, tasks.observed.max_retries) == ("plain tasks.observed", 1)
+    assert isinstance(tasks.observed, tasks.Observed)
+    assert outcome(tasks.for_tenant.delay()) == tasks.for_tenant("ada") == "<ada>"
+
+
+def check_a_task_overrides_the_default_of_the_project():
+    assert (tasks.add.acks_late, tasks.quiet.acks_late) == (False, True)
+
+
+def check_a_site_without_a_worker_runs_its_tasks_in_the_caller():
+    api.configure(task_always_eager=True)
+    try:
+        assert tasks.unattended.apply_async(countdown=3_600).result == "ran"
+        assert tasks.echo.delay(value=(1, Decimal(2))).result[1] == [1, Decimal(2)]
+        assert tasks.labelled.delay("eager").result == [["special tasks.labelled", 7, True]]
+        assert tasks.fail.delay("eager", "key").failed()
+        with raises(api.EncodeError):
+            tasks.echo.delay({1})
+        api.configure(task_eager_propagates=True)
+        with raises(KeyError):
+            tasks.fail.delay("eager", "key")
+    finally:
+        api.configure(task_always_eager=False, task_eager_propagates=False)
+
+
+def check_a_task_logger_is_the_logger_of_its_name():
+    with unittest.TestCase().assertLogs("shop.tasks") as logs:
+        api.get_task_logger("shop.tasks").info("sent %d", 7)
+    assert logs.output == ["INFO:shop.tasks:sent 7"]
+
+
 if __name__ == "__main__":
     failures = {}
     for name, program in [item for item in globals().items() if item[0].startswith("check_")]:

@@ -140,3 +140,14 @@ def test_a_retried_job_no_longer_holds_its_unique_key():
 
 def test_only_a_cancelled_job_can_have_expired():
     assert [t.is_expired(JobRecord("f", state, needs=MISSED)) for state in ("cancelled", "waiting")] == [True, False]
+
+
+def test_an_attempt_that_is_not_requeued_fails_despite_its_retries():
+    once = t.claim(JobRecord("f"), "a/1/1!", t.Policy(3), 1.0)
+    assert (t.lose(once, 5.0, 0.0).state, t.abandon(once, 5.0).state) == ("failed", "failed")
+    assert t.fail(once, "E", "", 5.0, 0.0).state == "waiting"
+    assert t.abandon(claim(), 5.0) == t.release(claim())
+
+
+def test_an_attempt_does_not_show_the_details_of_a_lost_one():
+    assert claim(t.lose(claim()._replace(details="half"), 5.0, 0.0)).details == ""
