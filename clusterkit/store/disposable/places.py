@@ -31,11 +31,6 @@ class Places:
         from clusterkit.store.disposable import postgres, postgres_server  # noqa: PLC0415 - they need the driver
 
         if self._server is None:
-            pool = cast("PostgresDialect", database._dialect).new_pool()  # noqa: SLF001 - the same package
-            self._server = postgres_server.Server(database.url, pool, database.timeout)
+            dialect = cast("PostgresDialect", database._dialect)  # noqa: SLF001 - the same package
+            self._server = postgres_server.Server(database.url, dialect, database.timeout)
         return postgres.PostgresTable(self._server, name, size)
-
-    async def aclose(self) -> None:
-        """Close the connections that the tables share."""
-        if self._server is not None:
-            await self._server.aclose()

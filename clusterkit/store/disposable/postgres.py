@@ -61,13 +61,17 @@ _DELETE_FIRST = f"""WITH gone AS (DELETE {_FROM} WHERE key = ANY(ARRAY(
     SELECT (array_agg(key ORDER BY key DESC))[1], count(*), count(*) FILTER (WHERE is_live) FROM gone"""
 _CLEAR = _DELETE_FIRST.replace("CONDITION", "true").replace("WAITING", "")
 _EVICT = _DELETE_FIRST.replace("CONDITION", f"(written <= $3 OR NOT {_LIVE})").replace("WAITING", "SKIP LOCKED")
+_BYTES = f"{OVERHEAD} + 2 * length(key) + coalesce(length(value), 0)"
 # The time of the latest write that does not fit into $3 bytes. The rows of one statement count one by one.
 _CUTOFF = f"""SELECT coalesce(max(written), 0) FROM (
-    SELECT written, sum({OVERHEAD} + 2 * length(key) + coalesce(length(value), 0))
-        OVER (ORDER BY written DESC ROWS UNBOUNDED PRECEDING) AS total
+    SELECT written, sum({_BYTES}) OVER (ORDER BY written DESC ROWS UNBOUNDED PRECEDING) AS total
     {_FROM} WHERE key >= $1 AND key < $2 AND {_LIVE}) AS sums WHERE total > $3"""
 # It lets new rows take the space of removed ones. For a role that does not own the table, that is left to autovacuum.
 _VACUUM = f"VACUUM (SKIP_LOCKED, TRUNCATE false) {TABLE}"
+_SHRINK = f"VACUUM (SKIP_LOCKED) {TABLE}"
+# Whether the table is far above the limits $1, and half empty. Other processes may have further stores in it.
+_IS_BLOATED = f"""SELECT size > 1.5 * $1::float8 AND size > 2 * (SELECT sum({_BYTES}) {_FROM} WHERE {_LIVE})
+    FROM pg_table_size((SELECT tableoid {_FROM} ORDER BY key LIMIT 1)) AS size"""
 _SWEEP_TIMEOUT = 120.0  # seconds for a statement that reads the whole store
 
 
@@ -83,6 +87,8 @@ class PostgresTable(Table):
         self._first, self._end = key_range(f"{name}\0")
         self._sweeps = Sweeps(name, size, self._sweep)
         self._tasks = Tasks("disposable")
+        self._shrinking: asyncio.Task[None] | None = None
+        server.limits[name] = size
         self._reads = Lane(self._read_batch, server.explain, self._tasks)
         self._additions = Lane(self._add_batch, server.explain, self._tasks)
 
@@ -185,20 +191,33 @@ class PostgresTable(Table):
 
     async def clear(self) -> int:
         """Delete all keys."""
-        return await self._delete_all(_CLEAR)
+        return await self._delete_all(_CLEAR, self._first, self._end)
 
     async def _sweep(self) -> None:
         kept = int(self._size * KEPT_SHARE)
         [(cutoff,)] = await self._run(_CUTOFF, self._first, self._end, kept, timeout=_SWEEP_TIMEOUT)
-        await self._delete_all(_EVICT, cutoff)
+        await self._delete_all(_EVICT, self._first, self._end, cutoff)
+        if self._shrinking is None or self._shrinking.done():
+            self._shrinking = self._tasks.spawn(self._shrink(), "shrink")
 
-    async def _delete_all(self, sql: str, *arguments: Any) -> int:
-        first, count, total = self._first, _STEP, 0
+    async def _shrink(self) -> None:
+        """Cut off the empty end of a table that has grown during a long transaction.
+
+        The server polls for an exclusive lock for seconds, so this is not part of a sweep, for which writes wait.
+        Standbys replay that lock, which can cancel a dump there, so a table of the usual size is left alone.
+        """
+        with suppress(ClusterError):
+            [(is_bloated,)] = await self._run(_IS_BLOATED, sum(self._server.limits.values()), timeout=_SWEEP_TIMEOUT)
+            if is_bloated:  # the expired entries of a store that is seldom swept would keep the end from being empty
+                await self._delete_all(_EVICT, *key_range(""), 0.0, vacuum=_SHRINK)
+
+    async def _delete_all(self, sql: str, first: bytes, end: bytes, *arguments: Any, vacuum: str = _VACUUM) -> int:
+        count, total = _STEP, 0
         while count == _STEP:
-            [(first, count, live)] = await self._run(sql, first, self._end, *arguments, timeout=_SWEEP_TIMEOUT)
+            [(first, count, live)] = await self._run(sql, first, end, *arguments, timeout=_SWEEP_TIMEOUT)
             total += live
         with suppress(ClusterError):
-            await self._run(_VACUUM, timeout=_SWEEP_TIMEOUT)
+            await self._run(vacuum, timeout=_SWEEP_TIMEOUT)
         return total
 
     async def aclose(self) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.disk.parameters import parameter_limit
 from clusterkit.disk.sqlite import transaction
+from clusterkit.errors import StoreError
 from clusterkit.store.sql.dialect import Quick
 from clusterkit.store.sql.sqlite_statements import parameters_of, run_shared
 
@@ -150,7 +151,6 @@ TIME_TABLES = IndexTables(
     ("id bytea PRIMARY KEY", "state text NOT NULL", "name bytea NOT NULL", "enqueued bigint", "due float8"),
     (("order", "(state, enqueued, id, name, due)"),),
 )
-JOB_TABLE_NAMES = (*QUEUE_TABLES.names, *TIME_TABLES.names)
 
 
 def _schema(tables: IndexTables, prefix: str = "", *, is_sqlite: bool = False) -> list[str]:
@@ -169,21 +169,13 @@ def _schema(tables: IndexTables, prefix: str = "", *, is_sqlite: bool = False) -
     ]
 
 
-def postgres_job_schema(prefix: str = "") -> str:
+def postgres_job_schema(tables: IndexTables, prefix: str) -> str:
     """Return the statements that create what is missing in PostgreSQL. ``prefix`` is a quoted schema and a dot."""
-    return "\n" + ";\n".join([*_schema(QUEUE_TABLES, prefix), *_schema(TIME_TABLES, prefix)]) + ";\n"
+    return "\n" + ";\n".join(_schema(tables, prefix)) + ";\n"
 
 
 _HOME = "(SELECT relnamespace FROM pg_class WHERE oid = 'clusterkit_entry'::regclass)"
 """The schema of the other tables, which need not be the first one of the search path."""
-
-
-def _postgres_create(tables: IndexTables) -> str:
-    """Return the statement that creates the tables next to the others, while no other member does."""
-    return f"""DO $$ BEGIN
-        PERFORM pg_advisory_xact_lock(x'636b6462'::bigint),
-            set_config('search_path', {_HOME}::regnamespace::text, true);
-        {"; ".join(_schema(tables))}; END $$"""
 
 
 # -- the one write
@@ -242,14 +234,15 @@ async def has_job_tables(database: "Database", tables: IndexTables) -> bool:
     return bool((await database.query(statement))[0][0] == len(tables.names))
 
 
-async def create_job_tables(database: "Database", tables: IndexTables = QUEUE_TABLES) -> None:
-    """Create the tables unless they exist. Raises `NoQuorum`, and `StoreError` if that is not allowed."""
-    if await has_job_tables(database, tables):
-        return
-    if database.sqlite:
+async def prepare_job_tables(database: "Database", tables: IndexTables = QUEUE_TABLES) -> None:
+    """Raise `StoreError` or `NoQuorum` unless the tables can be written. Only SQLite gets them at their first use."""
+    if not await has_job_tables(database, tables):
+        if not database.sqlite:
+            raise StoreError(f"{database.url} lacks {' or '.join(tables.names)}", reason="unusable")
         await database.transact(partial(create_in_sqlite, tables=tables))
-    else:
-        await database.execute(_postgres_create(tables))
+    if not await database.query(f"SELECT id FROM {tables.name}_summary"):  # on a subscriber that has not copied it
+        raise StoreError(f"{tables.name}_summary in {database.url} is empty", reason="unusable")
+    await write_job_rows(database, Write(b"never", b"", b"", [], []), tables)
 
 
 async def write_job_rows(database: "Database", write: Write, tables: IndexTables = QUEUE_TABLES) -> bool:

@@ -11,6 +11,8 @@ Rules:
 - All connections lead to one server. Finding another one ends the statements that still wait for the former.
 - Opening a connection takes about twenty round trips. While others are in use, it is opened in the background, and a
   statement takes whichever is free first.
+- Disposable data has places of its own, so it never queues behind commits. It shares the connections, which the
+  roster's polls keep open on a quiet site.
 - A connection that was idle for long is never used, because a firewall may have dropped it silently.
 
 Errors of the driver are never chained to ours, and their text is searched for the password. A cancellation passes
@@ -126,12 +128,14 @@ class Connections:
         for warning in url.warnings:
             warn_once(logger, "%s: %s", url.shown, warning)
 
-    async def use(self, work: Callable[[Connection], Awaitable[T]]) -> T:
+    async def use(self, work: Callable[[Connection], Awaitable[T]], places: asyncio.Semaphore | None = None) -> T:
         """Do something with a connection. After an error or a cancellation, continue with new connections.
 
-        What has cut one off, such as a failover, has probably done the same to the idle ones.
+        What has cut one off, such as a failover, has probably done the same to the idle ones. Work that brings its
+        own ``places`` does not wait for other work, and its cancellation closes only its own connection.
         """
-        await self._places.acquire()
+        places = places or self._places
+        await places.acquire()
         connection = None
         try:
             self._drop_idle(_IDLE)
@@ -149,11 +153,12 @@ class Connections:
                     self._in_use -= 1
         except BaseException as error:
             if connection is None:
-                self._places.release()
+                places.release()
             else:
-                self._cancel_spare()
-                self._drop_idle(0)
-                self._discard(connection).add_done_callback(lambda _: self._places.release())
+                if places is self._places or isinstance(error, Exception):
+                    self._cancel_spare()
+                    self._drop_idle(0)
+                self._discard(connection).add_done_callback(lambda _: places.release())
             if isinstance(error, ClusterError) or not isinstance(error, Exception):
                 raise
             # The driver has no error of its own for a connection that is terminated between two steps of a statement.
@@ -161,7 +166,7 @@ class Connections:
             failure = Unavailable("the connection was closed") if was_ended else self._explain(error)
         else:
             self._keep(connection)
-            self._places.release()
+            places.release()
             return result
         raise failure  # outside of the handler, so that it has no context
 

@@ -24,6 +24,7 @@ Rules:
 """
 
 from clusterkit.store.sql.postgres_functions import SETTINGS, WRITE_LOCK
+from clusterkit.store.sql.postgres_parts import Part
 
 # The statements are made of constants and quoted names. Keys and values are always parameters.
 # ruff: noqa: S608
@@ -330,29 +331,4 @@ def create_sharing(prefix: str = "") -> str:
     )
 
 
-def sharing_privileges(prefix: str = "") -> list[str]:
-    """Return what a role must be granted to share its syncs."""
-    return [
-        f"SELECT, INSERT, UPDATE, DELETE ON {prefix}{_TABLE}",
-        f"EXECUTE ON ROUTINE {', '.join(prefix + name for name in (*_FUNCTIONS, _PROCEDURE))}",
-    ]
-
-
-ADD_SHARING = f"""
-SELECT set_config('role', pg_get_userbyid(relowner), true),
-    set_config('search_path', relnamespace::regnamespace::text, true)
-FROM pg_class WHERE oid = 'clusterkit_entry'::regclass;
-{create_sharing()}
-DO $$ DECLARE item record; BEGIN
-    FOR item IN
-        SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS name
-        FROM pg_class, aclexplode(relacl) WHERE oid = 'clusterkit_entry'::regclass
-            AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
-    LOOP
-        EXECUTE 'GRANT ' || item.privilege_type || ' ON {_TABLE} TO ' || item.name;
-        IF item.privilege_type = 'INSERT' THEN
-            EXECUTE 'GRANT {sharing_privileges()[1]} TO ' || item.name;
-        END IF;
-    END LOOP;
-END $$"""
-"""Creates them next to ``clusterkit_entry``, with its owner and its grants. Only a member of the owner can run this."""
+SHARING = Part((_TABLE,), create_sharing, (*_FUNCTIONS, _PROCEDURE))

@@ -8,28 +8,26 @@ only if they are empty or its ring has used them before. For that, each ring lea
 Tables may also appear in an earlier schema than those that a ring uses. A running node keeps its schema first in the search
 path, and a node that starts refuses the earlier tables if only the later ones have its row.
 
+A member adds all optional parts when it opens, whether it will use them or not, because a table that appeared later
+would stop logical replication. While it runs, it only brings back those that a restore or a DROP has removed.
+
 This module does not import the driver, because ``clusterkit store ddl`` works without it.
 """
 
 import logging
 import re
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
 from clusterkit.store.sql import disposable_table as disposable
 from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
-from clusterkit.store.sql.job_tables import JOB_TABLE_NAMES, postgres_job_schema
+from clusterkit.store.sql.job_tables import QUEUE_TABLES, TIME_TABLES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
 from clusterkit.store.sql.postgres_functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
-from clusterkit.store.sql.postgres_sharing import (
-    ADD_SHARING,
-    CAN_SHARE,
-    HAS_STANDBY,
-    create_sharing,
-    sharing_privileges,
-)
+from clusterkit.store.sql.postgres_parts import AS_OWNER, Part
+from clusterkit.store.sql.postgres_sharing import CAN_SHARE, HAS_STANDBY, SHARING
 from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
 
@@ -43,6 +41,12 @@ logger = logging.getLogger("clusterkit.store")
 
 _NOW = "date_part('epoch', statement_timestamp())"
 _TABLE_NAMES = ("clusterkit_meta", "clusterkit_entry", "clusterkit_change", "clusterkit_request")
+_OPTIONAL_TABLES = (
+    Part(QUEUE_TABLES.names, partial(postgres_job_schema, QUEUE_TABLES)),
+    Part(TIME_TABLES.names, partial(postgres_job_schema, TIME_TABLES)),
+    Part((disposable.TABLE_NAME,), disposable.create_table),
+)
+_OPTIONAL_NAMES = tuple(name for part in _OPTIONAL_TABLES for name in part.tables)
 _TAKE_TURNS = "SELECT pg_advisory_xact_lock(x'636b6462'::bigint);"
 _OBJECTS = f"""
     SELECT nspname::text, name::text, is_usable FROM pg_namespace JOIN (
@@ -68,7 +72,10 @@ _META = f"""
         pronamespace::regnamespace::text AS schema, strpos(prosrc, '{FORMER_LOCK}') = 0 AS is_current, EXISTS (
             SELECT FROM pg_proc WHERE proname = 'clusterkit_add' AND pronamespace = function.pronamespace
                 AND has_function_privilege(oid, 'EXECUTE')
-        ) AS can_add, {CAN_SHARE} AS can_share, {HAS_STANDBY} AS has_standby
+        ) AS can_add, {CAN_SHARE} AS can_share, {HAS_STANDBY} AS has_standby, ARRAY(
+            SELECT relname::text FROM pg_class WHERE relname IN {_OPTIONAL_NAMES}
+                AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = clusterkit_meta.tableoid)
+        ) AS optional_tables
     FROM clusterkit_meta LEFT JOIN pg_proc AS function ON function.oid = to_regproc('clusterkit_commit')"""
 # A prepared statement keeps its plan, which must not depend on how small the tables were when it was made.
 _PLANNER = """
@@ -79,7 +86,7 @@ _WARNINGS = "SET client_min_messages = warning;"  # see `Connection.commit`
 _CREATED_MEANWHILE = ("23505", "42P07")
 _NOT_ALLOWED = ("42501", "3F000")  # a privilege is missing, or the search path has no schema that exists
 _NOT_WRITABLE = ("25006", "42501", "53100", "P0001")  # read-only, without the privilege, full, or a trigger refuses
-_CANNOT_SHARE = (*_CREATED_MEANWHILE, *_NOT_WRITABLE, "0A000")  # or the server has no unlogged tables
+_CANNOT_ADD = (*_CREATED_MEANWHILE, *_NOT_WRITABLE, "0A000")  # or the server has no unlogged tables
 
 
 def _schema(prefix: str = "", *, is_repeatable: bool = False) -> str:
@@ -136,7 +143,7 @@ class Tables:
         self._id: str | None = None  # in clusterkit_meta
         self._pin = ""  # the statement that puts their schema first in the search path
         self._may_replace = ring is not None  # the functions; False after the server has refused that
-        self._may_add_sharing = ring is not None  # False after that has failed
+        self._may_add = set() if ring is None else {*_OPTIONAL_TABLES, SHARING}  # without those that have failed
         self.can_add = False
         self.can_share = False
         """Whether commits may use `clusterkit.store.sql.postgres_sharing`."""
@@ -207,8 +214,7 @@ class Tables:
                 f" in no other application's search path, and name that one. Add schema={first} only after all"
                 f" applications that use the tables in {home!r} run with schema={home}, because the new tables would hide them"
             )
-        await self._update_functions(raw, meta)
-        await self._update_sharing(raw, meta)
+        await self._update(raw, meta)
         if self._ring or (self._ring is not None and not named):
             row = f"{_USED_BY}{self._ring}\0" if self._ring or is_borrowed else _FOUND_WITHOUT_RING
             if not await _has_keys(raw, row):  # so later starts need no write, which might have to wait
@@ -261,6 +267,14 @@ class Tables:
                 " of the search path, or let an administrator run what `clusterkit store ddl` prints"
             )
 
+    async def _update(self, raw: Any, meta: Any) -> None:
+        """Add what the database lacks of `ddl`, as far as the role may. A missing table is reported by its users."""
+        await self._update_functions(raw, meta)
+        await self._update_sharing(raw, meta)
+        for part in _OPTIONAL_TABLES:
+            if part in self._may_add and set(part.tables) - set(meta["optional_tables"]) and await _add(raw, part):
+                self._may_add.discard(part)
+
     async def _update_functions(self, raw: Any, meta: Any) -> None:
         """Replace the functions of an earlier release, which a restore may also bring back. They stay correct."""
         self.can_add = bool(meta["is_current"] and meta["can_add"])
@@ -285,12 +299,12 @@ class Tables:
         """Create what lets commits share a sync, which earlier releases and some backups lack. All works without it."""
         self.has_standby = meta["has_standby"]
         self.can_share = self.can_add and meta["can_share"]
-        if self.can_share or not self.can_add or not self._may_add_sharing:
+        if self.can_share or not self.can_add or SHARING not in self._may_add:
             return
-        error = await _execute_unless(_CANNOT_SHARE, raw, _TAKE_TURNS + ADD_SHARING)
+        error = await _add(raw, SHARING)
         self.can_share = (await raw.fetchrow(_META))["can_share"]
-        if not self.can_share and self._may_add_sharing:
-            self._may_add_sharing = False
+        if not self.can_share and SHARING in self._may_add:
+            self._may_add.remove(SHARING)
             logger.warning(
                 "this node's writes to %s cannot share a sync with other processes, so they are slower when"
                 " many write (%s). Let the owner of the tables run what `clusterkit store ddl --schema %s --grant"
@@ -320,8 +334,15 @@ class Tables:
         if meta["id"] != self._id:
             raise StoreError(f"{self._url} has become another database since this node started: restart the node")
         self.identity = _identity_of(meta)
-        await self._update_functions(connection.raw, meta)
-        await self._update_sharing(connection.raw, meta)
+        await self._update(connection.raw, meta)
+
+
+async def _add(raw: Any, part: Part) -> Any:
+    """Create a part for the owner of the other tables, or else for this role. Return the server's refusal, if any."""
+    error = await _execute_unless(_CANNOT_ADD, raw, _TAKE_TURNS + AS_OWNER + part.add())
+    if error is None or part.routines:  # all roles run the routines, so only the owner may define them
+        return error
+    return await _execute_unless(_CANNOT_ADD, raw, _TAKE_TURNS + part.add())
 
 
 async def _has_keys(raw: Any, prefix: str, schema: str = "") -> bool:
@@ -338,17 +359,12 @@ def _identity_of(meta: Any) -> str:
 def ddl(schema: str = "", role: str = "") -> str:
     """Return the statements that create what is missing, optionally in a given schema, and let a role use it."""
     prefix = f"{_quote(schema)}." if schema else ""
-    tables = _schema(prefix, is_repeatable=True) + postgres_job_schema(prefix) + disposable.create_table(prefix)
-    statements = [tables.strip(), create_functions(prefix).strip(), create_sharing(prefix).strip()]
+    required = Part(_TABLE_NAMES, lambda at: _schema(at, is_repeatable=True) + create_functions(at), FUNCTION_NAMES)
+    parts = (required, *_OPTIONAL_TABLES, SHARING)
+    statements = [part.create(prefix).strip() for part in parts]
     if role:
-        grants = [
-            f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in _TABLE_NAMES)}",
-            f"SELECT, INSERT, UPDATE, DELETE ON {', '.join(prefix + name for name in JOB_TABLE_NAMES)}",
-            f"SELECT, INSERT, UPDATE, DELETE ON {prefix}{disposable.TABLE_NAME}",
-            f"EXECUTE ON FUNCTION {', '.join(prefix + name for name in FUNCTION_NAMES)}",
-            *sharing_privileges(prefix),
-            *([f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []),
-        ]
+        grants = [grant for part in parts for grant in part.privileges(prefix)]
+        grants += [f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []
         statements += (f"GRANT {grant} TO {_quote(role)};" for grant in grants)
     return "\n".join(statements)
 

@@ -31,6 +31,7 @@ def member_and_client(make_cache, **options):
 
 
 @everywhere
+@pytest.mark.quick
 async def test_members_and_clients_see_the_same_values(make_cache):
     keys = ["", "a b\n\0", "é" * 600, "\ud800", "#", "count", "large count", "large"]
     values = dict(zip(keys, [None, True, 1, "text", b"1", 7, 2**62, os.urandom(1_200_000)], strict=True))
@@ -52,6 +53,7 @@ async def test_members_and_clients_see_the_same_values(make_cache):
         assert writer.keys("*") == []
 
 
+@pytest.mark.quick
 async def test_an_expired_entry_is_missing(make_cache):
     cache = make_cache()
     cache.set_many({"a": 1, "b": 1}, 0.05)

@@ -48,7 +48,7 @@ async def test_an_increment_whose_answer_is_lost_is_not_repeated(make_cache, mon
 
     async def lose_answer(self, sql, *arguments):
         rows = await fetch(self, sql, *arguments)
-        if "clusterkit_disposable" in sql and losses and sql.startswith(losses[0]):
+        if "clusterkit_disposable AS entry" in sql and losses and sql.startswith(losses[0]):
             raise ConnectionResetError(losses.pop())
         return rows
 
@@ -71,7 +71,7 @@ async def test_a_burst_shares_statements_and_a_lost_batch_is_not_repeated(group,
 
     async def slow(self, sql, *arguments):
         rows = await fetch(self, sql, *arguments)
-        if "clusterkit_disposable" in sql:
+        if "clusterkit_disposable AS entry" in sql:  # the check of a new connection names the table too
             sent.append(sql)
             await asyncio.sleep(0.02)
             if "unnest" in sql and losses:

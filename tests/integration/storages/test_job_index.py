@@ -152,11 +152,10 @@ async def test_the_index_is_rebuilt_after_writes_that_it_has_missed(database):
     await node.database.execute("DELETE FROM clusterkit_change WHERE key < $1", b"other")
     assert await numbers(node.jobs) == {"mail": (0, 1_097, 0, 0, 1), "report": (0, 1, 0, 0, 0)}
 
-    await database.stop()
-    [node] = await database.start()
-    node.database.before_trim = None
     for table in ("clusterkit_job", "clusterkit_job_summary"):
         await node.database.execute(f"DROP TABLE {table}")
+    await database.stop()
+    [node] = await database.start()
 
     @job
     async def report() -> str:

@@ -18,6 +18,7 @@ from clusterkit.jobs.storage import index, newest
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.runtime import wall_time
 from clusterkit.store.sql.job_tables import TIME_TABLES, has_job_tables
+from clusterkit.store.sql.postgres_tables import ddl
 from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name
@@ -144,11 +145,11 @@ async def test_upkeep_builds_the_index_of_very_many_jobs(make_storage, monkeypat
 @pytest.mark.usefixtures("_many")
 async def test_a_role_that_may_not_create_the_index_sorts_the_records(make_storage, postgres):
     storage = make_storage("postgresql")
+    name = database_name(storage.url)
+    postgres.sql(f"ALTER DATABASE {name} OWNER TO admin; REVOKE CREATE ON SCHEMA public FROM PUBLIC", name)
+    postgres.sql(f"{ddl(role='app')} DROP TABLE {', '.join(TIME_TABLES.names)}", name)
     [node] = await storage.start()
     await fill(node, 30)
-    await node.jobs.counts()
-    postgres.sql(f"ALTER DATABASE {database_name(storage.url)} OWNER TO admin")
-    postgres.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC", database_name(storage.url))
     await check_order(node.jobs)
     assert not await has_job_tables(node.database, TIME_TABLES)
 

@@ -18,6 +18,8 @@ from clusterkit.runtime import Threads
 from tests.support import forked
 from tests.support.nodes import QUICK
 
+pytestmark = pytest.mark.quick
+
 SAMPLE = Path(__file__).parent / "samples" / "database_1.sqlite"
 HOLDER = """
 import pathlib, sys
