@@ -38,6 +38,8 @@ class Benchmark(NamedTuple):
 BENCHMARKS = {
     "whole-site": Benchmark("whole_site", RIVALS, 330),
     "job-drain": Benchmark("job_drain", RIVALS, 180),
+    "waiting-jobs": Benchmark("job_drain --waiting", RIVALS, 190),
+    "dispatcher": Benchmark("job_drain --dispatcher", OTHERS, 60),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "schedules": Benchmark("schedules", OTHERS, 70),
     "many-alarms": Benchmark("many_alarms", OTHERS, 600),
@@ -66,11 +68,13 @@ BENCHMARKS = {
     "many-keys": Benchmark("store.many_keys", OTHERS, 130),
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
+    "operation-costs": Benchmark("operation_costs", OTHERS, 40),
     "actor-state": Benchmark("actor_state", OTHERS, 20),
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
     "first-writes": Benchmark("scale --first-writes", WHEN_NAMED, 90),
+    "batches": Benchmark("scale 256 --batch 32", WHEN_NAMED, 200),
     "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_100),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }

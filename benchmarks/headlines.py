@@ -24,12 +24,15 @@ class Headline(NamedTuple):
 
 
 class ReadmeRow(NamedTuple):
-    """A row of the README: its words, the table and the label of its figures, and the rival with its configuration."""
+    """A row of the README: its words, the table and the label of its figures, and the configuration of each side."""
 
     title: str
     table: str
     label: str
+    ours: str
     rival: str
+    our_label: str = ""
+    """The label of clusterkit's figure, if that is in another row of the same table."""
 
 
 README_ROWS = [
@@ -37,42 +40,58 @@ README_ROWS = [
         "A Django site with a cache, rate limits and jobs: requests/s",
         "whole-site",
         "the usual site, against Redis with Celery",
+        "cache and limits `disposable`",
         "Redis without a disk; Celery, one prefork child",
     ),
     ReadmeRow(
         "The same site",
         "whole-site",
         "the usual site, against Redis with Dramatiq",
+        "cache and limits `disposable`",
         "Redis without a disk; Dramatiq, one process",
     ),
     ReadmeRow(
         "The same site",
         "whole-site",
-        "the usual site, against synced Redis with Celery",
+        "cache and rate limits synced too, against synced Redis with Celery",
+        "everything synced",
         "Redis with `appendfsync always`; Celery, one prefork child",
-    ),
-    ReadmeRow(
-        "Two workers drain a queue: jobs/s",
-        "job-drain",
-        "SQLite, async, against Celery on Redis",
-        "Redis without a disk; Celery, solo pool, prefetch 64, no results",
     ),
     ReadmeRow(
         "The site under load: time from `enqueue` to start",
         "whole-site",
         "time from enqueue to start",
+        "cache and limits `disposable`",
         "Redis without a disk; Celery, one prefork child",
+    ),
+    ReadmeRow(
+        "Two workers drain a queue of empty jobs: jobs/s",
+        "job-drain",
+        "SQLite, async, against Celery on Redis",
+        "plain functions, default settings",
+        "Redis without a disk; Celery, solo pool, prefetch 64, no results",
+        our_label="SQLite, plain `def`, default concurrency, against huey on SQLite",
+    ),
+    ReadmeRow(
+        "The same queue",
+        "job-drain",
+        "SQLite, async, against tuned Dramatiq on Redis",
+        "plain functions, default settings",
+        "Redis without a disk; Dramatiq, one thread, prefetch 1,000, no results",
+        our_label="SQLite, plain `def`, default concurrency, against huey on SQLite",
     ),
     ReadmeRow(
         "Django cache, one caller: gets/s",
         "back-ends",
         "Django cache `get`, against django-redis",
+        "`fsync=False`",
         "Redis on the same machine; django-redis, hiredis",
     ),
     ReadmeRow(
         "One rate limit, four processes: hits/s",
         "back-ends",
         "limits `hit`, `fsync=False`: per second",
+        "`fsync=False`",
         "Redis without a disk; `limits`, hiredis",
     ),
 ]
@@ -214,17 +233,25 @@ def results_in(page: str) -> dict[str, list[Bar]]:
     }
 
 
+def figures_in(section: str, label: str) -> tuple[str, str]:
+    """Return clusterkit's figure and the rival's from one row."""
+    if not (figures := re.search(rf"^\| {re.escape(label)} \| (.+?) \| (.+?) \|", section, re.MULTILINE)):
+        raise ValueError(f"{PAGE} has no row for this entry of README_ROWS in benchmarks/headlines.py: {label}")
+    return figures[1], figures[2]
+
+
 def readme_with(readme: str, page: str) -> str:
     """Return the README with the page's figures for `README_ROWS` as the table of its section "Speed"."""
-    lines, sections = (
-        ["| | clusterkit | rival | the rival's configuration |", "|---|--:|--:|---|"],
-        dict(SECTION.findall(page)),
-    )
-    for title, table, label, rival in README_ROWS:
-        if figures := re.search(rf"^\| {re.escape(label)} \| (.+? \| .+?) \|", sections[table], re.MULTILINE):
-            lines.append(f"| {title} | {figures[1]} | {rival} |")
-        elif sections[table].strip():
-            raise ValueError(f"{PAGE} has no row for this entry of README_ROWS in benchmarks/headlines.py: {label}")
+    lines = [
+        "| | clusterkit | rival | clusterkit's configuration | the rival's configuration |",
+        "|---|--:|--:|---|---|",
+    ]
+    sections = dict(SECTION.findall(page))
+    for row in README_ROWS:
+        if section := sections[row.table].strip():
+            ours, _ = figures_in(section, row.our_label or row.label)
+            _, theirs = figures_in(section, row.label)
+            lines.append(f"| {row.title} | {ours} | {theirs} | {row.ours} | {row.rival} |")
     updated, found = README_TABLE.subn(lambda old: old[1] + "\n".join(lines) + "\n", readme)
     if not found:
         raise ValueError('the README has no table under the heading "## Speed"')

@@ -3,10 +3,14 @@
 The rate is taken between 10 % and 90 % of the queue. Each job appends one byte to a file, whose size is the progress.
 clusterkit, huey and PgQueuer sync to disk, and the Redis of the others keeps nothing. Only clusterkit and huey store results.
 `SYSTEMS` has the settings. Faster systems get longer queues, so that no turn is too short to be timed.
+
+With --waiting, each job waits for 20 ms, and clusterkit and PgQueuer have equally many slots. PgQueuer runs with several batch
+sizes, and the table has the best. With --dispatcher, a third worker only hands out empty jobs, and its processor time is measured.
 """
 
 import argparse
 import asyncio
+import json
 import os
 import sqlite3
 import sys
@@ -16,12 +20,17 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from importlib import import_module
+from pathlib import Path
+from statistics import median
 from typing import Any, NamedTuple
+
+import psutil
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Turns, table_of
 
 WORKERS = 2
+DISPATCHER = WORKERS  # the number of the worker that runs no jobs
 
 
 class System(NamedTuple):
@@ -34,6 +43,17 @@ class System(NamedTuple):
     """The threads or tasks in which one process runs jobs."""
     prefetch: int = 0
     """How many jobs one process fetches ahead."""
+    wait: float = 0
+    """The seconds for which each job waits. Only for PgQueuer, and for clusterkit with slots."""
+
+
+class Drained(NamedTuple):
+    """The result of one turn."""
+
+    rate: float
+    """Jobs per second."""
+    cost: float
+    """The processor seconds per job of the worker that started first."""
 
 
 PLAIN, SQLITE, POSTGRES = "SQLite, plain `def`, default concurrency", "SQLite, async", "PostgreSQL, async"
@@ -54,12 +74,16 @@ RIVALS = {
     SQLITE: [name for name, each in SYSTEMS.items() if each.library in ("huey", "Dramatiq", "Celery", "arq")],
     POSTGRES: ["PgQueuer", "tuned PgQueuer"],
 }
+BATCH_SIZES = {10: (1, 2, 3, 4, 5), 64: (8, 16, 24, 32)}
+"""For each number of slots. PgQueuer refuses batches of more than half of its slots."""
 
 
 async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> None:
     from clusterkit import Node, job  # noqa: PLC0415 - the rivals' processes do without it
 
     async def empty(number: int) -> int:
+        if system.wait:
+            await asyncio.sleep(system.wait)
         tick()
         return number
 
@@ -77,6 +101,21 @@ async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> Non
             await node.run_until_signal()
 
 
+async def dispatcher_role(url: str, folder: str) -> None:
+    """Be the oldest worker, and so the dispatcher, without accepting the jobs of the queue."""
+    from clusterkit import Node, job  # noqa: PLC0415 - the rivals' processes do without it
+
+    @job
+    def announce() -> None:
+        Path(folder, "dispatching").touch()
+
+    async with Node("drain", database=url) as node:
+        node.jobs.work(announce)
+        await node.jobs.counts()  # waits for the index
+        await node.jobs.enqueue(announce)
+        await node.run_until_signal()
+
+
 async def pgqueuer_role(system: System, url: str, jobs: int, tick: Any) -> None:
     driver = servers.library("pgqueuer.db").AsyncpgDriver(await servers.library("asyncpg").connect(url))
     queries = servers.library("pgqueuer.queries").Queries(driver)
@@ -87,10 +126,13 @@ async def pgqueuer_role(system: System, url: str, jobs: int, tick: Any) -> None:
     manager = servers.library("pgqueuer.qm").QueueManager(queries)
 
     async def empty(_job: Any) -> None:
+        if system.wait:
+            await asyncio.sleep(system.wait)
         tick()
 
     manager.entrypoint("empty")(empty)
-    await manager.run(**({"batch_size": system.prefetch} if system.prefetch else {}))
+    options = {"batch_size": system.prefetch} if system.prefetch else {}
+    await manager.run(max_concurrent_tasks=system.slots or None, **options)
 
 
 async def arq_role(system: System, url: str, jobs: int, tick: Any, worker: int) -> None:
@@ -115,6 +157,8 @@ def play(system: System, url: str, folder: str, jobs: int, worker: int) -> Any:
         tick()
         return number if system.library == "huey" else None
 
+    if worker == DISPATCHER:
+        return asyncio.run(dispatcher_role(url, folder))
     if system.library == "clusterkit":
         return asyncio.run(clusterkit_role(system, url, jobs, tick))
     if system.library == "PgQueuer":
@@ -143,62 +187,101 @@ def play(system: System, url: str, folder: str, jobs: int, worker: int) -> Any:
     return None
 
 
-async def drain(name: str, postgres: Any, jobs: int) -> float:
-    """Return the jobs per second of one system, on new storage."""
+async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatcher: bool = False) -> Drained:
+    """Measure one system, on new storage."""
+    jobs = jobs or system.jobs
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        url = postgres.new_database() if SYSTEMS[name].storage == "PostgreSQL" else f"sqlite:///{folder}/jobs.db"
-        if SYSTEMS[name].storage == "Redis":
+        url = postgres.new_database() if system.storage == "PostgreSQL" else f"sqlite:///{folder}/jobs.db"
+        if system.storage == "Redis":
             url = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis())).port}"
         ticks = os.open(f"{folder}/ticks", os.O_CREAT | os.O_WRONLY)
         stack.callback(os.close, ticks)
-        command = sys.executable, "-m", "benchmarks.job_drain", "--play", name, url, folder
+        command = sys.executable, "-m", "benchmarks.job_drain", "--play", json.dumps(system), url, folder
         options = {
             "env": os.environ | {"CLUSTERKIT_LOCAL_DIR": folder, "PYTHONWARNINGS": "ignore"},
             "stdout": asyncio.subprocess.DEVNULL,
         }
         async with servers.process(*command, str(jobs), "0", **options) as producer:
             if await producer.wait():
-                sys.exit(f"{name} could not enqueue its jobs")
-        for worker in range(WORKERS):
-            await stack.enter_async_context(servers.process(*command, "0", str(worker), **options))
-        marks = []
+                sys.exit(f"{system.library} could not enqueue its jobs")
+        workers, marks = [], []
         async with asyncio.timeout(servers.START_TIMEOUT):
+            for number in [DISPATCHER, *range(WORKERS)] if own_dispatcher else range(WORKERS):
+                workers.append(await stack.enter_async_context(servers.process(*command, "0", str(number), **options)))
+                while own_dispatcher and not await asyncio.to_thread(Path(folder, "dispatching").exists):
+                    await asyncio.sleep(0.05)
             for share in (0.1, 0.9):
                 while (done := os.fstat(ticks).st_size) < share * jobs:
                     await asyncio.sleep(0.005)
-                marks.append((done, time.monotonic()))
-        return (marks[1][0] - marks[0][0]) / (marks[1][1] - marks[0][1])
+                marks.append((done, time.monotonic(), sum(psutil.Process(workers[0].pid).cpu_times()[:2])))
+        count, seconds, processor_time = (after - before for before, after in zip(*marks, strict=True))
+        return Drained(count / seconds, processor_time / count)
+
+
+async def rates_of(systems: dict[str, System], postgres: Any, rounds: int, jobs: int | None) -> Turns:
+    rates: dict[Any, list[float]] = {name: [] for name in systems}
+    for _ in range(rounds):
+        for name, found in rates.items():
+            found.append((await drain(systems[name], postgres, jobs)).rate)
+            print(f"{name}: {report.figure(found[-1])} jobs per second", file=sys.stderr)
+    return Turns(rates)
 
 
 async def compare(postgres: Any, rounds: int, jobs: int | None) -> str:
-    rates: dict[Any, list[float]] = {name: [] for name in SYSTEMS}
-    for _ in range(rounds):
-        for name, found in rates.items():
-            found.append(await drain(name, postgres, jobs or SYSTEMS[name].jobs))
+    turns = await rates_of(SYSTEMS, postgres, rounds, jobs)
     pairs = [(ours, rival) for ours, rivals in RIVALS.items() for rival in rivals]
-    return table_of("jobs per second", [[", against ".join(pair), *Turns(rates).cells(*pair)] for pair in pairs])
+    return table_of("jobs per second", [[", against ".join(pair), *turns.cells(*pair)] for pair in pairs])
+
+
+async def compare_waiting(postgres: Any, rounds: int, jobs: int | None) -> str:
+    rows = []
+    for slots, sizes in BATCH_SIZES.items():
+        name, ours = f"PostgreSQL, {slots} slots", System("clusterkit", "PostgreSQL", 150 * slots, slots, wait=0.02)
+        rivals = {
+            f"PgQueuer with batches of {size}": ours._replace(library="PgQueuer", prefetch=size) for size in sizes
+        }
+        turns = await rates_of(rivals | {name: ours}, postgres, rounds, jobs)
+        best = max(rivals, key=turns.median)
+        rows.append([f"{name}, against {best}", *turns.cells(name, best)])
+    return table_of("jobs of 20 ms per second", rows)
+
+
+async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> str:
+    rows = []
+    for system in (SYSTEMS[SQLITE], SYSTEMS[POSTGRES]):
+        turns = [await drain(system, postgres, jobs, own_dispatcher=True) for _ in range(rounds)]
+        rate, cost = median(turn.rate for turn in turns), median(turn.cost for turn in turns)
+        rows.append([system.storage, report.figure(rate), report.figure(cost * 1e6, "us"), report.figure(1 / cost)])
+    return report.markdown(["", "jobs per second", "the dispatcher's CPU per job", "estimated ceiling"], rows)
 
 
 def main() -> None:
     parser = report.parser(__doc__, rounds=3)
-    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 2,000 to 16,000)")
+    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 1,500 to 16,000)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--waiting", action="store_true", help="compare jobs of 20 ms with PgQueuer")
+    mode.add_argument("--dispatcher", action="store_true", help="measure the worker that hands out jobs")
     parser.add_argument("--play", nargs=5, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.play:
-        name, url, folder, jobs, worker = options.play
-        play(SYSTEMS[name], url, folder, int(jobs), int(worker))
+        system, url, folder, jobs, worker = options.play
+        play(System(*json.loads(system)), url, folder, int(jobs), int(worker))
         return
-    rivals = servers.require(
-        "huey", "dramatiq", "celery", "arq", "pgqueuer", "uvloop", "redis-server", "redis", "hiredis"
-    )
+    if options.waiting:
+        name, measure, rivals = "waiting-jobs", compare_waiting, servers.require("pgqueuer", "uvloop")
+    elif options.dispatcher:
+        name, measure, rivals = "dispatcher", measure_dispatcher, []
+    else:
+        needed = "huey", "dramatiq", "celery", "arq", "pgqueuer", "uvloop", "redis-server", "redis", "hiredis"
+        name, measure, rivals = "job-drain", compare, servers.require(*needed)
     postgres = import_module("tests.support.postgres")
     if not postgres.which("initdb"):
         sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
     with postgres.run_postgres(durable=True) as server:
         versions = [f"SQLite {sqlite3.sqlite_version}", f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"]
-        table = asyncio.run(compare(server, options.rounds, options.jobs))
-    report.publish("job-drain", table, options, [*versions, *rivals])
+        table = asyncio.run(measure(server, options.rounds, options.jobs))
+    report.publish(name, table, options, [*versions, *rivals])
 
 
 if __name__ == "__main__":

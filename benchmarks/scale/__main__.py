@@ -3,12 +3,15 @@
     python -m benchmarks.scale                 # 16, 64 and 128 members; about five minutes
     python -m benchmarks.scale 32 --restarts 32
     python -m benchmarks.scale --first-writes  # only the first use of the store; about a minute
+    python -m benchmarks.scale 256 --batch 32  # the same, with 32 members starting at a time
 
 Eight members share a process, and all join through one seed at the same moment. Each then writes to a store, changes an
 actor by key, subscribes and publishes to a topic, and runs a job, without waiting for the others. The exit status is 1 if a
 running member was declared down or an acknowledged write was lost.
 
 With --first-writes, each member only writes 20 keys as soon as it lists all others. The exit status is 1 if a write fails.
+With --batch, a batch starts when all earlier members are connected, and all write after the last one. With --early-writes,
+each batch writes as it joins, so that replicas move while the ring grows.
 """
 
 import asyncio
@@ -24,15 +27,16 @@ import psutil
 
 from benchmarks import report
 from benchmarks.report import figure
-from benchmarks.scale.host import FIRST_WRITES
 from benchmarks.servers import process, read_line
 
 PER_PROCESS = 8
 KEYS = 2_000  # enough to use all 256 partitions
+FIRST_WRITES = 20  # of each member
 IDLE = 10.0  # seconds
 TIMEOUT = 300.0  # seconds for each command
 FAILED = "writes that failed"
-FAULTS = ("running members declared down", "acknowledged writes lost")
+DOWN = "running members declared down"
+FAULTS = (DOWN, "acknowledged writes lost")
 
 
 async def ask(host: Process, *command: object) -> Any:
@@ -65,16 +69,45 @@ class Ring:
     def _cpu_per_member(self) -> float:
         return sum(sum(psutil.Process(host.pid).cpu_times()[:2]) for host in self._hosts) / self._size
 
-    async def _open_all(self) -> None:
-        names = [f"m{number}" for number in range(self._size)]
-        shares = [names[first : first + PER_PROCESS] for first in range(0, self._size, PER_PROCESS)]
-        self._hosts = await asyncio.gather(*map(self._open_host, shares))
+    async def _open_up_to(self, size: int) -> list[Process]:
+        """Open nodes until there are ``size``, and return the new processes."""
+        names = [f"m{number}" for number in range(len(self._addresses), size)]
+        shares = [names[first : first + PER_PROCESS] for first in range(0, len(names), PER_PROCESS)]
+        hosts = await asyncio.gather(*map(self._open_host, shares))
+        self._hosts += hosts
+        return hosts
+
+    async def _wrongly_down(self) -> int:
+        down = {identity for identities in await self._ask_all("declared_down") for identity in identities}
+        return len(down - self._stopped)
+
+    async def _write_first(self, hosts: list[Process], keys: int) -> int:
+        """Let the members of some hosts join and write. Return how many writes failed."""
+        command = "write_first", [self._addresses["m0"]], len(self._addresses), keys
+        return sum(failed for *_, failed in await asyncio.gather(*(ask(host, *command) for host in hosts)))
+
+    async def start_in_batches(self, batch: int, *, early_writes: bool) -> dict[str, str]:
+        """Start some members at a time, and let each write to the store. The times include the start of the processes."""
+        start, failed = time.monotonic(), 0
+        for size in (*range(batch, self._size, batch), self._size):
+            failed += await self._write_first(await self._open_up_to(size), FIRST_WRITES if early_writes else 0)
+            connected = figure(max(await self._ask_all("until_alive", size)) - start, "s")
+            print(f"{size} members are connected after {connected}; {FAILED}: {failed}", file=sys.stderr)
+        if not early_writes:
+            failed = await self._write_first(self._hosts, FIRST_WRITES)
+        return {
+            "until all are connected": connected,
+            f"until each has written {FIRST_WRITES} keys": figure(time.monotonic() - start, "s"),
+            "CPU time per member": figure(self._cpu_per_member(), "s"),
+            FAILED: str(failed),
+            DOWN: str(await self._wrongly_down()),
+        }
 
     async def first_writes(self) -> dict[str, str]:
         """Start all members at the same moment, and let each write to the store, without repeating a write that fails."""
-        await self._open_all()
+        await self._open_up_to(self._size)
         start, cpu = time.monotonic(), self._cpu_per_member()
-        replies = await self._ask_all("write_first", [self._addresses["m0"]], self._size)
+        replies = await self._ask_all("write_first", [self._addresses["m0"]], self._size, FIRST_WRITES)
         listed, written, failed = zip(*replies, strict=True)
         return {
             "until all members are listed": figure(max(listed) - start, "s"),
@@ -85,7 +118,7 @@ class Ring:
 
     async def cold_start(self) -> dict[str, str]:
         """Start all members at the same moment."""
-        await self._open_all()
+        await self._open_up_to(self._size)
         start, cpu = time.monotonic(), self._cpu_per_member()
         connected, serving = zip(*await self._ask_all("start", [self._addresses["m0"]], self._size), strict=True)
         return {
@@ -153,8 +186,7 @@ class Ring:
 
     async def faults(self) -> dict[str, str]:
         """Count what must never happen."""
-        down = {identity for identities in await self._ask_all("declared_down") for identity in identities}
-        counts = len(down - self._stopped), await ask(self._hosts[0], "lost", KEYS)
+        counts = await self._wrongly_down(), await ask(self._hosts[0], "lost", KEYS)
         return dict(zip(FAULTS, map(str, counts), strict=True))
 
 
@@ -178,21 +210,35 @@ async def measure_first_writes(size: int) -> dict[str, str]:
         return await Ring(stack, size).first_writes()
 
 
+async def measure_batches(size: int, batch: int, *, early_writes: bool) -> dict[str, str]:
+    """Start a ring in batches, and return its column of the table."""
+    async with AsyncExitStack() as stack:
+        return await Ring(stack, size).start_in_batches(batch, early_writes=early_writes)
+
+
 def main() -> None:
     """Read the arguments and print the table."""
     parser = report.parser(__doc__)
     parser.add_argument("members", type=report.count, nargs="*", default=[16, 64, 128])
     parser.add_argument("--restarts", type=report.count, default=8, help="members to restart (default: %(default)s)")
     parser.add_argument("--first-writes", action="store_true", help="measure only the first writes to the store")
+    parser.add_argument("--batch", type=report.count, help="start this many members at a time, and then write")
+    parser.add_argument("--early-writes", action="store_true", help="with --batch, each batch writes as it joins")
     options = parser.parse_args()
     if min(options.members) < 4:
         parser.error("a ring needs at least 4 members")
-    if options.first_writes:
-        name, columns = "first-writes", [asyncio.run(measure_first_writes(size)) for size in options.members]
+    if options.early_writes and not options.batch:
+        parser.error("--early-writes needs --batch")
+    sizes = options.members
+    if options.batch:
+        runs = (measure_batches(size, options.batch, early_writes=options.early_writes) for size in sizes)
+        name, columns = "batches", [asyncio.run(run) for run in runs]
+    elif options.first_writes:
+        name, columns = "first-writes", [asyncio.run(measure_first_writes(size)) for size in sizes]
     else:
-        name, columns = "scale", [asyncio.run(measure(size, options.restarts)) for size in options.members]
+        name, columns = "scale", [asyncio.run(measure(size, options.restarts)) for size in sizes]
     rows = [[label, *(column[label] for column in columns)] for label in columns[0]]
-    report.publish(name, report.markdown(["members", *map(str, options.members)], rows), options)
+    report.publish(name, report.markdown(["members", *map(str, sizes)], rows), options)
     sys.exit(any(column.get(fault, "0") != "0" for column in columns for fault in (*FAULTS, FAILED)))
 
 

@@ -16,7 +16,6 @@ from clusterkit.store.client.status import StoreStatus
 
 POLL = 0.1  # seconds
 LISTING_POLL = 0.25  # seconds; each look at all members takes CPU time from a ring that is starting
-FIRST_WRITES = 20  # of each member
 
 
 class Tally(GenServer):
@@ -100,18 +99,19 @@ class Host:
 
         return list(await asyncio.gather(self.until_alive(count), serve_all()))
 
-    async def write_first(self, seeds: list[str], count: int) -> tuple[float, float, int]:
-        """Start the opened nodes simultaneously, and let each write its first keys once it lists ``count`` members.
+    async def write_first(self, seeds: list[str], count: int, keys: int) -> tuple[float, float, int]:
+        """Start the new nodes simultaneously, and let each node write some keys once it lists ``count`` members.
 
         No write is repeated. Return when the last node listed all, when the last write ended, and how many failed.
         """
 
         async def join_and_write(node: Node) -> tuple[float, int]:
-            await node.ring.join("scale", [seed for seed in seeds if seed != node.id.address], timeout=300)
+            if not node.ring.id:
+                await node.ring.join("scale", [seed for seed in seeds if seed != node.id.address], timeout=300)
             while len(node.ring.alive) < count:
                 await asyncio.sleep(LISTING_POLL)
-            listed, store = time.monotonic(), node.store("first")
-            writes = (store.put(f"{node.id.name}/{number}", number) for number in range(FIRST_WRITES))
+            listed = time.monotonic()
+            writes = (node.store("first").put(f"{node.id.name}/{number}", number) for number in range(keys))
             results = await asyncio.gather(*writes, return_exceptions=True)
             return listed, sum(isinstance(result, Exception) for result in results)
 

@@ -145,16 +145,23 @@ class Soak:
 
 def judge_resources(samples: dict[str, list[Report]]) -> tuple[str, bool]:
     """Return the table of resources, and whether all are flat. For a member that grows, also list what grew most."""
-    rows, growing = [], set()
-    for (key, measure), name in itertools.product(MEASURES.items(), samples):
-        if key not in samples[name][-1]["sample"]:
+    rows = []
+    growing: set[str] = set()
+    trends = {name: verdict.trends(reports, "sample") for name, reports in samples.items()}
+    for key, measure in MEASURES.items():
+        found = {name: trends[name][key] for name in samples if key in samples[name][-1]["sample"]}
+        if not found:
             continue
-        trend = verdict.trends(samples[name], "sample")[key]
-        figures = [f"{value:{sign}z,.{measure.digits}f}" for value, sign in zip(trend, "--+", strict=True)]
-        rows.append([f"{measure.label}, member {name}", *figures, "flat" if trend.is_flat(measure) else "grows"])
-        if not trend.is_flat(measure):
-            growing.add(name)
-    lines = [report.markdown(("measure", "after warm-up", "at the end", "slope per hour", "verdict"), rows)]
+        figures = [
+            "; ".join(f"{trend[column]:{sign}z,.{measure.digits}f}" for trend in found.values())
+            for column, sign in enumerate("--+")
+        ]
+        not_flat = {name for name, trend in found.items() if not trend.is_flat(measure)}
+        rows.append([measure.label, *figures, "grows" if not_flat else "flat"])
+        growing |= not_flat
+    lines = [
+        report.markdown(("measure of each member", "after warm-up", "at the end", "slope per hour", "verdict"), rows)
+    ]
     for name in sorted(growing):
         lines.append(f"\nThe largest increases in member {name}:\n")
         details = sorted(

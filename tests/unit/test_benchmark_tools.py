@@ -110,15 +110,17 @@ def test_the_chart_shows_the_fastest_rival_whether_it_wins_or_loses(monkeypatch)
     assert headlines.results_in(page) == {"Store": [("put", "pipelined Redis", 0.25), ("get", "etcd", 2.34)]}
 
 
-def test_the_readme_shows_both_figures_and_the_configuration_of_the_rival(monkeypatch):
-    monkeypatch.setattr(headlines, "README_ROWS", [headlines.ReadmeRow("Puts", "store", "put", "etcd, synced")])
+def test_the_readme_shows_both_figures_and_both_configurations(monkeypatch):
+    row = headlines.ReadmeRow("Puts", "store", "put", "SQLite", "etcd, synced")
+    monkeypatch.setattr(headlines, "README_ROWS", [row, row._replace(our_label="put twice")])
     page = "<!-- store -->\n| put twice | 1 | 2 | 3 |\n| put | 4.50 ms | 6,700 | 8 |\n<!-- end -->\n"
     readme = "| a |\n\n## Speed\n\nWords.\n\n| old |\n|---|\n| 9 |\n\n## Limits\n\n| b |\n"
     assert headlines.readme_with(readme, page).splitlines() == [
         *("| a |", "", "## Speed", "", "Words.", ""),
-        "| | clusterkit | rival | the rival's configuration |",
-        "|---|--:|--:|---|",
-        "| Puts | 4.50 ms | 6,700 | etcd, synced |",
+        "| | clusterkit | rival | clusterkit's configuration | the rival's configuration |",
+        "|---|--:|--:|---|---|",
+        "| Puts | 4.50 ms | 6,700 | SQLite | etcd, synced |",
+        "| Puts | 1 | 6,700 | SQLite | etcd, synced |",
         *("", "## Limits", "", "| b |"),
     ]
     with pytest.raises(ValueError, match="Speed"):
