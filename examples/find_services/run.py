@@ -21,7 +21,7 @@ from examples.find_services.role import Role, meet
 
 NODES = {"gate1": "gate", "gate2": "gate", "manager": "manager", "contact": "contact", "data": "data"}
 """The role of each node, which is also the name of its module and of its actor."""
-TIMEOUT = 30.0  # seconds that any step may take, even on a busy machine
+TIMEOUT = 120.0  # seconds that any step may take, even on a busy machine
 POLL = 0.05
 ROOT = Path(__file__).parents[2]
 

@@ -13,6 +13,8 @@ from tests.integration.actors.test_actor_pages import app, free_port, waits_for_
 from tests.support.nodes import COOKIE, eventually
 from tests.support.pages import ROOT, blocks_of
 
+pytestmark = pytest.mark.quick
+
 PAGE = ROOT / "docs/start/cluster.md"
 
 

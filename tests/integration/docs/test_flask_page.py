@@ -92,7 +92,8 @@ def test_a_fastapi_job_has_the_resources_of_its_worker(python):
 def test_the_tests_of_the_page_pass_with_other_settings_for_each_factory(python, tmp_path):
     tests = FILES["blog/test_app.py"].replace("= create_app(", '= create_app(JOBS_DATABASE=f"sqlite:///{tmp_path}/j", ')
     (tmp_path / "blog/test_settings.py").write_text(tests)
-    assert "5 passed" in python("-m", "pytest", "-q", "blog", "api", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    # Without a folder of its own, this pytest would delete those of earlier runs, which can take minutes.
+    assert "5 passed" in python("-m", "pytest", "--basetemp=tmp", "blog", "api", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert not (tmp_path / "jobs.db").exists()
 
 

@@ -5,6 +5,7 @@ import re
 import shlex
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -16,6 +17,7 @@ from clusterkit.cli.main import cli
 from clusterkit.sync.shared import SharedNode
 from tests.certificates import Authority
 from tests.conftest import COOKIE
+from tests.integration.docs.outputs import with_required_output
 from tests.support import forked
 from tests.support.pages import PAGES, ROOT, Block, blocks_of, run
 
@@ -82,11 +84,36 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
         file.rename(tmp_path / name)
     run(
         [
-            block
+            with_required_output(block)
             for block in BLOCKS
             if block.page == page and block.kind == "python" and not any(words in block.text for words in ELSEWHERE)
         ]
     )
+
+
+@pytest.mark.parametrize("shown", [None, "2\n"])
+def test_an_example_of_a_guide_fails_with_a_missing_or_wrong_output(shown: str | None) -> None:
+    block = Block(ROOT / "docs/guides/new.md", 7, "python", "print(1)\n", shown)
+    with pytest.raises(AssertionError, match=r"new\.md:7: .*it printed '1"):
+        run([with_required_output(block)])
+
+
+def test_no_output_depends_on_the_moment_at_which_a_fragment_is_cancelled() -> None:
+    """A fragment with ``async for`` is cancelled after two lines. Make it a program if it has to print more."""
+    loops = [block for block in BLOCKS if block.kind == "python" and "async for" in block.text and not block.is_program]
+    assert [str(block) for block in loops if (block.prints or "").count("\n") > 2] == []
+
+
+def test_the_application_of_the_cache_guide_serves_a_value(tmp_path: Path) -> None:
+    first, *others = blocks_of(ROOT / "docs/guides/cache.md")
+    [application] = [block for block in others if "cache_app(" in block.text]
+    request = """
+from starlette.testclient import TestClient
+with TestClient(app) as client:
+    print(client.get("/cache/api/scores?key=bob").text)
+"""
+    program = first.text.replace("asyncio.run(main())", application.text + request)
+    run_as_file(replace(application, text=program, prints="loading bob\n64\n"), tmp_path)
 
 
 GUIDES = [
