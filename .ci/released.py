@@ -7,6 +7,7 @@ released.toml names the release and the tests, and gives the reason for each exc
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+from changed_tests import changed_tests
 from interface import Interface, find_breaks
 
 ROOT = Path(__file__).parents[1]
@@ -47,8 +49,26 @@ def check_interface(release: Path) -> bool:
     return not problems
 
 
-def replace_private_names(release: Path) -> None:
+def rewrite_imports(text: str, moved: dict[str, str]) -> str:
+    """Return the source of a test with the present names of the modules that have moved."""
+
+    def rewrite(found: re.Match[str]) -> str:
+        package, imports = found[1], []
+        for name, _, alias in (item.partition(" as ") for item in found[2].split(", ")):
+            parent, _, module = moved.get(f"{package}.{name}", f"{package}.{name}").rpartition(".")
+            imports.append(f"from {parent} import {module} as {alias or name}")
+        has_moved = any(f"{package}.{name}" in moved for name in re.split("[, ]", found[2]))
+        return "; ".join(imports) if has_moved else found[0]
+
+    if moved:
+        text = re.sub(rf"\b({'|'.join(map(re.escape, moved))})\b", lambda found: moved[found[0]], text)
+    return re.sub(r"from (clusterkit[\w.]*) import ([\w, ]*\w)", rewrite, text)
+
+
+def adapt(release: Path) -> None:
     """Change the lines of the release's tests that reach for a private name which is gone, or fail by chance."""
+    for file in (release / "tests").rglob("*.py"):
+        file.write_text(rewrite_imports(file.read_text(encoding="utf-8"), PLAN["moved"]), encoding="utf-8")
     for name, replacements in PLAN["replaced"].items():
         text = (release / name).read_text(encoding="utf-8")
         for old, new in replacements.items():
@@ -58,26 +78,28 @@ def replace_private_names(release: Path) -> None:
         (release / name).write_text(text, encoding="utf-8")
 
 
-def run_tests(release: Path, part: str) -> bool:
-    """Run one part of the release's tests. Return whether they pass."""
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", str((os.cpu_count() or 1) + 2)]
-    command += ["-m", PLAN[part]["marks"], *PLAN[part]["paths"]]
-    command += [f"--deselect={test}" if "::" in test else f"--ignore={test}" for test in PLAN["excluded"]]
+def run_tests(release: Path, parts: list[str]) -> bool:
+    """Run the release's tests and programs, as far as they are named. Return whether they pass."""
+    changed = changed_tests(release, ROOT) if "tests" in parts else []
+    tests = [test for test in changed if test.startswith(tuple(PLAN["tests"]))]
+    print(f"{len(tests)} tests or files of the release have changed", *tests, sep="\n  ", flush=True)
+    tests += PLAN["programs"] if "programs" in parts else []
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", "4", "-m", "not long", *tests]
+    command += [f"--deselect={test}" for test in PLAN["excluded"]]
     environment = os.environ | {"PYTHONPATH": str(release)}
-    return not subprocess.run(command, cwd=release, env=environment, check=False).returncode  # noqa: S603
+    return not tests or not subprocess.run(command, cwd=release, env=environment, check=False).returncode  # noqa: S603
 
 
 def main(parts: list[str]) -> bool:
     """Run the named parts, and return whether all of them pass."""
     with tempfile.TemporaryDirectory() as name:
         unpack(release := Path(name).resolve())
-        results = [check_interface(release)] if "interface" in parts else []
+        is_intact = "interface" not in parts or check_interface(release)
         shutil.rmtree(release / "clusterkit")
         shutil.copytree(ROOT / "clusterkit", release / "clusterkit")
         (release / ".git").symlink_to(ROOT / ".git")  # its tests take still earlier releases from git
-        replace_private_names(release)
-        results += [run_tests(release, part) for part in parts if part != "interface"]
-        return all(results)
+        adapt(release)
+        return run_tests(release, parts) and is_intact
 
 
 if __name__ == "__main__":

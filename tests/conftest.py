@@ -8,6 +8,7 @@ import time
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
@@ -50,8 +51,8 @@ NodeFactory = Callable[..., Awaitable[Node]]
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Take four workers more than cores for ``-n auto``: many tests wait for timers and for other processes."""
-    return (os.cpu_count() or 1) + 4
+    """Take one worker more than cores for ``-n auto``: some tests wait for timers and for other processes."""
+    return (os.cpu_count() or 1) + 1
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -77,6 +78,8 @@ def pytest_collection(session: pytest.Session) -> None:
     count, me = session.config.workerinput["workercount"], session.config.workerinput["workerid"]
     folders = [Path(argument) for argument in session.config.args if Path(argument).is_dir()]
     files = sorted(file.resolve() for folder in folders for file in folder.rglob("test_*.py"))
+    ignores = partial(session.config.hook.pytest_ignore_collect, config=session.config)
+    files = [file for file in files if not ignores(collection_path=file)]
     for file in files[int(me.removeprefix("gw")) % count :: count]:
         with warnings.catch_warnings(action="error"), suppress(Exception, pytest.skip.Exception):  # found again below
             import_module(".".join(file.relative_to(ROOT).with_suffix("").parts))
@@ -94,6 +97,14 @@ def pytest_collection_finish() -> None:
     """
     gc.freeze()
     gc.enable()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Do the same after each file, because its imports stay alive too, and a job that forks undoes the freezing."""
+    if nextitem is not None and nextitem.path != item.path:
+        gc.collect()
+        gc.freeze()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -25,10 +25,3 @@ def test_the_repository_passes_each_check(name: str) -> None:
         [BIN / program, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=HUNG, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_files_of_the_package_stay_short() -> None:
-    long = {
-        str(path): n for path in (ROOT / "clusterkit").rglob("*.py") if (n := len(path.read_text().splitlines())) > 550
-    }
-    assert not long

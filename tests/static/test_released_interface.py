@@ -30,7 +30,7 @@ def plant(file, old, new):
 @pytest.mark.slow
 def test_a_renamed_argument_and_a_changed_default_fail_the_step(clone):
     (clone / ".git").symlink_to(ROOT / ".git")
-    plant(clone / "clusterkit/node/__init__.py", "def aclose(self, *, drain:", "def aclose(self, *, gently:")
+    plant(clone / "clusterkit/node/node.py", "def aclose(self, *, drain:", "def aclose(self, *, gently:")
     plant(
         clone / "clusterkit/config.py", "call_timeout: Seconds = Seconds(5.0)", "call_timeout: Seconds = Seconds(6.0)"
     )
@@ -42,6 +42,8 @@ def test_a_renamed_argument_and_a_changed_default_fail_the_step(clone):
 
 def test_a_clone_without_the_history_fails_the_step(tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    if shutil.which("git") is None:
+        pytest.skip("needs git")
     subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
     result = compare(tmp_path)
     assert result.returncode == 1

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.selection import FORBID_SKIPS
+from tests.support.pages import ROOT
+from tests.support.selection import FORBID_SKIPS, PARTS
 
 SKIPS = {
     "mark": "@pytest.mark.skipif(True, reason={0!r})\ndef test(): ...",
@@ -52,3 +53,37 @@ def test_half_long_keeps_every_value_of_each_parameter(pytester):
     items, _ = pytester.inline_genitems("-p", "tests.support.selection", "-p", "no:asyncio")
     in_ci = [item.name for item in items if not item.get_closest_marker("long")]
     assert in_ci == ["test[0-a]", "test[0-c]", "test[1-b]"]
+
+
+def collect(pytester, part):
+    items, _ = pytester.inline_genitems("-p", "tests.support.selection", "-p", "no:asyncio", "--part", part)
+    return {
+        f"{item.path.parent.name} {item.name.removeprefix('test_')}" for item in items if item in item.session.items
+    }
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+def test_each_test_is_in_one_part_unless_it_is_long(pytester):
+    tests = [f"@pytest.mark.{mark}\ndef test_{mark}(): ..." for mark in ("plain", "quick", "slow", "long")]
+    for number, folder in enumerate(("unit", "simulation", "integration", "integration/releases")):
+        pytester.makepyfile(**{f"tests/{folder}/test_part_{number}": "\n".join(["import pytest", *tests])})
+    assert {part: collect(pytester, part) for part in PARTS} == {
+        "quick": {"unit plain", "unit quick", "simulation quick", "integration quick"},
+        "computing": {"simulation plain", "simulation slow"},
+        "real_time": {"unit slow", "integration plain", "integration slow"},
+        "released": {"releases plain", "releases quick", "releases slow"},
+    }
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+def test_a_mark_that_the_file_does_not_name_is_refused(pytester):
+    pytester.makepyfile(**{"tests/unit/test_hidden": "from pytest import mark as m\n@m.slow\ndef test(): ..."})
+    result = pytester.runpytest("-p", "tests.support.selection", "-p", "no:asyncio", "--part", "quick")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+
+
+@pytest.mark.parametrize("kind", ["simulation", "integration"])
+def test_each_capability_has_a_quick_test(kind):
+    files = list((ROOT / "tests" / kind).glob("*/test_*.py"))
+    sampled = {file.parent.name for file in files if "mark.quick" in file.read_text(encoding="utf-8")}
+    assert {file.parent.name for file in files} - sampled <= {"releases"}

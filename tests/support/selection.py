@@ -1,12 +1,14 @@
-"""A pytest plugin that keeps tests from dropping out of CI unnoticed, by a skip or by a misplaced mark.
+"""A pytest plugin that divides the suite into the parts of CI, so that each test runs once.
 
-It also applies the mark ``half_long``.
+It keeps tests from dropping out unnoticed, by a skip or by a misplaced mark, and applies the mark ``half_long``.
 """
 
 import os
 import re
 import sys
-from collections.abc import Generator
+from collections.abc import Collection, Generator
+from itertools import product
+from pathlib import Path
 
 import pytest
 
@@ -16,11 +18,60 @@ FORBID_SKIPS = "CLUSTERKIT_TEST_FORBID_SKIPS"
 ALLOWED_SKIPS = {
     "needs? root": "CI cannot give itself root. Run it as root to include these tests.",
     "this machine has no IPv6": "It depends on the kernel's configuration, and cannot be installed.",
-    "has no TCP_NOTSENT_LOWAT": "conda-forge builds Python without it. The step `suite` uses the machine's Python.",
+    "has no TCP_NOTSENT_LOWAT": "conda-forge builds Python without it. The step `quick` uses the machine's Python.",
 }
 """Patterns for the message of a skip, each with the reason why CI accepts it."""
 if sys.version_info < (3, 12):
     ALLOWED_SKIPS["needs Django 6"] = "Django 6 needs Python 3.12. The step `newest` runs these tests."
+
+
+PARTS = ("quick", "computing", "real_time", "released")
+SAMPLED = ("tests/simulation/", "tests/integration/")
+WITHOUT_REAL_TIME = ("tests/static/", "tests/property/", "tests/simulation/")
+WITH_RELEASES = ("tests/integration/releases/", "tests/integration/node/test_mixed_ring.py")
+
+
+def part_of(path: str, marks: Collection[str]) -> str:
+    """Return the part in which a test runs, unless it is ``long``."""
+    if path.startswith(WITH_RELEASES):
+        return "released"
+    if "slow" not in marks and ("quick" in marks or not path.startswith(SAMPLED)):
+        return "quick"
+    return "computing" if path.startswith(WITHOUT_REAL_TIME) else "real_time"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=PARTS, help="run one part of the suite, in place of a selection with -m")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--part"):
+        config.option.markexpr = "not long"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import a file that has no test of the part. Only marks that its text names are considered."""
+    if not (part := config.getoption("--part")) or not collection_path.match("test_*.py"):
+        return None
+    text, path = collection_path.read_text(encoding="utf-8"), collection_path.relative_to(config.rootpath).as_posix()
+    return part not in _possible_parts(path, text) or None
+
+
+def _possible_parts(path: str, text: str) -> set[str]:
+    named = [("", mark) for mark in ("quick", "slow") if f"mark.{mark}" in text]
+    return {part_of(path, marks) for marks in product(*named)}
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep the tests of the part. Refuse one that its own part would not find, because it has an imported mark."""
+    if not (wanted := config.getoption("--part")):
+        return
+    parts = {item: part_of(item.nodeid, [mark.name for mark in item.iter_markers()]) for item in items}
+    for (path, part), item in {(item.path, part): item for item, part in parts.items()}.items():
+        if part not in _possible_parts(item.nodeid, path.read_text(encoding="utf-8")):
+            raise pytest.UsageError(f"{item.nodeid}: write its mark quick or slow in the file itself")
+    config.hook.pytest_deselected(items=[item for item in items if parts[item] != wanted])
+    items[:] = [item for item in items if parts[item] == wanted]
 
 
 def _forbid_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -16,6 +16,8 @@ from clusterkit.runtime import now
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.cache.cache_source import Pick, Source, caches, groups_of, owned, owned_many
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 async def pair(start_node: NodeFactory) -> list[Node]:

@@ -24,6 +24,8 @@ from clusterkit.cli.commands.status import show_status
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 WATCHED = replace(QUICK, watchdog=60.0)  # a busy machine must not look like a blocked loop
 
 

@@ -20,6 +20,8 @@ from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.support.attackers import MAX_RECORD_SIZE, Liar, hello_message
 from tests.integration.support.proxied_nodes import Sink
 
+pytestmark = pytest.mark.quick
+
 TIMEOUT = 60.0
 SHORT = replace(QUICK, client_linger=0.3)
 LONGER = replace(QUICK, client_linger=8.0)

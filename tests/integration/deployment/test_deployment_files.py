@@ -22,6 +22,8 @@ from clusterkit.gossip.discovery import read_environment
 from tests.conftest import COOKIE
 from tests.integration.actors.test_actor_pages import app, free_port
 
+pytestmark = pytest.mark.quick
+
 ROOT = Path(__file__).parents[3]
 FILES = ROOT / "examples" / "deployment"
 KEPT = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}

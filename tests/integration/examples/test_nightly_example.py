@@ -2,7 +2,11 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from examples import nightly
+
+pytestmark = pytest.mark.quick
 
 
 async def test_a_report_is_made(tmp_path, monkeypatch):

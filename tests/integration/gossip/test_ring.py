@@ -29,6 +29,8 @@ from clusterkit import (
 from clusterkit.errors import OldIncarnation
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 
 class Counter(GenServer):
     def __init__(self) -> None:

@@ -22,6 +22,8 @@ from tests.support.cable import Cable
 from tests.support.carts import Cart
 from tests.support.journals import Journal, Ledger
 
+pytestmark = pytest.mark.quick
+
 APP = "tests.support.journals:hold_journals"
 CALLERS = 32
 HUNG = 150.0  # seconds

@@ -11,6 +11,8 @@ from clusterkit import Config, Fence, LockLost, LockTimeout, UsageError
 from clusterkit.testing import LocalCluster
 from tests.conftest import eventually
 
+pytestmark = pytest.mark.quick
+
 HUNG = 60.0  # seconds
 REQUEST = contextvars.ContextVar("request")
 

@@ -90,6 +90,7 @@ def value(found: Values, name: str, *labels: str) -> float:
     return found[f"clusterkit_{name}", frozenset(labels)]
 
 
+@pytest.mark.quick
 async def test_a_scrape_has_every_metric_with_its_labels(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))

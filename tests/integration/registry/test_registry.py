@@ -31,6 +31,8 @@ from clusterkit.registry.offers import (
 from clusterkit.registry.services import Registration, ServiceStream
 from tests.conftest import COOKIE, NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 KINDS: tuple[type[ServiceEvent], ...] = (ServiceOnline, ServiceOffline, ServiceChanged)
 
 

@@ -11,6 +11,8 @@ from clusterkit import Conflict, NoQuorum
 from clusterkit.errors import ConfigError, MessageTooLarge, UsageError
 from tests.conftest import QUICK, NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def start_node(start_node: NodeFactory) -> NodeFactory:

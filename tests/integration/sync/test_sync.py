@@ -15,6 +15,8 @@ from tests.integration.support.web_servers import isolate_group
 from tests.support.carts import Cart
 from tests.support.nodes import QUICK
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(autouse=True)
 def _own_group(tmp_path, monkeypatch):

@@ -10,6 +10,8 @@ from clusterkit.testing import LocalCluster, ProcessCluster, ports
 from tests.integration.support.cluster_app import Witness, start
 from tests.support.nodes import eventually
 
+pytestmark = pytest.mark.quick
+
 APP = "tests.integration.support.cluster_app:start"
 DEADLINE = 60.0
 

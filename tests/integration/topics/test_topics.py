@@ -24,6 +24,8 @@ from clusterkit import (
 from clusterkit.transport.connection import Connection
 from tests.conftest import QUICK, NodeFactory, eventually
 
+pytestmark = pytest.mark.quick
+
 SOON = 20.0
 
 

@@ -20,6 +20,8 @@ from clusterkit.testing.processes import Processes
 from tests.integration.traces.traced_shop import Orders, provider_for
 from tests.support.nodes import eventually
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def provider():

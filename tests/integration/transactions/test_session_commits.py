@@ -80,6 +80,7 @@ async def astored(node):
     return sorted([info.args[0] async for info in node.jobs.list()])
 
 
+@pytest.mark.quick
 def test_the_jobs_are_those_of_the_rows_that_the_database_has_kept(jobs, session):
     """One session is reused for random commits, rollbacks, closes, failed flushes and savepoints."""
     choose, savepoints = random.Random(1).choice, []

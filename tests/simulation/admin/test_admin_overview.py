@@ -11,7 +11,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.testing import SimCluster
 
-pytestmark = pytest.mark.simulation(seed=1)
+pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]
 
 
 @pytest.fixture

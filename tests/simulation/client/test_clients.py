@@ -101,6 +101,7 @@ def client_links(node):
 
 
 @pytest.mark.parametrize("on", [None, "a", "b"])
+@pytest.mark.quick
 async def test_messages_to_a_named_actor_keep_their_types_order_and_errors(on):
     async with shop_with_client() as (sim, shop):
         await sim[on or "a"].start(Till(), name="till")

@@ -26,6 +26,8 @@ from tests.simulation.registry.registry_rules import FAULTS, broken_promises, se
 from tests.support.marks import with_long
 from tests.support.seeds import violations_by_seed
 
+pytestmark = pytest.mark.quick
+
 SEEDS = 30
 """Every fault below is found within them."""
 EVERY_RUN = 3

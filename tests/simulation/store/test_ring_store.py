@@ -33,6 +33,8 @@ from tests.simulation.store.store_rules import (
 )
 from tests.support.marks import long
 
+pytestmark = pytest.mark.quick
+
 Scenario = Callable[[], Coroutine[Any, Any, Evidence]]
 SCENARIOS = [members_that_fail, members_that_move, leaders_that_are_cut_off]
 

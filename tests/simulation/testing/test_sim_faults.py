@@ -24,6 +24,8 @@ from clusterkit import (
 )
 from clusterkit.testing import Conditions, Crashed, SimCluster
 
+pytestmark = pytest.mark.quick
+
 simulated = pytest.mark.simulation(seeds=3)
 
 

@@ -25,6 +25,8 @@ from clusterkit.topics.subscriptions import Subscriptions
 from tests.simulation.topics.topic_rules import Traffic, broken_promises, topics_under_faults
 from tests.support.seeds import violations_by_seed
 
+pytestmark = pytest.mark.quick
+
 SEEDS = 12
 
 
