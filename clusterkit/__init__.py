@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from clusterkit.actors.signals import Down as Down
     from clusterkit.actors.signals import Exit as Exit
     from clusterkit.actors.signals import TimerFired as TimerFired
-    from clusterkit.actors.stream_reader import ReplyStream as ReplyStream
+    from clusterkit.actors.streams.reader import ReplyStream as ReplyStream
     from clusterkit.actors.threads import on_loop as on_loop
     from clusterkit.actors.timers import Timer as Timer
     from clusterkit.admin.client import AdminClient as AdminClient
