@@ -32,9 +32,12 @@ def _uses(user: Path, text: str, file: Path) -> bool:
     if file.suffix == ".md":
         return user.match("test_*.py") and f'{file.name}"' in text
     package = ".".join(file.parent.parts)
-    names = [f"{package}.{file.stem}", f'{file.name}"']
+    names = [f"{package}.{file.stem}"]
+    if file.suffix != ".py" or file.parent == user.parent or file.parent.name in text:  # names such as tasks.py recur
+        names.append(f'{file.name}"')
     if file.is_relative_to(user.parent) or file.parts[0] == "examples":
-        names += [f'"{name}' for name in file.with_suffix("").parts[1 if file.parts[0] == "examples" else 3 :]]
+        depth = 1 if file.parts[0] == "examples" else max(3, len(user.parent.parts))
+        names += [f'"{outermost}' for outermost in file.with_suffix("").parts[depth : depth + 1]]
     return any(name in text for name in names) or (f"from {package} import" in text and file.stem in text)
 
 

@@ -14,8 +14,11 @@ pytestmark = pytest.mark.simulation
 LIMIT = 5
 @pytest.mark.parametrize("size", [1, 2])
 def test_add(size): assert add(size) == "pear"
-def test_other(): read("samples", "cart.md")
+def test_other(): read("samples", "cart.md", "project", "examples/till/run.py")
 """,
+    "tests/integration/shop/test_stock.py": 'def test_stock(): write("own/tasks.py", "running")',
+    "tests/integration/shop/project/tasks.py": "RETRIES = 3",
+    "examples/till/run.py": "PAUSE = 1",
     "tests/integration/bank/test_pay.py": "def test_pay(): ...",
     "tests/integration/shop/conftest.py": "def pytest_configure(): hook()\ndef cart(): fixture()",
     "tests/integration/shop/samples/first.sql": "stored",
@@ -46,7 +49,8 @@ def released(monkeypatch):
         ("test_other", "test_renamed", [f"{FILE}::test_other"]),
         ("def test_pay(): ...", "", ["tests/integration/bank/test_pay.py::test_pay"]),
         ("pytest.mark.simulation", "[pytest.mark.simulation, pytest.mark.long]", [FILE]),
-        *((word, "other", [FILE]) for word in ("LIMIT", "BOUND", "fixture", "stored", "program")),
+        *((word, "other", [FILE]) for word in ("LIMIT", "BOUND", "stored", "program", "RETRIES", "PAUSE")),
+        ("fixture", "other", [FILE, "tests/integration/shop/test_stock.py"]),
     ],
 )
 def test_an_edit_selects_the_old_tests_that_it_could_weaken(old, new, expected, released, tmp_path):
