@@ -150,10 +150,10 @@ async def _run(work: Work, deadline: float) -> None:
         await until(deadline, work(deadline))
 
 
-async def watch_health(check: Check, interval: float, callback: Callable[[bool], None]) -> None:
+async def watch_health(check: Check, interval: float, callback: Callable[[bool], None], subject: str) -> None:
     """Call the user's ``check`` every ``interval`` seconds, and ``callback`` when its result changes.
 
-    If the check raises, or takes longer than ``interval``, the result is False.
+    If the check raises, or takes longer than ``interval``, the result is False, and a warning names ``subject``.
     """
     before: bool | None = None
     time = now if is_simulated() else machine_time  # a loop may cache its time while it is blocked
@@ -168,7 +168,7 @@ async def watch_health(check: Check, interval: float, callback: Callable[[bool],
             ready = False
             if before is not False:
                 cause = f"it took longer than its interval of {interval:g} s" if limit.expired() else repr(error)
-                logger.warning("the health check failed: %s", cause, exc_info=error)
+                logger.warning("the health check failed for %s: %s", subject, cause, exc_info=error)
         if ready != before:
             before = ready
             callback(ready)

@@ -481,4 +481,4 @@ class GossipRing:
         If it raises, or takes longer than ``interval``, the node is not ready.
         """
         interval = check_seconds("interval", interval, allow_infinite=True)
-        self._tasks.spawn(watch_health(check, interval, self.set_ready), "health")
+        self._tasks.spawn(watch_health(check, interval, self.set_ready, "this node"), "health")

@@ -122,8 +122,8 @@ class OwnServices:
             if not first.done():
                 first.set_result(None)
 
-        name = f"health of {own.offer.module} {own.offer.resource}"
-        check = own.check = self._tasks.spawn(watch_health(health, interval, checked), name)
+        name = f"{own.offer.module} {own.offer.resource}"
+        check = own.check = self._tasks.spawn(watch_health(health, interval, checked, name), f"health of {name}")
         await asyncio.wait((first, check), return_when=asyncio.FIRST_COMPLETED)
         self.check_open()
         if not first.done():

@@ -19,7 +19,8 @@ async def test_a_blocking_check_fails_until_it_is_quick_again(is_async, monkeypa
     async def async_check():
         return check()
 
-    watching = asyncio.create_task(metadata.watch_health(async_check if is_async else check, 0.001, results.put_nowait))
+    chosen = async_check if is_async else check
+    watching = asyncio.create_task(metadata.watch_health(chosen, 0.001, results.put_nowait, "orders"))
     try:
         assert [await asyncio.wait_for(results.get(), 30) for _ in range(3)] == [True, False, True]
     finally:
@@ -28,12 +29,12 @@ async def test_a_blocking_check_fails_until_it_is_quick_again(is_async, monkeypa
     assert sum("to_thread" in message for message in caplog.messages) == 1
 
 
-async def test_the_warning_about_a_check_that_hangs_names_its_limit(caplog):
+async def test_the_warning_about_a_check_that_hangs_names_its_service_and_limit(caplog):
     results = asyncio.Queue()
-    watching = asyncio.create_task(metadata.watch_health(asyncio.Event().wait, 0.001, results.put_nowait))
+    watching = asyncio.create_task(metadata.watch_health(asyncio.Event().wait, 0.001, results.put_nowait, "orders"))
     try:
         assert await asyncio.wait_for(results.get(), 30) is False
     finally:
         watching.cancel()
         await asyncio.wait([watching])
-    assert "longer than its interval of 0.001 s" in caplog.text
+    assert "orders: it took longer than its interval of 0.001 s" in caplog.text
