@@ -43,6 +43,7 @@ _MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
 _MARGIN = 1_024  # bytes of a message in addition to the value
 _MAX_VALUES, _MAX_INVALIDATIONS = 256 << 10, 64 << 10  # bytes in one message
 _STALE_SHARE, _STALE_MARGIN = 0.2, 0.25  # the end of a wait in which a stale value will do: a share, at most seconds
+_STALE_KEYS = 50  # a read gets that margin once for so many keys, because each takes a request
 
 T = TypeVar("T")
 
@@ -198,9 +199,9 @@ class CacheGroup:
         """Fetch a key that this node does not hold."""
         return self._miss(checked_key(key), self._deadline(timeout))
 
-    def _stale_at(self, deadline: float) -> float:
+    def _stale_at(self, deadline: float, keys: int = 1) -> float:
         """Return when a caller settles for an expired value. There must be time left to fetch it from the owner."""
-        return deadline - min(_STALE_MARGIN, (deadline - self._time()) * _STALE_SHARE)
+        return deadline - min(_STALE_MARGIN * max(1, keys / _STALE_KEYS), (deadline - self._time()) * _STALE_SHARE)
 
     def _deadline(self, timeout: Duration) -> float:
         deadline = self._time() + check_seconds("timeout", timeout)
@@ -225,7 +226,7 @@ class CacheGroup:
             raise ConfigError(f"keys must be a list, for example [{keys!r}]")
         wanted = list(dict.fromkeys(checked_key(key) for key in keys))
         deadline, found, came = self._deadline(timeout), Found(), dict[str, Any]()
-        waiting, stale_at = iter(wanted), self._stale_at(deadline)
+        waiting, stale_at = iter(wanted), self._stale_at(deadline, len(wanted))
 
         async def fetch() -> None:
             for key in waiting:

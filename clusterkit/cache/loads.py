@@ -309,13 +309,20 @@ class Loads:
         if loader is None:
             raise NoSuchServer("no owner of the key can be reached, and this node has no loader")
         self.counts.loads += 1
+        problem = "earlier calls of the loader, which may need a timeout, have held all its threads for"
+
+        def call() -> Any:
+            nonlocal problem
+            problem = "the loader took longer than"
+            return loader(key)
+
         try:
             async with asyncio.timeout(self._timeout) as limit:
-                value = loader(key) if self._is_async else await self._threads.run(lambda: loader(key))
+                value = call() if self._is_async else await self._threads.run(call)
                 return await value if isawaitable(value) else value
         except TimeoutError:
             if limit.expired():
-                raise TimeoutError(f"the loader took longer than {self._timeout:g} s") from None
+                raise TimeoutError(f"{problem} {self._timeout:g} s") from None
             raise
 
     def _checked(self, key: str, value: Any) -> CacheEntry:

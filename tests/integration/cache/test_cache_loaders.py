@@ -114,6 +114,27 @@ async def test_a_blocking_sync_loader_does_not_delay_other_loads(node: Node) -> 
     assert await slow == "slow"
 
 
+async def test_a_load_without_a_free_thread_blames_the_loads_that_hang(node: Node) -> None:
+    asked, released = list[str](), threading.Event()
+
+    def load(key: str) -> str:
+        asked.append(key)
+        released.wait(120)
+        return key
+
+    cache = CacheGroup(node, "scores", load, load_limit=1, load_timeout=1)
+    try:
+        while not asked:  # on a busy machine, the time may be over before the thread begins
+            with pytest.raises(LoadFailed) as failed:
+                await cache.get("hangs", timeout=60)
+        assert "the loader took longer" in str(failed.value)
+        with pytest.raises(LoadFailed, match="earlier calls of the loader"):
+            await cache.get("waits", timeout=60)
+    finally:
+        released.set()
+    assert asked == ["hangs"]
+
+
 async def test_load_limit_bounds_concurrent_loads(node: Node) -> None:
     running, most = 0, 0
 

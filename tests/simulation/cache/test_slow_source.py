@@ -93,6 +93,18 @@ async def test_expired_values_replace_timeouts_even_if_their_loads_never_begin(r
         assert them["a"].stats.stale == 300
 
 
+async def test_a_large_read_leaves_time_to_fetch_all_its_expired_values():
+    source, keys = Source(**{"*": "old"}), [str(number) for number in range(1_000)]
+    async with SimCluster(2, conditions=Conditions(latency=0.045, jitter=0, fragmentation=0)) as sim:
+        owner = CacheGroup(sim["a"], "scores", source.load, **STALE)
+        front = CacheGroup(sim["b"], "scores", None, owns=False, **STALE)
+        await asyncio.sleep(5)
+        await owner.get_many(keys)
+        await asyncio.sleep(11)
+        source.open.clear()
+        assert await front.get_many(keys) == dict.fromkeys(keys, "old")
+
+
 @readers
 async def test_a_patient_caller_gets_the_new_value_beside_an_impatient_one(reader):
     async with caches(Source(), **STALE) as them:
