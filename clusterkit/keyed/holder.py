@@ -258,6 +258,8 @@ class ClassHolder(GenServer):
     @call
     async def has_released(self, key: str) -> bool:
         """Return whether this member neither runs a key nor would start it."""
+        if self._owners.stands_in:  # the caller may stand in too, and then each would wait for the other
+            return key not in self._moving
         return key not in self._running and not self._owners.is_mine(key)
 
     @call

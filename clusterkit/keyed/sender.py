@@ -270,8 +270,9 @@ class KeySender:
     def _not_found(self, key: str, where: str, left: float = 0.0) -> CallError:
         shown, owner = shown_key(self.name, key), self._owners.find(key)
         if owner is None:
-            text = f"no live member holds actors of {self.name}: call node.actors({self.name}) on a member of this ring"
-            return NoSuchServer(text, target=shown)
+            why = f"call node.actors({self.name}) on a member of this ring"
+            why = "this node is closing" if self.is_closing else why
+            return NoSuchServer(f"no live member holds actors of {self.name}: {why}", target=shown)
         if where == "full":
             text = f"{owner.name} has no room for {shown}, and all its actors are busy: raise max_actors or max_memory"
             return TooManyActors(text, node=owner, target=shown)

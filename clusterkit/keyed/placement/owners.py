@@ -39,13 +39,13 @@ class ActorOwners:
         """The identity and the weight of each holder that is up."""
         self.on_change: list[Callable[[str], object]] = []
         """Called with the name of each member that has changed as a holder."""
-        self.may_stand_in = False
+        self.may_stand_in = self.stands_in = False
         self._absences: dict[str, tuple[int, int]] = {}  # by member: an incarnation, and its count
         self._kernel = node.kernel
         self._ring = node.ring
         self._ring_key = ring_key
         self._owners: dict[str, NodeId | None] = {}  # by ring position
-        self._wants_keys = self._stands_in = False
+        self._wants_keys = False
         self._entry: int | None = _WRITES_NOTICES  # what this node announces while it wants keys
         self._give_up_at = inf
         self._ring.presence.follow(self._look)
@@ -54,13 +54,13 @@ class ActorOwners:
 
     def announce(self, *, holds: bool) -> None:
         """Publish whether this node runs actors of the class."""
-        self._wants_keys, self._stands_in = holds, False
+        self._wants_keys, self.stands_in = holds, False
         self._ring.presence.put(self.server, self._entry if holds else None)
         self._look(self._kernel.id.name)
 
     def stand_in(self) -> NodeId | None:
         """Take all keys while there is no holder, if `may_stand_in`. Return this node if so."""
-        self._stands_in = self.may_stand_in
+        self.stands_in = self.may_stand_in
         self._look(self._kernel.id.name)
         return self._kernel.id if self.holders else None
 
@@ -103,12 +103,12 @@ class ActorOwners:
         self._owners.clear()
         for callback in self.on_change:
             callback(name)
-        if self._stands_in and len(self.holders) > 1:
+        if self.stands_in and len(self.holders) > 1:
             self.announce(holds=False)
 
     def _holds(self, member: Member) -> bool:
         if member.name == self._kernel.id.name:
-            return self._stands_in or self.server in self._ring.presence.meta
+            return self.stands_in or self.server in self._ring.presence.meta
         return self.server in member.meta and not member.is_out
 
     def absences(self, name: str) -> int:

@@ -163,6 +163,46 @@ def test_each_feature_works_without_the_others(feature):
     assert done[feature] == due
 
 
+class Session(GenServer):
+    has_ended: bool = False
+
+    @call
+    async def read(self) -> bool:
+        return self.has_ended
+
+    async def terminate(self, reason):
+        if self.key.startswith("user") and not self.has_ended:
+            for room in ("first", "second"):  # by the second, both nodes stand in
+                await asyncio.sleep(0.2)
+                await self.node.actors(Session)[f"{room} room of {self.key}"].read()
+            await asyncio.sleep(1 if self.node.id.name == "b" else 0)
+            self.has_ended = True
+
+
+@pytest.mark.simulation(seed=1)
+async def test_the_last_holders_close_together_and_wait_only_for_the_keys_that_are_still_stopping(caplog):
+    users, seen = [f"user {number}" for number in range(9)], []
+
+    async def read_all(node):
+        return await asyncio.gather(*(node.actors(Session)[user].read() for user in users))
+
+    async def app(node):
+        if node.id.name in "ab":  # the others keep the store's quorum
+            node.actors(Session)
+
+    class Report(GenServer):
+        async def terminate(self, reason):
+            seen.extend(await read_all(self.node))
+
+    async with SimCluster(5, app=app) as sim:
+        await sim.run("a", sim["a"].start(Report()))
+        await sim.settle()
+        assert await read_all(sim["a"]) == [False] * 9
+        await asyncio.gather(sim.stop("a"), sim.stop("b"))
+        assert seen == [True] * 9
+        assert not caplog.messages
+
+
 class Ticker(GenServer):
     def __init__(self, published):
         self.published = published
@@ -216,3 +256,18 @@ def test_a_paused_subscriber_sees_no_gap_without_lagged_when_its_publisher_resta
         else:
             assert item == expected or (is_warned and item > expected)
             expected, is_warned = item + 1, False
+
+
+@pytest.mark.simulation(seed=1)
+async def test_a_key_that_is_called_after_the_last_saves_have_begun_names_the_close(caplog):
+    async with SimCluster(1) as sim:
+        sessions = sim["a"].actors(Session)
+
+        class Login(GenServer):
+            async def terminate(self, reason):
+                await sessions["user"].read()
+
+        await sim["a"].start(Login())
+        await sim.stop("a")
+    assert "NoSuchServer" in caplog.text
+    assert "this node is closing" in caplog.text
