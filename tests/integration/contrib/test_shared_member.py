@@ -403,7 +403,8 @@ async def test_a_blocked_loop_is_not_asked_to_relay_to_a_member_that_has_left(gr
 @pytest.mark.slow
 async def test_a_blocked_loop_is_not_needed_to_continue_without_a_killed_worker(group):
     limits, visitors = Storage(f"clusterkit://{group}"), [f"visitor {number}" for number in range(12)]
-    async with running(web.lifespan(group)) as node:
+    # With no second observer, the death is noticed at a later redial, whose random delay may exceed the usual timeout.
+    async with running(web.lifespan(group, config=Config(call_timeout=WAIT))) as node:
         worker = await forked.start(sys.executable, "-c", PROCESS.replace("shop", group), "")
         try:
             await eventually(lambda: len(node.ring.alive) == 3, TIMEOUT)
