@@ -14,6 +14,7 @@ README = Path(__file__).parents[3] / "README.md"
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_each_installation_command_works(tmp_path: Path) -> None:
     """The commands run as printed, in a separate environment in which the dependencies are already present."""
     lines = re.findall(r"^\$ (pip .*?) *(?:#.*)?$", README.read_text(encoding="utf-8"), re.MULTILINE)
@@ -46,8 +47,9 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
         if "wheel" in command.split()[:2]:
             continue
         own = tmp_path / "venv" / "bin" / "clusterkit"
-        check = ["version"] if "'.[cli]'" in command else ["demo", "--once"]  # the wheel and the URL need no checkout
-        subprocess.run([own, *check], env=environment, cwd=tmp_path, check=True, timeout=120, capture_output=True)
+        demo = ["demo", "--once", "--step-timeout", "90"]  # on a busy machine, a process takes ten seconds to start
+        check = ["version"] if "'.[cli]'" in command else demo  # the wheel and the URL need no checkout
+        subprocess.run([own, *check], env=environment, cwd=tmp_path, check=True, timeout=360)
         own.unlink()
 
 
