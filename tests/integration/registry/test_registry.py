@@ -198,6 +198,17 @@ async def test_malformed_service_entries_from_a_peer_are_ignored(start_node: Nod
     assert told == ["online b/store/data", "offline b/store/data: deregistered"] * 4
 
 
+async def test_the_warning_about_a_failed_check_names_its_service(
+    start_node: NodeFactory, caplog: pytest.LogCaptureFixture
+) -> None:
+    def check() -> bool:
+        raise OSError("no database")
+
+    a = await start_node("a")
+    await a.services.register("orders", "sql", health=check)
+    assert any("orders sql" in message and "no database" in message for message in caplog.messages)
+
+
 async def test_nodes_lists_service_members_with_their_unmet_requirements(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
