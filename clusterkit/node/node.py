@@ -333,7 +333,7 @@ class Node(BaseNode):
 
     @property
     def ready(self) -> bool:
-        """Whether this member has joined its ring and can use its storage. Costs no I/O, so it suits a readiness probe."""
+        """Whether this member has joined its ring and can use its storage. It needs no I/O, so it suits a probe."""
         return not self.why_not_ready
 
     @property
