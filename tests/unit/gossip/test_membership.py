@@ -792,6 +792,17 @@ def test_goodbye_from_an_earlier_boot_or_a_non_member_is_ignored() -> None:
     assert mesh.step("a", GoodbyeReceived("x", 9, True)) == []
 
 
+@pytest.mark.parametrize("left", [True, False])
+def test_late_goodbye_is_ignored_when_only_a_claim_has_shown_the_restart(left: bool) -> None:
+    mesh = Mesh("a", "b", "c")
+    mesh.hear("a", node_of("c"), Claims((("b", Claim(11, 0, Rank.ALIVE, ready=True)),), more=False))
+    ring = mesh["a"].ring
+    assert (ring.entry("b").boot, ring.claim("b").boot) == (10, 11)
+    before = ring.full(), mesh["a"].members["b"]
+    assert mesh.step("a", GoodbyeReceived("b", 10, left)) == []
+    assert (ring.full(), mesh["a"].members["b"]) == before
+
+
 def test_duplicate_goodbye_is_ignored() -> None:
     mesh = Mesh("a", "b")
     mesh.unlink("a", "b")
