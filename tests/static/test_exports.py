@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
-from importlib import import_module
+from importlib import import_module, metadata
 from pathlib import Path
 
 import pytest
@@ -74,6 +74,12 @@ def test_exports_work_in_a_bundle_without_source_files(tmp_path):
 def test_a_pure_name_loads_no_asyncio(name: str) -> None:
     program = f"import sys, clusterkit; clusterkit.{name}; sys.exit('asyncio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=HUNG, check=False).returncode == 0
+
+
+def test_the_version_is_that_of_the_distribution_and_needs_no_metadata():
+    program = "import sys; sys.modules['importlib.metadata'] = None; import clusterkit; print(clusterkit.__version__)"
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=HUNG)
+    assert printed.strip() == metadata.version("clusterkit")
 
 
 def test_dir_lists_only_public_names():
