@@ -84,7 +84,8 @@ def run_tests(release: Path, parts: list[str]) -> bool:
     tests = [test for test in changed if test.startswith(tuple(PLAN["tests"]))]
     print(f"{len(tests)} tests or files of the release have changed", *tests, sep="\n  ", flush=True)
     tests += PLAN["programs"] if "programs" in parts else []
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", "4", "-m", "not long", *tests]
+    cores = str(len(os.sched_getaffinity(0)))  # `-n auto` would leave the number to the release
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", cores, "-m", "not long", *tests]
     command += [f"--deselect={test}" for test in PLAN["excluded"]]
     environment = os.environ | {"PYTHONPATH": str(release)}
     return not tests or not subprocess.run(command, cwd=release, env=environment, check=False).returncode  # noqa: S603
@@ -95,6 +96,8 @@ def main(parts: list[str]) -> bool:
     with tempfile.TemporaryDirectory() as name:
         unpack(release := Path(name).resolve())
         is_intact = "interface" not in parts or check_interface(release)
+        if parts == ["interface"]:
+            return is_intact
         shutil.rmtree(release / "clusterkit")
         shutil.copytree(ROOT / "clusterkit", release / "clusterkit")
         (release / ".git").symlink_to(ROOT / ".git")  # its tests take still earlier releases from git

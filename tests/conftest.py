@@ -51,8 +51,8 @@ NodeFactory = Callable[..., Awaitable[Node]]
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Take one worker more than cores for ``-n auto``: some tests wait for timers and for other processes."""
-    return (os.cpu_count() or 1) + 1
+    """Take one worker for each usable core for ``-n auto``. With more, the processes of the tests starve each other."""
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
 
 def pytest_configure(config: pytest.Config) -> None:

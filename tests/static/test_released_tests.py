@@ -39,6 +39,7 @@ def released(monkeypatch):
     [
         ("import helper", "import helper, more  # a comment", []),
         ("def test_add", "@pytest.mark.slow\ndef test_add", []),
+        ("def test_add", "@pytest.mark.essential\ndef test_add", []),
         ("pytest.mark.simulation", "[pytest.mark.simulation, pytest.mark.quick]", []),
         ("def test_other", "def test_new(): ...\ndef test_other", []),
         ("hook()", "another()", []),

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.pages import ROOT
-from tests.support.selection import FORBID_SKIPS, PARTS
+from tests.support.selection import CORE, FORBID_SKIPS, PARTS
 
 SKIPS = {
     "mark": "@pytest.mark.skipif(True, reason={0!r})\ndef test(): ...",
@@ -65,20 +65,35 @@ def collect(pytester, part):
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
 def test_each_test_is_in_one_part_unless_it_is_long(pytester):
     tests = [f"@pytest.mark.{mark}\ndef test_{mark}(): ..." for mark in ("plain", "quick", "slow", "long")]
-    for number, folder in enumerate(("unit", "simulation", "integration", "integration/releases")):
+    tests.append("@pytest.mark.slow\n@pytest.mark.essential\ndef test_essential(): ...")
+    folders = ("unit", "simulation/actors", "simulation/jobs", "integration", "integration/releases")
+    for number, folder in enumerate(folders):
         pytester.makepyfile(**{f"tests/{folder}/test_part_{number}": "\n".join(["import pytest", *tests])})
+    names = [folder.rpartition("/")[2] for folder in folders]
     assert {part: collect(pytester, part) for part in PARTS} == {
-        "quick": {"unit plain", "unit quick", "simulation quick", "integration quick"},
-        "computing": {"simulation plain", "simulation slow"},
-        "real_time": {"unit slow", "integration plain", "integration slow"},
-        "released": {"releases plain", "releases quick", "releases slow"},
+        "quick": {"unit plain", "actors plain", *(f"{name} quick" for name in names)},
+        "rest": {"jobs plain", "integration plain", "releases plain"},
+        "essential": {f"{name} essential" for name in names},
+        "computing": {"actors slow", "jobs slow"},
+        "real_time": {"unit slow", "integration slow"},
+        "released": {"releases slow"},
     }
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
-def test_a_mark_that_the_file_does_not_name_is_refused(pytester):
-    pytester.makepyfile(**{"tests/unit/test_hidden": "from pytest import mark as m\n@m.slow\ndef test(): ..."})
-    result = pytester.runpytest("-p", "tests.support.selection", "-p", "no:asyncio", "--part", "quick")
+def test_a_test_that_is_slow_through_its_fixture_is_found(pytester):
+    cases = "['sqlite', pytest.param('postgresql', marks=pytest.mark.slow)]"
+    pytester.makeconftest(f"import pytest\n@pytest.fixture(params={cases})\ndef database(): ...")
+    pytester.makepyfile(**{"tests/integration/test_unmarked": "def test_put(database): ..."})
+    assert collect(pytester, "rest") == {"integration put[sqlite]"}
+    assert collect(pytester, "real_time") == {"integration put[postgresql]"}
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+@pytest.mark.parametrize("marks", ["@m.quick", "@m.slow\n@m.essential"], ids=["quick", "essential"])
+def test_a_mark_that_the_file_does_not_name_is_refused(pytester, marks):
+    pytester.makepyfile(**{"tests/integration/test_hidden": f"from pytest import mark as m\n{marks}\ndef test(): ..."})
+    result = pytester.runpytest("-p", "tests.support.selection", "-p", "no:asyncio", "--part", "rest")
     assert result.ret == pytest.ExitCode.USAGE_ERROR
 
 
@@ -86,4 +101,5 @@ def test_a_mark_that_the_file_does_not_name_is_refused(pytester):
 def test_each_capability_has_a_quick_test(kind):
     files = list((ROOT / "tests" / kind).glob("*/test_*.py"))
     sampled = {file.parent.name for file in files if "mark.quick" in file.read_text(encoding="utf-8")}
-    assert {file.parent.name for file in files} - sampled <= {"releases"}
+    unmarked = {f"tests/{kind}/{file.parent.name}/" for file in files if file.parent.name not in sampled}
+    assert unmarked == (set(CORE) if kind == "simulation" else {"tests/integration/releases/"})

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.pages import PAGES, blocks_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 ROOT = Path(__file__).parents[2]
 HUNG = 1800.0  # seconds: the first run has no caches, and other tests run beside it

@@ -25,18 +25,20 @@ if sys.version_info < (3, 12):
     ALLOWED_SKIPS["needs Django 6"] = "Django 6 needs Python 3.12. The step `newest` runs these tests."
 
 
-PARTS = ("quick", "computing", "real_time", "released")
+PARTS = ("quick", "rest", "essential", "computing", "real_time", "released")
 SAMPLED = ("tests/simulation/", "tests/integration/")
+CORE = ("tests/simulation/actors/", "tests/simulation/membership/", "tests/simulation/messages/")
 WITHOUT_REAL_TIME = ("tests/static/", "tests/property/", "tests/simulation/")
-WITH_RELEASES = ("tests/integration/releases/", "tests/integration/node/test_mixed_ring.py")
 
 
 def part_of(path: str, marks: Collection[str]) -> str:
     """Return the part in which a test runs, unless it is ``long``."""
-    if path.startswith(WITH_RELEASES):
+    if "slow" not in marks:
+        return "quick" if "quick" in marks or path.startswith(CORE) or not path.startswith(SAMPLED) else "rest"
+    if "essential" in marks:
+        return "essential"
+    if path.startswith("tests/integration/releases/"):
         return "released"
-    if "slow" not in marks and ("quick" in marks or not path.startswith(SAMPLED)):
-        return "quick"
     return "computing" if path.startswith(WITHOUT_REAL_TIME) else "real_time"
 
 
@@ -50,7 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import a file that has no test of the part. Only marks that its text names are considered."""
+    """Do not even import a file that has no test of the part."""
     if not (part := config.getoption("--part")) or not collection_path.match("test_*.py"):
         return None
     text, path = collection_path.read_text(encoding="utf-8"), collection_path.relative_to(config.rootpath).as_posix()
@@ -58,8 +60,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def _possible_parts(path: str, text: str) -> set[str]:
-    named = [("", mark) for mark in ("quick", "slow") if f"mark.{mark}" in text]
-    return {part_of(path, marks) for marks in product(*named)}
+    """Return the parts that a file may have tests of. Any test may be slow, through a parameter of its fixture."""
+    named = [("", mark) for mark in ("quick", "essential") if f"mark.{mark}" in text]
+    return {part_of(path, marks) for marks in product(("", "slow"), *named)}
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -69,7 +72,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     parts = {item: part_of(item.nodeid, [mark.name for mark in item.iter_markers()]) for item in items}
     for (path, part), item in {(item.path, part): item for item, part in parts.items()}.items():
         if part not in _possible_parts(item.nodeid, path.read_text(encoding="utf-8")):
-            raise pytest.UsageError(f"{item.nodeid}: write its mark quick or slow in the file itself")
+            raise pytest.UsageError(f"{item.nodeid}: write its mark quick or essential in the file itself")
     config.hook.pytest_deselected(items=[item for item in items if parts[item] != wanted])
     items[:] = [item for item in items if parts[item] == wanted]
 

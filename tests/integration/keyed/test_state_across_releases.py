@@ -157,6 +157,7 @@ def run(release, folder, *arguments):
     return done.stdout.splitlines()
 
 
+@pytest.mark.essential
 def test_the_releases_take_turns_and_then_the_classes_move(released, tmp_path):
     (tmp_path / "app.py").write_text(MODELS + APP)
     assert run(released, tmp_path, "app.py", "store") == [f"{KEPT}, 2, [{PAIR}])", "picked", "measured"]
@@ -171,6 +172,7 @@ def test_the_releases_take_turns_and_then_the_classes_move(released, tmp_path):
     ]
 
 
+@pytest.mark.essential
 def test_each_release_loads_the_generated_states_of_the_other_as_the_earlier_one_loads_its_own(released, tmp_path):
     (tmp_path / "generated.py").write_text(GENERATED)
     run(ROOT, tmp_path, "generated.py", "new")

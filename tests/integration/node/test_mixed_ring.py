@@ -16,6 +16,7 @@ NAMES = ("old", "new", "older", "newer")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["state_dir", "database"])
+@pytest.mark.essential
 async def test_each_feature_works_between_both_releases(storage, tmp_path):
     def settings(name):
         place = str(tmp_path / name) if storage == "state_dir" else f"sqlite:///{tmp_path}/shop.db"

@@ -28,6 +28,7 @@ def observations(folder, seed, count):
 @pytest.mark.slow
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("seed", [1, *map(long, range(2, 40))])
+@pytest.mark.essential
 def test_values_are_packed_and_unpacked_as_on_the_previous_release(tmp_path, seed):
     before, today = observations(unpack_release(RELEASE, tmp_path), seed, 300), observations(ROOT, seed, 300)
     assert before.keys() == today.keys()

@@ -115,6 +115,7 @@ async def rings_of(timers, keys):
     return [await timers[key].count() for key in keys]
 
 
+@pytest.mark.essential
 async def test_alarms_ring_after_a_rollback_and_a_second_upgrade(kind, make_storage, tmp_path):
     storage = make_storage(kind)
     node, timers = await start(storage)

@@ -19,6 +19,8 @@ from clusterkit import (
 )
 from tests.support.carts import Cart
 
+pytestmark = pytest.mark.essential
+
 ODD_KEYS = ["'; DROP TABLE clusterkit_entry; --", "$1", "%", "NOW", "a\0b", "A", "a", "é", "\uffff", "😀", "k" * 1024]
 
 

@@ -55,6 +55,7 @@ async def ids(jobs, *name, **filters):
 @pytest.mark.parametrize(
     "kind", ["memory", "sqlite", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("postgresql", "pgbouncer"))]
 )
+@pytest.mark.essential
 async def test_a_stored_queue_runs_in_order_past_a_busy_key(make_storage, kind):
     started, gate = [], asyncio.Event()
 

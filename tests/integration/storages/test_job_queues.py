@@ -43,6 +43,7 @@ async def limited() -> str:
 
 
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.mark.essential
 async def test_a_stored_backlog_goes_to_the_worker_of_its_queue(make_storage, kind, monkeypatch):
     monkeypatch.setattr(backlog, "_LONGEST", 4)
     storage = make_storage(kind)

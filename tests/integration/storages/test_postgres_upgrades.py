@@ -169,6 +169,7 @@ async def test_jobs_work_on_a_former_subscriber_that_has_not_copied_an_index(sho
         assert await use_all(node, "bac") == "cab 1"
 
 
+@pytest.mark.essential
 async def test_a_member_of_0_5_runs_through_the_upgrade(shop, release):
     async with earlier_member(release, shop) as ask:
         await ask("enqueue bda")

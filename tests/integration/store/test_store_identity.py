@@ -70,6 +70,7 @@ async def test_a_process_that_was_rolled_back_is_replaced_and_no_write_is_lost(t
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 async def test_files_and_members_of_the_previous_release_work_with_this_one(tmp_path):
     previous = unpack_release("4383212", tmp_path / "previous")
     async with member_processes(tmp_path) as members:

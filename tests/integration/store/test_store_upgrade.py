@@ -168,6 +168,7 @@ async def test_both_releases_share_watches_fences_expiry_and_the_command_line(tm
         long("kill", "abcde"),
     ],
 )
+@pytest.mark.essential
 async def test_directories_of_old_members_open_whole_in_any_order(tmp_path, old, how, order):
     async with member_processes(tmp_path) as members:
         await write_and_stop(members, old, sorted(order), how)

@@ -40,8 +40,6 @@ from tests.simulation.actors import actor_trees as trees
 from tests.support.marks import with_long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
-pytestmark = pytest.mark.quick
-
 Scenario = Callable[[], Coroutine[Any, Any, Any]]
 VERDICTS: dict[Scenario, Callable[[Any], list[str]]] = {
     rules.actor_rules: actor_rules_verdict.broken_promises,

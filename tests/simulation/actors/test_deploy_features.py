@@ -157,7 +157,6 @@ def test_draining_handlers_and_terminate_use_every_feature(way, seed, caplog):
 
 
 @pytest.mark.parametrize("feature", FEATURES)
-@pytest.mark.quick
 def test_each_feature_works_without_the_others(feature):
     due, done = simulate(partial(stop_alone, 1, [feature]), seed=1)
     assert done[feature] == due

@@ -82,7 +82,6 @@ async def timed(work):
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("method", ["poll", "defer_for_ever"])
-@pytest.mark.quick
 async def test_a_waiting_caller_gets_an_error_and_terminate_runs(way, method, caplog):
     log = []
     async with SimCluster(2) as sim:
@@ -190,7 +189,6 @@ async def test_a_later_actor_serves_a_short_handler_of_an_earlier_one():
     assert log == ["result", "done", "sink shutdown", "parser shutdown"]
 
 
-@pytest.mark.quick
 async def test_an_overdue_actor_can_still_save_through_an_earlier_one_and_another_node():
     log = []
 

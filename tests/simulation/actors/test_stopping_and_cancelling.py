@@ -8,8 +8,6 @@ from clusterkit import GenServer, Stop, call, cast
 from clusterkit.testing import SimCluster
 from tests.simulation.messages.guarantees import LONG, Scenario, Scene
 
-pytestmark = pytest.mark.quick
-
 
 class Witness(GenServer):
     """Records which handlers began and how they ended."""

@@ -191,7 +191,6 @@ async def read_all(items, into):
         into.append(item)
 
 
-@pytest.mark.quick
 async def test_items_arrive_typed_and_in_order(place):
     async with Scene(place) as scene:
         day = date(2027, 1, 1)
@@ -323,7 +322,6 @@ async def test_an_exception_follows_the_items_and_the_actor_keeps_running(place)
     ],
     ids=lambda value: type(value).__name__,
 )
-@pytest.mark.quick
 async def test_no_failure_looks_like_the_normal_end(item, error, survives):
     async with Scene(config=Config(message_limit=65_536)) as scene:
         scene.model.queue.put_nowait("one")
@@ -352,7 +350,6 @@ async def test_many_streams_do_not_overflow_the_outbox():
 
 @pytest.mark.parametrize("stopped", ["actor", "node"])
 @pytest.mark.parametrize("pause", [0.0, 600.0])
-@pytest.mark.quick
 async def test_a_normal_stop_ends_the_stream_and_runs_finally_before_terminate(place, stopped, pause):
     async with Scene(place) as scene, scene.ref.stream(Model.endless, pause=pause) as items:
         await anext(items)
@@ -402,7 +399,6 @@ async def test_a_generator_that_has_stopped_its_own_actor_does_not_hold_up_a_dep
 
 @pytest.mark.parametrize("end", ["stop", "crash", "split"])
 @pytest.mark.parametrize("method", [Model.endless, Model.follow])
-@pytest.mark.quick
 async def test_the_stream_of_a_client_that_has_no_member_left_raises_for_good(end, method):
     async with SimCluster(1) as sim, client_of(sim, "a") as client:
         await sim["a"].start(Model(), name="model")
@@ -431,7 +427,6 @@ async def test_the_error_names_the_member_of_a_client_if_that_stops():
 
 @pytest.mark.parametrize("size", [0, 30_000, 60_000])
 @pytest.mark.parametrize("rounds", [1, 2])
-@pytest.mark.quick
 async def test_a_timeout_around_a_yield_reaches_the_generator_while_the_reader_pauses(place, rounds, size):
     async with (
         Scene(place, Config(message_limit=65_536)) as scene,
@@ -443,7 +438,6 @@ async def test_a_timeout_around_a_yield_reaches_the_generator_while_the_reader_p
         assert scene.model.log == ["timeout"] * rounds
 
 
-@pytest.mark.quick
 async def test_a_small_item_after_a_timeout_does_not_overtake_a_large_one():
     class Mixed(GenServer):
         @call

@@ -11,7 +11,7 @@ from clusterkit import ActorStopped, Child, ConfigError, GenServer, NoSuchServer
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
-pytestmark = [pytest.mark.simulation, pytest.mark.quick]
+pytestmark = pytest.mark.simulation
 
 
 class Database:

@@ -9,7 +9,7 @@ from clusterkit import EmptyRing, GenServer, NoOffer, RingChanged, UsageError, c
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
-pytestmark = [pytest.mark.simulation, pytest.mark.quick]
+pytestmark = pytest.mark.simulation
 KEYS = [str(number) for number in range(200)]
 DEPARTURES = {
     "leave": lambda node: node.ring.leave(),

@@ -28,8 +28,6 @@ from tests.simulation.membership.membership_scenarios import FAULTS, Scenario
 from tests.simulation.membership.memberships import Memberships
 from tests.support.marks import long
 
-pytestmark = pytest.mark.quick
-
 SCENARIOS = (*FAULTS, *COMINGS)
 SEEDS = 80
 """Several of each scenario; every fault below is found within them."""

@@ -10,7 +10,7 @@ from clusterkit import Config, GenServer, Mailbox, MailboxFull, Ref, call, cast
 from clusterkit.kernel import inbound
 from clusterkit.testing import SimCluster
 
-pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]
+pytestmark = pytest.mark.simulation(seed=1)
 
 
 class Writer(GenServer):

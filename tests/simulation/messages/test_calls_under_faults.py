@@ -15,8 +15,6 @@ from clusterkit.testing import simulate
 from tests.simulation.messages.calls_under_faults import CALLERS, CALLS, broken_promises, calls_under_faults
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
-pytestmark = pytest.mark.quick
-
 SEEDS = 20
 """Every fault below is found within them."""
 EVERY_RUN = 3

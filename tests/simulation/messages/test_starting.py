@@ -10,7 +10,7 @@ from clusterkit.kernel.starting import SET_UP
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
-pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]
+pytestmark = pytest.mark.simulation(seed=1)
 
 
 class Log(GenServer):
