@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PLACES = ("README.md", "pyproject.toml", "clusterkit", "docs", "examples", "benchmarks", "tests", ".ci")
+PLACES = ("README.md", "pyproject.toml", "clusterkit", "docs", "examples", "benchmarks", "tests", ".ci", ".github")
 FROM_PYPI = re.compile(
     r"""\b(?:pipx?\d*|uv)\b[^\n]*\b(?:install|add)\b[^\n]*[\s'"]clusterkit(\[[^]\n]*\])?(?![\w./-]|\[|\s+@)"""
 )

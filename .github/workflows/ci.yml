@@ -1,0 +1,55 @@
+# docs/contributing/contributing.md describes the steps of .ci/run.
+name: CI
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm # .ci/run installs Debian's packages
+      options: --init --privileged # tests kill processes that have children, and create namespaces
+    env:
+      WITH_RELEASE: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # tests take earlier releases from git
+          persist-credentials: false
+      - name: Let git read the checkout, which belongs to another user
+        run: git config --system --add safe.directory '*'
+      - run: .ci/run
+        timeout-minutes: 60
+      - if: env.WITH_RELEASE == 'true'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - if: env.WITH_RELEASE == 'true'
+        run: .ci/run release
+
+  macos:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      # `.ci/run quick` would fail the tests that are skipped because they need Linux.
+      - name: Run the test command of the README
+        run: |
+          command=$(grep -m1 -E '^python3 -m venv .* -m pytest' README.md)
+          bash -c "$command"
