@@ -317,9 +317,9 @@ async def test_hosts_resolve_from_a_list_and_others_do_not() -> None:
 
 
 def test_no_descriptor_is_opened() -> None:
-    before = sorted(Path("/proc/self/fd").iterdir())
+    before = sorted(Path("/dev/fd").iterdir())
     loop = SimulationLoop(1)
-    assert sorted(Path("/proc/self/fd").iterdir()) == before
+    assert sorted(Path("/dev/fd").iterdir()) == before
     loop.close()
 
 

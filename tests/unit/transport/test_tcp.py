@@ -7,6 +7,8 @@ import gc
 import logging
 import os
 import socket
+import stat
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,15 +24,16 @@ from tests.conftest import eventually
 
 DEADLINE = 30.0
 EVERY_ADDRESS = "0.0.0.0"  # a port that is free on one loopback address may be in use on another
+several_addresses = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
 
 
 def sockets() -> int:
     """Count the sockets that are open in this process."""
     gc.collect()
     count = 0
-    for descriptor in Path("/proc/self/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):  # the one by which they are listed
-            count += str(descriptor.readlink()).startswith("socket:")
+    for descriptor in Path("/dev/fd").iterdir():
+        with contextlib.suppress(OSError):  # the one by which they are listed
+            count += stat.S_ISSOCK(os.fstat(int(descriptor.name)).st_mode)
     return count
 
 
@@ -67,6 +70,7 @@ def resolves(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
 
 
+@several_addresses
 async def test_every_address_of_a_name_is_bound_to_one_port(monkeypatch: pytest.MonkeyPatch) -> None:
     resolves(monkeypatch, "127.0.0.1", "127.0.0.2")
     listener = await TcpNetwork().listen("two.test", 0, lambda stream: stream.abort())
@@ -101,6 +105,7 @@ def black_hole(address: str, port: int) -> Iterator[None]:
         yield
 
 
+@several_addresses
 async def test_a_name_whose_first_address_never_answers_connects_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     resolves(monkeypatch, "127.0.0.2", "127.0.0.1")
     with hold_port(EVERY_ADDRESS) as held:
@@ -169,6 +174,7 @@ async def test_listening_on_a_non_local_address_fails_without_a_leak() -> None:
     assert sockets() == before
 
 
+@several_addresses
 async def test_one_address_in_use_leaves_none_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     resolves(monkeypatch, "127.0.0.1", "127.0.0.2")
     with hold_port(EVERY_ADDRESS) as held, socket.create_server(("127.0.0.2", held.getsockname()[1])):
