@@ -149,6 +149,7 @@ class Order(GenServer):
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 async def test_an_earlier_release_keeps_the_job_that_an_actor_has_saved(tmp_path, monkeypatch):
     async def unanswered(*_):
         raise NoQuorum("no answer")

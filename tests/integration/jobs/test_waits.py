@@ -168,6 +168,7 @@ async def released_worker(url, folder):
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 async def test_workers_of_both_releases_continue_each_others_jobs_unless_they_would_misread_them(tmp_path):
     url, notes = f"sqlite:///{tmp_path}/shop.db", tmp_path / "notes"
     async with Node("shop", database=url) as producer:

@@ -43,6 +43,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 def test_an_alarm_that_has_fired_continues_after_a_rollback_and_an_upgrade(tmp_path):
     unpack_release("a3414d3e", released := tmp_path / "released")
     turns = {"current": ROOT, "rollback": released, "upgrade": ROOT}

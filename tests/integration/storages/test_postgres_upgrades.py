@@ -180,6 +180,7 @@ async def test_a_member_of_0_5_runs_through_the_upgrade(shop, release):
             assert (await use_all(node, "f"), await ask("use_all e")) == ("fcadb 1", "efcadb 2")
 
 
+@pytest.mark.essential
 async def test_a_member_of_0_5_joins_a_new_database_and_stays_after_a_rollback(shop, release):
     async with shop.node() as node:
         await enqueue(node, "bda")

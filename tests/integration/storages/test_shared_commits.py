@@ -289,6 +289,7 @@ async def test_a_job_runs_that_was_enqueued_before_its_producer_heard_that_the_p
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 async def test_jobs_of_a_producer_of_0_4_0_run_before_during_and_after_the_polling(site, monkeypatch, tmp_path):
     clock, rests, ran = [0.0], [0.01], []
     monkeypatch.setattr(feed, "now", lambda: clock[0])

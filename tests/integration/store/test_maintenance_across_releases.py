@@ -26,6 +26,7 @@ async def test_a_rolling_upgrade_and_a_rollback_hand_everything_over(tmp_path):
         assert members.events() == []
 
 
+@pytest.mark.essential
 async def test_voters_with_marks_work_next_to_one_without_and_their_files_open_there(tmp_path):
     previous = unpack_release("a3414d3e", tmp_path / "previous")
 
