@@ -72,6 +72,11 @@ def test_each_step_of_a_release_runs_alone(run):
         assert steps_of(run(step)[0]) == [step]
 
 
+def test_steps_that_make_their_own_environment_need_no_earlier_run(run):
+    steps = ["lowest", "newest", "free_threaded"]
+    assert steps_of(run(*steps)[0]) == steps
+
+
 @pytest.mark.parametrize("failing", ["--part quick", "released.py interface", "--part essential", "--part rest"])
 def test_a_failed_step_fails_the_run(run, failing):
     result, calls = run(failing=failing)

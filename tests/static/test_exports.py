@@ -79,7 +79,7 @@ def test_a_pure_name_loads_no_asyncio(name: str) -> None:
 def test_the_version_is_that_of_the_distribution_and_needs_no_metadata():
     program = "import sys; sys.modules['importlib.metadata'] = None; import clusterkit; print(clusterkit.__version__)"
     printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=HUNG)
-    assert printed.strip() == metadata.version("clusterkit")
+    assert printed.strip() == metadata.version("clusterkit"), "after a change of version, install the package again"
 
 
 def test_dir_lists_only_public_names():
