@@ -56,8 +56,8 @@ from clusterkit.transport.link import Link
 from clusterkit.values.payload import Packed, decode, encode
 from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code, pack_reply
+from clusterkit.wire.outgoing import Lane, Notice
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane, Notice
 
 _MAX_REQUESTS = 4_096  # of one client
 _MAX_HELD = 64 << 20  # bytes of one client's requests, and again of its replies that wait for room in the outbox

@@ -29,7 +29,7 @@ from clusterkit.kernel.request import Request
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack_cancel
-from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
+from clusterkit.wire.outgoing import Fate, Lane, Notice, Outgoing
 
 Outcome = tuple[bool, bool, Any]
 

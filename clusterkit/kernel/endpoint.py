@@ -29,8 +29,8 @@ from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.wire.channel import OVERHEAD
 from clusterkit.wire.messages import Code, pack_error
+from clusterkit.wire.outgoing import Fate, Lane
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Fate, Lane
 
 logger = logging.getLogger("clusterkit.kernel")
 

@@ -43,8 +43,8 @@ from clusterkit.values.payload import PayloadError, decode
 from clusterkit.values.segments import PACKED
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.messages import HEADERS, Code, Op, check, pack_error
+from clusterkit.wire.outgoing import Fate, Lane, Notice, Outgoing
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
 COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`

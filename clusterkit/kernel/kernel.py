@@ -62,9 +62,9 @@ from clusterkit.values.signatures import UNTYPED, Signature
 from clusterkit.values.wide import MAX_WIDTH, Wide
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.messages import Code, Op, pack, pack_headers, pack_ring
+from clusterkit.wire.outgoing import Cast, Fate, Lane, Outgoing, PinnedCast
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party
-from clusterkit.wire.session import Cast, Fate, Lane, Outgoing, PinnedCast
 
 protect_loggers()
 

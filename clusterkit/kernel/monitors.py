@@ -16,7 +16,7 @@ from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_demonitor, pack_down, pack_exit, pack_link, pack_linked, pack_monitor
-from clusterkit.wire.session import Lane, Notice
+from clusterkit.wire.outgoing import Lane, Notice
 
 NOPROC = "noproc"
 NOCONNECTION = "noconnection"

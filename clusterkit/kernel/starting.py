@@ -28,8 +28,8 @@ from clusterkit.kernel.request import CALL, Request
 from clusterkit.system.timer import ResettableTimer
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_cancel
+from clusterkit.wire.outgoing import Lane, Notice, outlives_restart
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane, Notice, outlives_restart
 
 RESTARTED = "clusterkit.restarted"
 """The target of a CANCEL that serves as the notice, with the number of queued messages as its id.

@@ -24,7 +24,7 @@ from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import clock
 from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack
-from clusterkit.wire.session import Lane, Notice
+from clusterkit.wire.outgoing import Lane, Notice
 
 NO_EPOCH = -1
 _RECENTLY = 0.2  # seconds

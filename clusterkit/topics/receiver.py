@@ -17,7 +17,7 @@ from clusterkit.topics.peers import Peers, TopicPeer
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.values.payload import decode, encode
 from clusterkit.wire.messages import Code, pack_reply
-from clusterkit.wire.session import Lane, Notice, Outgoing
+from clusterkit.wire.outgoing import Lane, Notice, Outgoing
 
 _REPLY_LANE = int(Lane.REPLY)
 

@@ -31,8 +31,9 @@ from clusterkit.transport.redial import DialFailed, Hurry, Lost, Parted, Reach, 
 from clusterkit.transport.senders import Room, Senders
 from clusterkit.wire.channel import OVERHEAD, Channel, Reason
 from clusterkit.wire.handshake import Proven
+from clusterkit.wire.outgoing import Cast, Lane, Outgoing
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Cast, Lane, Outgoing, Resume, Session
+from clusterkit.wire.session import Resume, Session
 
 if TYPE_CHECKING:
     from clusterkit.transport.links import Links

@@ -28,8 +28,9 @@ from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.cookies import keys_to_dial_with
 from clusterkit.wire.handshake import Initiator, Judged, Proven
+from clusterkit.wire.outgoing import Outbox, Outgoing
 from clusterkit.wire.proof import NONCE_SIZE, Party, Role, Status
-from clusterkit.wire.session import Outbox, Outgoing, Session
+from clusterkit.wire.session import Session
 
 _PROBE_TIMEOUT = 2.0  # seconds in which another incarnation of the same name must answer a PING
 _DATABASE_TIMEOUT = 2.0  # seconds at most that a handshake waits for the database

@@ -22,9 +22,10 @@ import msgpack
 
 from clusterkit.errors import ProtocolError
 from clusterkit.wire.messages import Op
+from clusterkit.wire.outgoing import Outgoing
 from clusterkit.wire.proof import RecordKeys
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Outgoing, Resume, Session, StaleSession
+from clusterkit.wire.session import Resume, Session, StaleSession
 
 FLUSH_SIZE = 64 << 10
 FIRST_FLUSH = 1 << 10  # for a new connection, so that it delivers something even if it breaks early

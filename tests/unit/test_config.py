@@ -8,7 +8,7 @@ import pytest
 from clusterkit.config import Config
 from clusterkit.errors import ConfigError
 from clusterkit.wire.channel import Health
-from clusterkit.wire.session import Outbox
+from clusterkit.wire.outgoing import Outbox
 
 NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd", "zone")]
 NAMES = [name for name in NAMES if not name.startswith("etcd_") and name not in ("discovery", "leave_on_close")]

@@ -39,9 +39,10 @@ from clusterkit.wire import proof as proof_of
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.handshake import Admit, Admitted, Initiator, Judge, Judged, Received, Responder, Write
+from clusterkit.wire.outgoing import Outbox
 from clusterkit.wire.proof import Party, Role, Status, expand, prepare_cookies
 from clusterkit.wire.record import Kind, RecordWriter, part
-from clusterkit.wire.session import Outbox, Resume
+from clusterkit.wire.session import Resume
 from tests.support.messages import pack_cast, pack_info
 from tests.unit.ring_vectors import (
     RING_NEWS,

@@ -24,7 +24,7 @@ from clusterkit.gossip.replication import packing as ring_packing
 from clusterkit.gossip.replication import replica
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.node import Node
-from clusterkit.wire.session import Outbox
+from clusterkit.wire.outgoing import Outbox
 from tests.conftest import COOKIE, eventually
 from tests.unit.ring_vectors import EXAMPLES, ring_whole
 from tests.unit.wire_page import PAGE, page_client, rows

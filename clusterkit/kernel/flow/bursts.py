@@ -21,7 +21,7 @@ from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import encode
 from clusterkit.wire.messages import pack_call, pack_reply
-from clusterkit.wire.session import Lane, Notice
+from clusterkit.wire.outgoing import Lane, Notice
 
 FULL = "clusterkit.full"  # the service name for the request
 _REPLY_TIMEOUT = 60.0  # seconds

@@ -34,7 +34,7 @@ from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack_call, pack_error, pack_refused, pack_reply
-from clusterkit.wire.session import Lane, Notice, Outgoing
+from clusterkit.wire.outgoing import Lane, Notice, Outgoing
 
 ROOM = "clusterkit.room"  # the service name for both requests
 WINDOW = 128 << 10  # maximum bytes between two requests to a mailbox that blocks

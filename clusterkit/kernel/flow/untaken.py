@@ -18,8 +18,8 @@ from clusterkit.kernel.request import Request
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack_call, pack_reply
+from clusterkit.wire.outgoing import Lane, Notice
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane, Notice
 
 UNTAKEN = "clusterkit.untaken"  # the service name for the request
 _MISTAKES = {

@@ -15,8 +15,8 @@ from clusterkit.kernel.starting import Starting
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import pack_reply
+from clusterkit.wire.outgoing import Lane, Notice
 from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, check_envelope
-from clusterkit.wire.session import Lane, Notice
 
 PIECES = "clusterkit.pieces"  # the service name for announcements and pieces
 WIDE = "clusterkit.wide"  # the one for the announcement of a wide payload, which earlier releases therefore refuse

@@ -38,9 +38,9 @@ from clusterkit.kernel.request import CALL, Request
 from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import Code, pack, pack_discard, pack_headers
+from clusterkit.wire.outgoing import Lane, Notice, Outgoing
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane, Notice, Outgoing
 
 PIECE_SIZE = 120 << 10  # maximum bytes; from 128 KiB, the C library maps fresh pages for each copy
 WINDOW = 8  # unacknowledged pieces

@@ -29,8 +29,9 @@ from clusterkit.wire.handshake import (
     Responder,
     Write,
 )
+from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
 from clusterkit.wire.proof import Party, RecordKeys, Status
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Session
+from clusterkit.wire.session import Session
 
 LIMIT = 1 << 20
 STEPS = ("HELLO", "CHAL", "AUTH_I", "AUTH_R", "RESUME of I", "RESUME of R")

@@ -22,9 +22,10 @@ from clusterkit.wire.handshake import (
     Responder,
     Write,
 )
+from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
 from clusterkit.wire.proof import Party, RecordKeys, prepare_cookies
 from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session
+from clusterkit.wire.session import Resume, Session
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)
 [COOKIE_KEY] = prepare_cookies(bytes(32))

@@ -27,9 +27,10 @@ from clusterkit.wire.handshake import (
     Write,
 )
 from clusterkit.wire.messages import Code, check, pack_call, pack_error, pack_reply
+from clusterkit.wire.outgoing import Outbox
 from clusterkit.wire.proof import Party, RecordKeys, opening, prepare_cookies
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Outbox, Resume, Session
+from clusterkit.wire.session import Resume, Session
 from tests.support.messages import pack_cast, pack_info
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)

@@ -7,7 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
-from clusterkit.wire.session import Fate, Lane, Outbox, Outgoing, Resume, Session
+from clusterkit.wire.outgoing import Fate, Lane, Outbox, Outgoing
+from clusterkit.wire.session import Resume, Session
 
 MOST = 1 << 16
 LIVE = (Fate.QUEUED, Fate.WRITTEN, Fate.ABANDONED)

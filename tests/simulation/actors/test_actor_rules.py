@@ -31,7 +31,7 @@ from clusterkit.kernel.request import CALL, Request
 from clusterkit.testing import simulate
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Op, pack_demonitor
-from clusterkit.wire.session import Lane, Outgoing
+from clusterkit.wire.outgoing import Lane, Outgoing
 from tests.simulation.actors import actor_cycles as cycles
 from tests.simulation.actors import actor_ends as ends
 from tests.simulation.actors import actor_rules as rules

@@ -17,7 +17,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.runtime import now, rng
 from clusterkit.testing.history import History, Operation
 from clusterkit.testing.sim_cluster import NotSettled, SimCluster
-from clusterkit.wire.session import Lane
+from clusterkit.wire.outgoing import Lane
 
 SMALLEST, LARGEST = 10, 20_000  # bytes of a filler, drawn so that each order of magnitude is as likely
 REST = 90.0

@@ -22,7 +22,8 @@ from clusterkit.testing import simulate
 from clusterkit.transport.connection import Connection
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
-from clusterkit.wire.session import Fate, Outgoing, Resume, Session
+from clusterkit.wire.outgoing import Fate, Outgoing
+from clusterkit.wire.session import Resume, Session
 from tests.simulation.messages.restarts_under_faults import broken_promises as verdict_on_restarts
 from tests.simulation.messages.restarts_under_faults import restarts_under_faults
 from tests.simulation.messages.sessions_under_faults import BrokenLinks, sessions_under_faults

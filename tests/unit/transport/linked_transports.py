@@ -19,9 +19,10 @@ from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.handshake import Initiator, Proven
+from clusterkit.wire.outgoing import Lane, Outgoing
 from clusterkit.wire.proof import Party, Role, prepare_cookies
 from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Lane, Outgoing, Resume
+from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, eventually
 
 LATENCY = 0.001

@@ -13,8 +13,8 @@ from clusterkit.runtime import now
 from clusterkit.transport.connection import SHARE
 from clusterkit.transport.openings import CROSSING
 from clusterkit.transport.senders import Room
+from clusterkit.wire.outgoing import Fate, Lane
 from clusterkit.wire.proof import prepare_cookies
-from clusterkit.wire.session import Fate, Lane
 from tests.conftest import COOKIE, eventually
 from tests.unit.transport.linked_transports import LATENCY, PLAIN, SOON, Stage, out, put
 

@@ -11,8 +11,8 @@ from clusterkit.runtime import now
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
 from clusterkit.wire.channel import Reason
+from clusterkit.wire.outgoing import Lane
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Lane
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import LATENCY, SOON, Floor, Stage, out, put
 

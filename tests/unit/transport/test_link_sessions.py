@@ -10,8 +10,9 @@ from clusterkit.runtime import now
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room
 from clusterkit.wire.channel import OVERHEAD, Reason
+from clusterkit.wire.outgoing import Cast, Fate, Lane, PinnedCast
 from clusterkit.wire.record import Kind, part
-from clusterkit.wire.session import Cast, Fate, Lane, PinnedCast, Resume
+from clusterkit.wire.session import Resume
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import LATENCY, MOST, POISON, SOON, Caller, Floor, Stage, goodbye, out, put
 

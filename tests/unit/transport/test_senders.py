@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit.runtime import now
 from clusterkit.transport.senders import Room, Senders
-from clusterkit.wire.session import Lane, Outgoing
+from clusterkit.wire.outgoing import Lane, Outgoing
 
 pytestmark = pytest.mark.simulation
 

@@ -19,9 +19,10 @@ from clusterkit.wire.channel import (
     Reason,
     Resumed,
 )
+from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
 from clusterkit.wire.proof import RecordKeys
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session, StaleSession
+from clusterkit.wire.session import Resume, Session, StaleSession
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)
 MOST = 1 << 20

@@ -5,7 +5,8 @@ from random import Random
 import pytest
 
 from clusterkit.errors import ProtocolError
-from clusterkit.wire.session import Fate, Lane, Notice, Outbox, Outgoing, Resume, Session, StaleSession
+from clusterkit.wire.outgoing import Fate, Lane, Notice, Outbox, Outgoing
+from clusterkit.wire.session import Resume, Session, StaleSession
 
 MOST = 1 << 20
 WIDE = 1 << 30

@@ -6,8 +6,8 @@ import pytest
 from clusterkit import WrongDatabase
 from clusterkit.wire.admission import refusal
 from clusterkit.wire.messages import Op
+from clusterkit.wire.outgoing import Cast
 from clusterkit.wire.proof import Party, Role, Status
-from clusterkit.wire.session import Cast
 
 
 @pytest.mark.parametrize(("to", "expected"), [("log", True), (7, False), ("clusterkit.locks", False)])

@@ -19,9 +19,10 @@ from clusterkit.wire.handshake import (
     Responder,
     Write,
 )
+from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
 from clusterkit.wire.proof import Party, RecordKeys, Role, Status, expand, opening, prepare_cookies, proof
 from clusterkit.wire.record import Kind, RecordWriter, part
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session, _counted
+from clusterkit.wire.session import Resume, Session, _counted
 
 VECTORS = """
 PRK          5f0407b34441b48acef7821652686dd5659a0fc17f4d23382ce2724370d0ea76

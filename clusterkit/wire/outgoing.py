@@ -1,0 +1,88 @@
+"""The kinds of message in a session's outbox, their lanes and states, and the limits of an outbox."""
+
+from dataclasses import dataclass
+from enum import IntEnum
+
+import msgpack
+
+
+class Lane(IntEnum):
+    """The queues of an outbox, in the order in which they are emptied."""
+
+    CONTROL = 0  # membership; discarded while no link is open
+    REPLY = 1
+    REQUEST = 2
+    STREAM = 3  # pieces of large messages
+
+
+class Fate(IntEnum):
+    """The state of an outgoing message."""
+
+    NEW = 0  # in no session yet
+    QUEUED = 1
+    WRITTEN = 2  # and perhaps acknowledged
+    WITHDRAWN = 3
+    ABANDONED = 4  # written, and its sender gave up: not sent again
+    DONE = 5  # reported as lost, or abandoned and dropped
+
+
+_NEW = int(Fate.NEW)  # looking up an enum member costs 100 ns
+
+
+class Outgoing:
+    """A message to a peer. ``by_name`` is True if a later incarnation of the peer may get it."""
+
+    __slots__ = ("body", "by_name", "fate", "lane", "preface")
+    is_notice = False
+    preface: bytes  # usually unset: a message that is written directly before this one, in the same record
+
+    def __init__(self, body: bytes, lane: int, by_name: bool = False) -> None:
+        self.body = body
+        self.lane = lane
+        self.by_name = by_name
+        self.fate: int = _NEW
+
+
+class Cast(Outgoing):
+    """A cast or an info. Its sender sets ``body`` and ``fate``, because an ``__init__`` makes a cast 2 % slower."""
+
+    __slots__ = ()
+    __init__ = object.__init__
+    lane = int(Lane.REQUEST)
+
+    @property
+    def by_name(self) -> bool:  # type: ignore[override]
+        """Whether it is for a named actor. That is read from the body, because it is needed only after a restart."""
+        return outlives_restart(msgpack.unpackb(self.body)[1])
+
+
+class PinnedCast(Cast):
+    """A cast or an info for one incarnation of the peer."""
+
+    __slots__ = ()
+    by_name = False
+
+
+def outlives_restart(to: str | int) -> bool:
+    """Return whether casts to an actor are also valid for a new process. The library's own casts are not.
+
+    >>> outlives_restart("log"), outlives_restart(7), outlives_restart("clusterkit.locks")
+    (True, False, False)
+    """
+    return isinstance(to, str) and not to.startswith("clusterkit.")
+
+
+class Notice(Outgoing):
+    """A message of the runtime itself. Its loss is not reported, because both sides learn of the event another way."""
+
+    __slots__ = ()
+    is_notice = True
+
+
+@dataclass(slots=True)
+class Outbox:
+    """The limits of one session's outbox, for queued and unacknowledged messages together."""
+
+    messages: int = 32_768
+    size: int = 16 << 20
+    control: int = 256 << 10
