@@ -37,6 +37,8 @@ P = ParamSpec("P")
 _LAST_TURNS = 10  # of the loop after the last cancellation; a process that was paused has had few of them
 _CANCELS = 3  # how often a task is cancelled, a second apart
 _MAX_THREADS = 32  # for name resolution, and as many for other work
+_SLOW_LOOK_UP = 1.0  # seconds after which the late answer to an earlier look-up is used
+_LATE_ANSWER_TTL = 60.0  # seconds
 _SUSPENDED: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
 _MONOTONIC: int | None = getattr(time, "CLOCK_UPTIME_RAW", getattr(time, "CLOCK_MONOTONIC", None))  # as time.monotonic
 _BEATS = (0.5, 0.25)  # seconds between the moments at which periodic work is done
@@ -75,6 +77,7 @@ class _System:
     def __init__(self) -> None:
         self._random = random.Random()  # noqa: S311 - jitter, not secrets. Shared, because a generator takes 3 KiB
         run_in_children(self._random.seed)
+        self._late_answers: dict[tuple[str, int], tuple[float, list[Any]]] = {}  # with the time of their expiry
 
     def wall_time(self) -> float:
         return time.time() if _MONOTONIC is None else time.clock_gettime(time.CLOCK_REALTIME)
@@ -89,10 +92,30 @@ class _System:
         try:
             found = _look_up(host, port, socket.AI_NUMERICHOST)  # sends no query
         except socket.gaierror:
-            found = await _LOOK_UPS.run_outside(partial(_look_up, host, port))
+            found = await self._resolve_name(host, port)
         except UnicodeError:
             raise OSError(f"{host!r} is not a valid host name") from None
         return list(dict.fromkeys((_host(where), int(where[1])) for *_, where in found))
+
+    async def _resolve_name(self, host: str, port: int) -> list[Any]:
+        """Ask the resolver. While it is slow, use the answer that came too late for an earlier attempt."""
+        expiry, found = self._late_answers.get((host, port), (0.0, []))
+        try:
+            async with asyncio.timeout(_SLOW_LOOK_UP if machine_time() < expiry else None) as limit:
+                found = await _LOOK_UPS.run_outside(partial(self._look_up_and_keep, host, port))
+            self._late_answers.pop((host, port), None)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        return found
+
+    def _look_up_and_keep(self, host: str, port: int) -> list[Any]:
+        found = _look_up(host, port)
+        for name, (expiry, _) in self._late_answers.copy().items():
+            if expiry < machine_time():
+                self._late_answers.pop(name, None)
+        self._late_answers[host, port] = machine_time() + _LATE_ANSWER_TTL, found
+        return found
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         return await _WORK.run_outside(work)

@@ -341,8 +341,9 @@ def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
     ill = {problem["node"] for problem in problems}
+    remedy = "both members are running: check the addresses that they announce, and any firewall between them"
     problems += [
-        _problem(member["name"], f"does not reach {name}", why)
+        _problem(member["name"], f"does not reach {name}", why) | {"remedy": remedy}
         for member in members
         for name, why in member.get("unreached", {}).items()
         if name not in ill

@@ -112,10 +112,15 @@ def describe_unreached(kernel: Kernel, ring: GossipRing) -> dict[str, str]:
     """List the members that this node does not see as alive or has no open link to, with the reason."""
     others = [member for member in ring.members if member.state is not State.LEFT]
     return {
-        member.name: "no link" if member.state is State.ALIVE else str(member.state)
+        member.name: _why_unlinked(kernel, member.name) if member.state is State.ALIVE else str(member.state)
         for member in others
         if member.state is not State.ALIVE or not is_linked(kernel, member.name)
     }
+
+
+def _why_unlinked(kernel: Kernel, name: str) -> str:
+    link = kernel.links.get(name)
+    return f"no link to {link.peer.address} ({link.why})" if link is not None and link.why else "no link"
 
 
 def is_linked(kernel: Kernel, name: str) -> bool:

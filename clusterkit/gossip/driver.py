@@ -105,6 +105,9 @@ class Driver:
             case events.SetVerdict(name=name, why=why):
                 if (link := links.get(name)) is not None:
                     link.judge(why)
+            case events.CheckLink(name=name):
+                if (link := links.get(name)) is not None and link.connection is not None:
+                    link.connection.expect_answer()
             case events.DialNow(name=name):
                 if (link := links.get(name)) is not None:
                     link.hurry()

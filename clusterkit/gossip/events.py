@@ -151,6 +151,13 @@ class SetVerdict:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckLink:
+    """This member has answered a probe only through another, so a firewall may have forgotten its connection."""
+
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class DialNow:
     """Dial this member now: another member is reachable again, so a network split may have healed."""
 
@@ -218,6 +225,7 @@ Effect = (
     Send
     | KeepLink
     | SetVerdict
+    | CheckLink
     | DialNow
     | EndLink
     | Notify

@@ -63,7 +63,8 @@ class Connection:
     """Runs one channel over one stream.
 
     ``resumed`` gets the peer's RESUME and opens the channel. ``deliver`` gets each batch of messages. ``progressed`` is
-    called after incoming bytes, which may have acknowledged messages.
+    called after incoming bytes, which may have acknowledged messages. ``stalled`` gets the bytes written so far
+    whenever writing must wait for the network.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class Connection:
         resumed: Callable[["Connection", Resume], None],
         deliver: Callable[[list[Any]], None],
         progressed: Callable[[], None] = lambda: None,
+        stalled: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.channel = channel
         self.stream = stream
@@ -86,6 +88,7 @@ class Connection:
         self._resumed = resumed
         self._deliver = deliver
         self._progressed = progressed
+        self._report_stall = stalled
         self._settling: asyncio.Future[None] | None = None
         self._loop = asyncio.get_running_loop()
         self._now = clock()
@@ -269,6 +272,7 @@ class Connection:
             self._settling.set_result(None)
 
     async def _drain(self) -> None:
+        self._report_stall(self.bytes_out)
         try:
             await self.stream.drain()
         except OSError:
@@ -302,6 +306,12 @@ class Connection:
 
     def _looked(self) -> None:
         if not self.closed:
+            self._look(self._now())
+
+    def expect_answer(self) -> None:
+        """Send a PING unless an answer is due already, so that the connection is cut if it stays silent."""
+        if self.open and not self.channel.awaits:
+            self.channel.probe(0)
             self._look(self._now())
 
     async def alive(self, timeout: float) -> bool:

@@ -66,6 +66,7 @@ class Stream:
         self._behind: dict[Progress, LogPosition] = {}  # waiting for step 2 or 3
         self._downloaded: dict[Progress, None] = {}
         self._downloads = 0
+        self._max_downloads = _MAX_DOWNLOADS
         self._is_preparing = self._is_sending = self._has_appended = False
         self._delays = Backoff(_FIRST_RETRY, _LAST_RETRY)
 
@@ -204,7 +205,7 @@ class Stream:
     def _download(self, progress: Progress) -> None:
         """Let the follower read a snapshot, unless it must wait for other transfers."""
         leader, context = progress.leader, self._context
-        if leader.snapshot is not None or self._downloads >= _MAX_DOWNLOADS:
+        if leader.snapshot is not None or self._downloads >= self._max_downloads:
             context.wake_at(context.now + REST)
             return
         del self._behind[progress]
@@ -214,6 +215,8 @@ class Stream:
 
     def _has_downloaded(self, progress: Progress, reply: object) -> None:
         self._downloads -= 1
+        # On a narrow link, the pages of many downloads make each other time out.
+        self._max_downloads = 1 if reply is None else min(self._max_downloads + 1, _MAX_DOWNLOADS)
         if reply is None:
             self._fail([progress])
         elif progress.is_active:

@@ -69,6 +69,7 @@ class Views(GenServer):
         self._member = member
         self._room = room
         self._polls: dict[Poll, None] = {}
+        self._relays: dict[asyncio.Timeout, None] = {}  # they end the polls that this member passes on
         self._is_closed = False
         member.on(Committed, self._committed)
 
@@ -95,7 +96,19 @@ class Views(GenServer):
     async def relay(self, name: str, method: str, seconds: float, *arguments: Any) -> Any:
         """Call a method of another member, for one that cannot reach it."""
         self._member.calls.check_relay(name)
-        return await self._node.ref(Views, VIEWS, on=name).with_(timeout=seconds).call(method, *arguments)
+        views = self._node.ref(Views, VIEWS, on=name).with_(timeout=seconds)
+        if method != Views.changes.__name__:
+            return await views.call(method, *arguments)
+        try:
+            async with asyncio.timeout(0 if self._is_closed else None) as closing:
+                self._relays[closing] = None
+                return await views.call(method, *arguments)
+        except TimeoutError:
+            if closing.expired():
+                raise NodeDown(f"{self._member.me} is closing") from None
+            raise
+        finally:
+            del self._relays[closing]
 
     # -- pages
 
@@ -203,6 +216,9 @@ class Views(GenServer):
     def close(self) -> None:
         """Release all waiting callers."""
         self._is_closed = True
+        for closing in self._relays:
+            if not closing.expired():
+                closing.reschedule(now())
         for poll in self._polls:
             poll.is_due.set()
 

@@ -175,6 +175,17 @@ async def test_a_down_member_is_named_and_makes_other_rows_partial(start_node: N
     assert (told["well"], row(told, "members")["text"]) == (False, "1 of 2 are up and responding")
 
 
+async def test_a_broken_pair_is_shown_with_its_address_and_without_advice_to_remove(start_node, monkeypatch):
+    a = await start_node("a")
+    b = await start_node("b", seeds=(a,))
+    monkeypatch.setattr(command_views, "is_linked", lambda kernel, name: (kernel, name) != (a.kernel, "b"))
+    monkeypatch.setattr("clusterkit.transport.link.Link.why", "no answer within 3 s")
+    members = row(await look(a), "members")
+    assert [problem["why"] for problem in members["problems"]] == [f"no link to {b.id.address} (no answer within 3 s)"]
+    assert "firewall" in members["remedy"]
+    assert "remove" not in members["remedy"]
+
+
 async def test_members_that_do_not_reach_each_other_are_named(
     start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
