@@ -50,6 +50,7 @@ BENCHMARKS = {
     "cache": Benchmark("cache", RIVALS, 40),
     "topics": Benchmark("topics", RIVALS, 65),
     "calls": Benchmark("message_path calls", RIVALS, 60),
+    "full-link": Benchmark("message_path link", RIVALS, 90),
     "streams": Benchmark("streams", RIVALS, 20),
     "growth": Benchmark("message_path ring", RIVALS, 35),
     "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),

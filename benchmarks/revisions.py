@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 import zipfile
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from importlib import import_module
@@ -59,6 +59,18 @@ class Echo(GenServer):
     @cast
     async def take(self, data: bytes) -> None:
         """Take a message."""
+
+    @call
+    async def parts(self, data: bytes) -> AsyncIterator[bytes]:
+        """Stream `CASTS` items."""
+        for _ in range(CASTS):
+            yield data
+
+
+async def read_stream(ref: Ref[Echo], data: bytes) -> None:
+    async with ref.stream(Echo.parts, data) as parts:
+        async for _ in parts:
+            pass
 
 
 async def cast_and_wait(ref: Ref[Echo], data: bytes) -> None:
@@ -163,6 +175,13 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
         "a call, concurrent handler": load_of(remote_at_once, repeat(VALUE), CALLERS),
         "a local cast": load_of(partial(cast_and_wait, local), repeat(VALUE), size=CASTS),
         "a cast": load_of(partial(cast_and_wait, remote), repeat(VALUE), size=CASTS),
+        "a cast of 50 kB": load_of(partial(cast_and_wait, remote), repeat(bytes(50_000)), size=CASTS),
+        "a streamed item": load_of(partial(read_stream, remote), repeat(VALUE), size=CASTS),
+        "a streamed item of 50 kB": load_of(partial(read_stream, remote), repeat(bytes(50_000)), size=CASTS),
+        "a call of 10 MB": load_of(partial(remote.call, Echo.echo), repeat(bytes(10_000_000))),
+        f"a put in a ring, {CALLERS} callers": load_of(
+            lambda key: here.store("values").put(key, bytes(4_000)), cycle(map(str, range(CALLERS))), CALLERS
+        ),
     }
 
 

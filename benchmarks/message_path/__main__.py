@@ -2,15 +2,22 @@
 
 python -m benchmarks.message_path calls     # calls and casts, compared with Erlang/OTP
 python -m benchmarks.message_path large     # large values, and small calls at the same time
+python -m benchmarks.message_path link      # small calls on a link that bulk traffic fills
 python -m benchmarks.message_path ring      # the cost of a call by the number of peers
 python -m benchmarks.message_path actors    # the memory and CPU time of an actor
 """
 
 import sys
 
-from benchmarks.message_path import calls, growth, large_values
+from benchmarks.message_path import calls, full_link, growth, large_values
 
-TABLES = {"calls": calls.main, "large": large_values.main, "ring": growth.main_ring, "actors": growth.main_actors}
+TABLES = {
+    "calls": calls.main,
+    "large": large_values.main,
+    "link": full_link.main,
+    "ring": growth.main_ring,
+    "actors": growth.main_actors,
+}
 
 if __name__ == "__main__":
     name, *arguments = sys.argv[1:] or ["calls"]

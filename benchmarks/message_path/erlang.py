@@ -5,14 +5,16 @@ import os
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
+from benchmarks.narrow_link import narrow_link
 from benchmarks.servers import free_port, process, read_line
 
 # For nodes that share few cores: one scheduler that does not spin, a large buffer, and writes that are collected.
+ONE_SCHEDULER = ("+S", "1", "+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none")
 TUNED = (
-    *("+S", "1", "+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none", "+zdbbl", "32768"),
+    *(*ONE_SCHEDULER, "+zdbbl", "32768"),
     *("-kernel", "inet_default_connect_options", "[{delay_send,true}]"),
     *("-kernel", "inet_default_listen_options", "[{delay_send,true}]"),
 )
@@ -56,19 +58,27 @@ wait(Server, N) -> case gen_server:call(Server, counted, 60000) of N -> ok; _ ->
 
 
 @asynccontextmanager
-async def erlang(*flags: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run both nodes, and yield the calling one, which does what `benchmarks.message_path.calls.drive` does."""
+async def erlang(*flags: str, program: str = PROGRAM, mbit: float = 0) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run both nodes, and yield the calling one. With ``mbit``, a relay limits the rate between them.
+
+    By default, the calling node does what `benchmarks.message_path.calls.drive` does.
+    """
+    port = free_port()
     with tempfile.TemporaryDirectory() as folder:
-        (Path(folder) / "rival.erl").write_text(PROGRAM)
+        (Path(folder) / "rival.erl").write_text(program)
         await asyncio.to_thread(subprocess.run, ["erlc", "rival.erl"], cwd=folder, check=True)
         common = [
             *("erl", *flags, "-noshell", "-pa", folder, "-setcookie", os.urandom(16).hex()),
-            *("-start_epmd", "false", "-erl_epmd_port", str(free_port())),  # no daemon stays behind
+            *("-start_epmd", "false"),  # no daemon stays behind
             *("-kernel", "inet_dist_use_interface", "{127,0,0,1}"),
         ]
-        serving = [*common, "-name", "server@127.0.0.1", "-run", "rival", "server"]
+        serving = [*common, "-erl_epmd_port", str(port), "-name", "server@127.0.0.1", "-run", "rival", "server"]
         calling = [*common, "-name", "client@127.0.0.1", "-dist_listen", "false", "-run", "rival", "client"]
-        async with process(*serving, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        async with (
+            process(*serving, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server,
+            narrow_link(port, mbit) if mbit else nullcontext(port) as dialled,
+        ):
             await read_line(server)
+            calling += ["-erl_epmd_port", str(dialled)]
             async with process(*calling, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as caller:
                 yield caller
