@@ -35,6 +35,12 @@ class Address:
         return f"{server} on {self.node.name}" if self.node else str(server)
 
 
+class OneWayAddress(Address):
+    """The address of a call that the program does not wait for, because it carries a cast or a publication."""
+
+    __slots__ = ()
+
+
 def missing(to: str | int, node: str) -> str:
     """Return the error message for a missing actor. Serial numbers are never reused, so such an actor has exited.
 

@@ -23,7 +23,7 @@ from clusterkit.errors import (
     NoSuchServer,
     ServerDown,
 )
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.address import Address, OneWayAddress
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.waiter import Waiter
@@ -96,6 +96,16 @@ class Call(Outgoing, Waiter):
     def target(self) -> str:
         """The actor and handler, for error messages."""
         return f"{self.address.to}.{self.handler}"
+
+    @property
+    def receiver(self) -> str | int:
+        """The actor that gets it."""
+        return self.address.to
+
+    @property
+    def is_barrier(self) -> bool:
+        """Whether the program has continued without waiting for it."""
+        return type(self.address) is OneWayAddress
 
     def finish(self, outcome: Outcome) -> None:
         """Complete the call, unless it is already complete."""

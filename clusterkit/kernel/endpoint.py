@@ -28,6 +28,7 @@ from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.wire.channel import OVERHEAD
+from clusterkit.wire.crowding import CROWDED
 from clusterkit.wire.messages import Code, pack_error
 from clusterkit.wire.outgoing import Fate, Lane
 from clusterkit.wire.proof import Role
@@ -67,6 +68,8 @@ class Endpoint:
         self.telemetry = Telemetry()
         self.events: Listeners[NodeEvent] = Listeners(get_args(NodeEvent), logger)
         self.losses = LossLog(self.loop)
+        self.urgent_servers: set[str] = set()
+        """The names whose small calls and replies go first on a crowded link. Their replies may change order."""
         self._boxes: dict[str | int, Inbox] = {}
         self.find: Callable[[str | int], Inbox | None] = self._boxes.get  # the mailbox of a name or serial on this node
         self._numbers = count(1)
@@ -126,7 +129,8 @@ class Endpoint:
     def _send_back(self, request: Request, link: Link, body: bytes) -> None:
         request.body, request.lane = body, _REPLY_LANE
         request.by_name, request.fate = False, _NEW
-        if link.session is not request.session or not link.send(request):
+        is_urgent = link.session.size > CROWDED and request.to in self.urgent_servers
+        if link.session is not request.session or not (link.send_urgent(request) if is_urgent else link.send(request)):
             text = "the caller's session has ended, or the outbox to it is full"
             self.dead(request.peer, "reply", text, "maybe", "no_caller")
 

@@ -202,7 +202,7 @@ class Inbound:
             raise TypeError(message)
         deadline = now + ttl / 1000
         request = make(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
-        request.number, request.session = number, link.session
+        request.number, request.session, request.to = number, link.session, to
         inbox = endpoint.find(to)
         if inbox is None or chain is not None or endpoint.links.leaving or link.role is _CLIENT:
             if (refusal := self._refusal(link, to, request, inbox)) is not None:

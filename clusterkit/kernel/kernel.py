@@ -61,6 +61,7 @@ from clusterkit.values.payload import Packed, PayloadError, decode, encode
 from clusterkit.values.signatures import UNTYPED, Signature
 from clusterkit.values.wide import MAX_WIDTH, Wide
 from clusterkit.wire.channel import Reason
+from clusterkit.wire.crowding import CROWDED
 from clusterkit.wire.messages import Code, Op, pack, pack_headers, pack_ring
 from clusterkit.wire.outgoing import Cast, Fate, Lane, Outgoing, PinnedCast
 from clusterkit.wire.pieces import LargeMessage
@@ -317,7 +318,8 @@ class Kernel(Endpoint):
         body = call.body = pack(fields)
         if len(body) > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.call(call, LargeMessage(fields), deadline)
-        if not link.send(call):
+        is_urgent = link.session.size > CROWDED and address.to in self.urgent_servers
+        if not (link.send_urgent(call) if is_urgent else link.send(call)):
             return self.pushback.wait_for_room(link, call, address, handler, deadline)
         link.waiting[number] = call
         return None

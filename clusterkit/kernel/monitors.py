@@ -16,7 +16,7 @@ from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_demonitor, pack_down, pack_exit, pack_link, pack_linked, pack_monitor
-from clusterkit.wire.outgoing import Lane, Notice
+from clusterkit.wire.outgoing import Lane, Signal
 
 NOPROC = "noproc"
 NOCONNECTION = "noconnection"
@@ -39,7 +39,7 @@ class Monitor:
         self._inbox: Inbox | None = None  # the watched process, if it runs on this node
         self._link: Link | None = None
         self._number = 0
-        self._notice: Notice | None = None  # the message that asked the peer for it
+        self._notice: Signal | None = None  # the message that asked the peer for it
 
     def __repr__(self) -> str:
         return f"<Monitor of {self.address}>"
@@ -133,7 +133,7 @@ class Monitors:
     def _asker_ended(self, link: Link, monitor: Monitor, reason: str) -> None:
         monitor._callback = None
         if self._forget_ours(link, monitor._number) is not None:
-            link.send_after_replies(Notice(pack_exit(monitor._number, reason), _REQUEST_LANE))
+            link.send_after_replies(Signal(pack_exit(monitor._number, reason), _REQUEST_LANE))
 
     def unwatch(self, monitor: Monitor) -> None:
         """Remove a monitor: its callback is not called any more."""
@@ -191,7 +191,7 @@ class Monitors:
 
     def _ended(self, link: Link, number: int, reason: str) -> None:
         if self._forget_theirs(link, number) is not None:
-            link.send_after_replies(Notice(pack_down(number, reason), _REQUEST_LANE))
+            link.send_after_replies(Signal(pack_down(number, reason), _REQUEST_LANE))
 
     def _forget_theirs(self, link: Link, number: int) -> tuple[Inbox, Address | None] | None:
         peer = self._peers.get(link)
@@ -275,7 +275,7 @@ class Monitors:
             self._exited(inbox, peer.linked.get(number), NOCONNECTION)
 
     @staticmethod
-    def _send(link: Link, body: bytes) -> Notice:
-        notice = Notice(body, _REQUEST_LANE)
+    def _send(link: Link, body: bytes) -> Signal:
+        notice = Signal(body, _REQUEST_LANE)
         link.send_always(notice)
         return notice

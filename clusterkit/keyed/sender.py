@@ -11,6 +11,7 @@ it fails.
 import asyncio
 from bisect import insort
 from collections import Counter
+from collections.abc import Iterable
 from functools import partial
 from itertools import count, islice
 from math import inf
@@ -30,7 +31,7 @@ from clusterkit.errors import (
     TooManyActors,
 )
 from clusterkit.hooks import Headers
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.address import Address, OneWayAddress
 from clusterkit.kernel.calls import GONE
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import TIME_WAS_UP, inherited
@@ -129,11 +130,12 @@ class KeySender:
         headers: Headers = None,
         ticket: int = 0,
     ) -> Any:
-        """Call the actor of a key and return its answer. A ``ticket`` is a queue position from `reserve`."""
+        """Call the actor of a key and return its answer. A cast has a ``ticket``, its position from `reserve`."""
         route = self._routes.get(key) or self._new_route(key)
         began, address, refused_since = self._now(), route.address, inf
         route.used_at, deadline, left = began, began + timeout, timeout
-        if ticket or address is None or route.queue:
+        is_cast = ticket > 0
+        if is_cast or address is None or route.queue:
             ticket, address = ticket or self.reserve(key), None
         else:
             ticket = next(self._tickets)
@@ -146,6 +148,8 @@ class KeySender:
                 try:
                     if address.node is None:  # the actor may keep the arguments in its state
                         args, kwargs = copied(args, kwargs, signature, self._kernel)
+                    elif is_cast:
+                        address = OneWayAddress(address.node, address.to, address.pinned)
                     return await self._kernel.call(address, handler, args, kwargs, left, signature, headers)
                 except GONE as error:
                     if error.executed != "no":
@@ -170,6 +174,11 @@ class KeySender:
             raise MailboxFull(f"{_MAX_QUEUE:,} messages of this node are already waiting for {shown}", target=shown)
         route.enqueue(ticket := next(self._tickets))
         return ticket
+
+    def has_unsent(self, keys: Iterable[str], member: str) -> bool:
+        """Return whether messages to any of these keys wait to be sent to a member."""
+        owners = (self._owners.find(key) for key in keys if key in self._routes and self._routes[key].queue)
+        return any(owner is not None and owner.name == member for owner in owners)
 
     def _new_route(self, key: str) -> Route:
         if (time := self._now()) >= self._sweep_at:
@@ -293,6 +302,7 @@ class CastOutbox:
         self._open: Counter[str] = Counter()
         self._progress = asyncio.Event()
         self._is_closed = False
+        kernel.links.unsent_checks.append(partial(sender.has_unsent, self._open))
 
     async def cast(
         self,

@@ -58,6 +58,7 @@ class LockPlace:
         identity."""
         if named is not None:
             node.ring.presence.put(META_KEY, named)
+        node.kernel.urgent_servers.add(VOTER)
         self._voters = VoterNames(node)
         if (vote := self._voters.own) is not None:
             directory = node.ring.state_directory

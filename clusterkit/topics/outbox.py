@@ -108,6 +108,11 @@ class TopicOutbox:
         return len(self._messages)
 
     @property
+    def has_unsent(self) -> bool:
+        """Whether published messages wait for the next batch."""
+        return bool(self._messages)
+
+    @property
     def is_empty(self) -> bool:
         """Whether `next` has nothing to send."""
         if self._messages or self._sent or self._lost or self._callbacks or self._is_greeting:

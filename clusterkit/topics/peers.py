@@ -15,7 +15,7 @@ from clusterkit.actors.host import Host
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallTimeout, ClusterError, MessageTooLarge, NodeDown, NoSuchServer, RemoteError
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.address import Address, OneWayAddress
 from clusterkit.kernel.calls import Question
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
@@ -79,7 +79,7 @@ class TopicPeer:
     def move(self, node: NodeId) -> None:
         """Update the address of its node."""
         self.node = node
-        self.address = Address(node, SERVER, pinned=True)
+        self.address = OneWayAddress(node, SERVER, pinned=True)
 
     @property
     def is_sending(self) -> bool:
@@ -300,6 +300,8 @@ class Peers:
         self._former: dict[str, int] = {}  # the incarnations of members that were removed
         self._numbers = count(1)
         self._rng = rng(f"topics:{node.kernel.id.name}")
+        checks = node.kernel.links.unsent_checks
+        checks.append(lambda name: name in self.by_name and self.by_name[name].outbox.has_unsent)
 
     def new_number(self) -> int:
         """Return a number for a subscriber or an outbox, never used twice."""

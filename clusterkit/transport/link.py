@@ -30,6 +30,7 @@ from clusterkit.transport.openings import Openings
 from clusterkit.transport.redial import DialFailed, Hurry, Lost, Parted, Reach, Wanted
 from clusterkit.transport.senders import Room, Senders
 from clusterkit.wire.channel import OVERHEAD, Channel, Reason
+from clusterkit.wire.crowding import SMALL, Backlog, must_follow
 from clusterkit.wire.handshake import Proven
 from clusterkit.wire.outgoing import Cast, Lane, Outgoing
 from clusterkit.wire.proof import Role
@@ -42,6 +43,11 @@ logger = logging.getLogger("clusterkit.transport")
 
 
 _REQUEST = int(Lane.REQUEST)
+_BACKED_UP = (
+    "the link to %s has been backed up for seconds, with %d bytes queued, so calls, writes and locks may time out."
+    ' Pace bulk casts with Mailbox(overflow="block") on their receiver, send bulk data to actors by key with calls,'
+    " and run fewer large calls at a time"
+)
 
 
 class Link:
@@ -69,6 +75,7 @@ class Link:
         backoff = Backoff(config.redial_first, config.redial_most, rng(f"redial:{peer.name}"))
         self._dialler = Dialler(self, owner.dial, Reach(backoff, config.down_after), self._tasks)
         self._senders = Senders[Outgoing]()
+        self._backlog = Backlog()
         self._replying: list[asyncio.Task[None]] = []
         self._changed = asyncio.Event()  # set when the link opens, goes down or is forgotten, or a connection closes
         self._forgotten = False
@@ -142,6 +149,25 @@ class Link:
             else:
                 connection.flush_soon()
         return True
+
+    def send_urgent(self, message: Outgoing) -> bool:
+        """Like `send` for a call or a reply, but a small one goes first. See `clusterkit.wire.crowding`."""
+        if len(message.body) > SMALL or (message.lane == _REQUEST and self._follows_unqueued(message)):
+            return self.send(message)
+        is_queued = self.session.put_urgent(message)
+        if self.connection is not None:
+            self.connection.flush_soon()
+        return is_queued
+
+    def _follows_unqueued(self, call: Outgoing) -> bool:
+        is_behind_sender = any(must_follow(call, earlier) for earlier in self._senders.waiting.values())
+        return is_behind_sender or any(has_unsent(self.peer.name) for has_unsent in self._owner.unsent_checks)
+
+    def _check_backlog(self, written: int) -> None:
+        if now() >= self._backlog.check_at:
+            queued = self.session.backlog()
+            if self._backlog.check(now(), written, queued):
+                logger.warning(_BACKED_UP, self.peer.name, queued)
 
     def send_always(self, message: Outgoing) -> None:
         """Queue a message even if the outbox is full. The caller must limit the number of such messages."""
@@ -287,6 +313,7 @@ class Link:
             resumed=partial(self._resumed, proven.peer.boot, self._openings),
             deliver=partial(self.observer.delivered, self),
             progressed=self._made_room,
+            stalled=self._check_backlog,
         )
 
     def _resumed(self, boot: int, openings: int, connection: Connection, theirs: Resume) -> None:

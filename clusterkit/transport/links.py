@@ -107,6 +107,8 @@ class Links:
         self.config = config
         self.observer = observer
         self.leaving = False
+        self.unsent_checks: list[Callable[[str], bool]] = []
+        """Each says whether a service still holds casts or publications for a peer. If so, no call is urgent."""
         self.probes: DatabaseCheck | None = None
         self.health = Health(
             ping_after=config.ping_after,

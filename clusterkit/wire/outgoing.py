@@ -5,14 +5,17 @@ from enum import IntEnum
 
 import msgpack
 
+_OWN = "clusterkit."  # the prefix of the names of the library's own actors
+
 
 class Lane(IntEnum):
     """The queues of an outbox, in the order in which they are emptied."""
 
     CONTROL = 0  # membership; discarded while no link is open
-    REPLY = 1
-    REQUEST = 2
-    STREAM = 3  # pieces of large messages
+    URGENT = 1  # small messages of quorums and leases, only while the link is crowded
+    REPLY = 2
+    REQUEST = 3
+    STREAM = 4  # pieces of large messages
 
 
 class Fate(IntEnum):
@@ -26,7 +29,7 @@ class Fate(IntEnum):
     DONE = 5  # reported as lost, or abandoned and dropped
 
 
-_NEW = int(Fate.NEW)  # looking up an enum member costs 100 ns
+_NEW, _REQUEST = int(Fate.NEW), int(Lane.REQUEST)  # looking up an enum member costs 100 ns
 
 
 class Outgoing:
@@ -42,18 +45,33 @@ class Outgoing:
         self.by_name = by_name
         self.fate: int = _NEW
 
+    @property
+    def receiver(self) -> str | int | None:
+        """The actor that gets it, if it is a call."""
+        return None
+
+    @property
+    def is_barrier(self) -> bool:
+        """Whether a program regards it as sent while it is still queued, so that no later request may pass it."""
+        return self.lane == _REQUEST and not self.is_notice
+
 
 class Cast(Outgoing):
     """A cast or an info. Its sender sets ``body`` and ``fate``, because an ``__init__`` makes a cast 2 % slower."""
 
     __slots__ = ()
     __init__ = object.__init__
-    lane = int(Lane.REQUEST)
+    lane = _REQUEST
 
     @property
     def by_name(self) -> bool:  # type: ignore[override]
         """Whether it is for a named actor. That is read from the body, because it is needed only after a restart."""
         return outlives_restart(msgpack.unpackb(self.body)[1])
+
+    @property
+    def is_barrier(self) -> bool:
+        """Whether it is a program's. The library's own casts only wake a receiver that also polls."""
+        return not str(msgpack.unpackb(self.body)[1]).startswith(_OWN)
 
 
 class PinnedCast(Cast):
@@ -69,7 +87,7 @@ def outlives_restart(to: str | int) -> bool:
     >>> outlives_restart("log"), outlives_restart(7), outlives_restart("clusterkit.locks")
     (True, False, False)
     """
-    return isinstance(to, str) and not to.startswith("clusterkit.")
+    return isinstance(to, str) and not to.startswith(_OWN)
 
 
 class Notice(Outgoing):
@@ -77,6 +95,13 @@ class Notice(Outgoing):
 
     __slots__ = ()
     is_notice = True
+
+
+class Signal(Notice):
+    """A notice about a monitor or a link between actors, such as `Down` or `Exit`."""
+
+    __slots__ = ()
+    is_barrier = True
 
 
 @dataclass(slots=True)

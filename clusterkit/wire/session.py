@@ -5,8 +5,8 @@ ends count, so the numbers are never sent. A message stays in the session until 
 new connection RESUME says which messages to resend. A message is either *queued* (never written, so it can be
 withdrawn and no handler can have run) or *written* (the peer may have it).
 
-There is one queue per `Lane`, and they are emptied in that order. A full outbox accepts nothing more and evicts
-nothing. Only the elements of DATA are numbered. See docs/contributing/wire.md, "Sessions".
+There is one queue per `Lane`. They are emptied in that order, and `clusterkit.wire.crowding` keeps them from starving.
+A full outbox evicts nothing. Only the elements of DATA are numbered. See docs/contributing/wire.md, "Sessions".
 
 Sessions have no maximum age, which would lose messages at an unpredictable moment. The limits on messages, bytes and
 sessions bound the memory instead. The receiver does not filter duplicates by number: counting already rules them out,
@@ -17,13 +17,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from clusterkit.errors import ProtocolError
+from clusterkit.wire.crowding import Crowding
 from clusterkit.wire.outgoing import Fate, Lane, Outbox, Outgoing
 
 _RESUME_SIZE = 28
 _MAX_ELEMENTS = 65_535
 _SHORT = 256  # up to this many queued messages are taken in one step
 # Plain ints for the path of every message, because looking up an enum member costs 100 ns.
-_CONTROL, _REPLY = int(Lane.CONTROL), int(Lane.REPLY)
+_CONTROL = int(Lane.CONTROL)
 _NEW, _QUEUED, _WRITTEN, _WITHDRAWN, _ABANDONED, _DONE = map(int, Fate)
 
 
@@ -91,7 +92,8 @@ class Session:
         self._withdrawn = 0  # withdrawn messages that are still in the lanes
         self._control_size = 0
         # Lists, because an empty deque takes 760 bytes. Elements are removed once per record, not one by one.
-        self._lanes: tuple[list[Outgoing], ...] = ([], [], [], [])  # by `Lane`
+        self._lanes: tuple[list[Outgoing], ...] = ([], [], [], [], [])  # by `Lane`
+        self._crowding = Crowding(self._lanes, bounds)
         self._unacked: list[_Written] = []
         self._again: list[Outgoing] = []  # written on an earlier link; sent before new messages
 
@@ -100,8 +102,13 @@ class Session:
     @property
     def has_queued(self) -> bool:
         """Whether a message waits to be written."""
-        control, reply, request, stream = self._lanes
-        return bool(self._again or control or reply or request or stream)
+        control, urgent, reply, request, stream = self._lanes
+        return bool(self._again or control or urgent or reply or request or stream)
+
+    def backlog(self) -> int:
+        """Return the bytes that a new request would wait for. O(messages)."""
+        ahead = self._lanes[: Lane.STREAM]
+        return sum(len(message.body) for lane in ahead for message in lane if message.fate == _QUEUED)
 
     @property
     def unacked(self) -> int:
@@ -113,10 +120,7 @@ class Session:
         return self._held
 
     def put(self, message: Outgoing) -> bool:
-        """Queue a message. Returns False, without queuing it, if the outbox is full.
-
-        Replies may fill the outbox to twice its limit, because their requests were already limited.
-        """
+        """Queue a message. Returns False, without queuing it, if the outbox has no room for it."""
         size = self.size + len(message.body)
         if self._held >= self._max_messages or size > self._max_size or message.lane == _CONTROL:
             return self._put_beyond(message)
@@ -127,7 +131,7 @@ class Session:
         return True
 
     def _put_beyond(self, message: Outgoing) -> bool:
-        """Queue a ring message, or a reply when there is no room left for requests."""
+        """Queue a ring message, or a message for which the usual limits leave no room."""
         size = len(message.body)
         lane = message.lane
         if lane == _CONTROL:
@@ -135,13 +139,22 @@ class Session:
                 return False
             self._control_size += size
         else:
-            held = self.size + size
-            if lane != _REPLY or self._held >= self._max_messages * 2 or held > self._max_size * 2:
+            if not self._crowding.admit(message, self._held, self.size):
                 return False
             self._held += 1
-            self.size = held
+            self.size += size
         message.fate = _QUEUED
         self._lanes[lane].append(message)
+        return True
+
+    def put_urgent(self, message: Outgoing) -> bool:
+        """Like `put` for a call or a reply, but ahead of all messages that it may pass."""
+        usual, message.lane = message.lane, Lane.URGENT
+        if not self.put(message):
+            message.lane = usual
+            return False
+        if usual == Lane.REQUEST:
+            self._crowding.keep_order(message)
         return True
 
     def put_always(self, message: Outgoing) -> None:
@@ -182,10 +195,10 @@ class Session:
 
         They have at most ``soft`` bytes plus one message, and never more than ``hard`` unless there is only one.
         """
-        control, reply, request, stream = self._lanes
+        control, urgent, reply, request, stream = self._lanes
         count = len(reply) + len(request)
         self.has_more = False
-        if not (self._again or self._withdrawn or control or stream or self.has_prefaces) and count <= _SHORT:
+        if not (self._again or self._withdrawn or control or urgent or stream or self.has_prefaces) and count <= _SHORT:
             if count == 1:  # a lone call, or its reply
                 message = (reply or request).pop()
                 message.fate = _WRITTEN
@@ -209,6 +222,8 @@ class Session:
             self._unacked.append(_counted(messages))
             self.written += len(messages)
         self.has_more = self.has_queued
+        if self.has_more:
+            self._crowding.promote(messages)
         return bodies
 
     def _take_some(self, soft: int, hard: int) -> tuple[list[Outgoing], list[bytes]]:
@@ -328,6 +343,8 @@ class Session:
         for message in queued:
             self._release(message)
             message.fate = _NEW
+            if message.receiver is not None and message.lane == Lane.URGENT:
+                message.lane = Lane.REQUEST  # so that it keeps its place in the next session
         for lane in self._lanes:
             lane.clear()
         return written, queued

@@ -46,6 +46,7 @@ class StoreCalls:
     ) -> None:
         self._node = node
         self._kernel = node.kernel
+        self._kernel.urgent_servers |= {FAST, SERVER}
         self._tasks = tasks
         self._view = view
         self._marks = marks

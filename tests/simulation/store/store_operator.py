@@ -1,5 +1,7 @@
 """A simulated operator who performs routine operations on a ring while clients read and write.
 
+A fifth of the seeds also draw narrow links, which bulk traffic fills.
+
 The checker makes no exception for changing membership. `violations` returns a sentence for each of these that fails:
 
 - Each key is linearizable, unless its partition has reported that it continued without a quorum.
@@ -32,6 +34,7 @@ from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.machine import here
 from clusterkit.testing.sim_cluster import Crashed
 from tests.simulation.store.store_rules import MISSING, Evidence, act, disks_for, not_linearizable, unfinished
+from tests.support.bulk import bulk, draw_load, narrow, serve_files
 
 NAMES = "abcdefg"
 KEYS = ("ada", "bob", "eve", "kim")
@@ -41,7 +44,7 @@ AUTO_REMOVE = 8.0  # seconds
 class Operator:
     """The run for one seed. ``kind`` says which members have disks: "disk", "memory" or "mixed"."""
 
-    def __init__(self, kind=None, actions=None) -> None:
+    def __init__(self, kind=None, actions=None, is_crowded=None) -> None:
         self.chance = chance = rng("operator")
         self.kind = kind or chance.choice(("disk", "disk", "memory", "mixed"))
         self.on_disk = {
@@ -59,7 +62,10 @@ class Operator:
         self._numbers = count()
         latency = chance.choice((0.0005, 0.005, 0.02))
         config = Config(call_timeout=2.0, watchdog=None, auto_remove_after=chance.choice((None, AUTO_REMOVE)))
-        self.sim = SimCluster((), app=self._app, config=config, conditions=Conditions(latency, latency))
+        self._links = rng("links")
+        self.is_crowded = actions is None and self._links.random() < 0.2 if is_crowded is None else is_crowded
+        conditions = narrow(self._links.choice((8, 20)), 0.02) if self.is_crowded else Conditions(latency, latency)
+        self.sim = SimCluster((), app=self._app, config=config, conditions=conditions)
 
     # -- members
 
@@ -77,6 +83,8 @@ class Operator:
         if node.id.name in self._eager:  # its first request arrives while it is joining
             self._eager.remove(node.id.name)
             here().spawn(self._read(node, KEYS[0]))
+        if self.is_crowded:
+            await serve_files(node)
 
     async def _read(self, node: Node, key: str):
         return await self.evidence.history.record(
@@ -251,6 +259,19 @@ class Operator:
             await act(self.evidence.history, name, node.store("carts"), chance, key, next(self._numbers))
             await asyncio.sleep(0.8 * chance.random())
 
+    async def _crowd_links(self) -> None:
+        """Let one member after another fill its links to two others."""
+        while self.is_crowded and not self.evidence.is_over:
+            await asyncio.sleep(0.2)
+            if len(self.running) > 1 and not self.is_idle:
+                name, *peers = self._links.sample(self.running, min(3, len(self.running)))
+                with suppress(Crashed):
+                    await self.sim.run(name, self._send_bulk(self.sim[name], peers))
+
+    async def _send_bulk(self, node: Node, peers: list[str]) -> None:
+        async with bulk(node, peers, draw_load(self._links)):
+            await asyncio.sleep(3)
+
     # -- the story
 
     async def play(self) -> "Operator":
@@ -263,6 +284,7 @@ class Operator:
                 await self.sim.run("a", self.sim["a"].store("carts").get(KEYS[0]))
                 for name in NAMES:
                     clients.create_task(self._serve(name))
+                clients.create_task(self._crowd_links())
                 for number, action in enumerate(actions):
                     await self.wait(2.0)
                     self.evidence.keys = KEYS[: number + 1]  # so partitions are created at all times
@@ -326,6 +348,6 @@ class Operator:
         return [*(f"{key} is not linearizable" for key in wrong), *self.problems]
 
 
-async def an_ordinary_day(kind=None, actions=None) -> Operator:
+async def an_ordinary_day(kind=None, actions=None, is_crowded=None) -> Operator:
     """Run the scenario for one seed."""
-    return await Operator(kind, actions).play()
+    return await Operator(kind, actions, is_crowded).play()

@@ -45,6 +45,13 @@ def test_store_guarantees_hold_for_each_kind_of_storage(kind):
     assert violations(1, kind) == []
 
 
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
+def test_store_guarantees_hold_on_narrow_links_with_bulk_traffic(seed):
+    operator = simulate(lambda: an_ordinary_day(is_crowded=True), seed=seed, limit=LIMIT)
+    assert operator.violations() == [], operator.evidence.faults
+    assert any(operation.ok for operation in operator.evidence.history)
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(0, 2000, 250))

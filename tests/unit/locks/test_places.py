@@ -20,7 +20,7 @@ def place(*addresses: str, ring: str = "shop", **files: str) -> LockPlace:
         node.name: Member(node, meta={META_KEY: files[node.name]} if node.name in files else {}) for node in nodes
     }
     host: Any = SimpleNamespace(
-        kernel=SimpleNamespace(id=nodes[0], config=Config()),
+        kernel=SimpleNamespace(id=nodes[0], config=Config(), urgent_servers=set()),
         ring=SimpleNamespace(
             id=ring, members=list(members.values()), member=members.get, state_directory=StateDirectory(None)
         ),

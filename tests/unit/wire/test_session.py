@@ -72,7 +72,7 @@ def test_messages_leave_by_priority_and_in_order_within_it() -> None:
         put(one, f"{lane.name}1".encode(), f"{lane.name}2".encode(), lane=lane)
     names = [f"{lane.name}{number}".encode() for lane in Lane for number in (1, 2)]
     assert take(one) == names
-    assert one.written == 8
+    assert one.written == 10
 
 
 def test_take_exceeds_the_soft_limit_by_at_most_one_message() -> None:
@@ -129,6 +129,7 @@ def test_replies_may_fill_twice_the_bound() -> None:
     one = session(messages=2, size=1_000)
     put(one, b"1", b"2", b"3", b"4", lane=Lane.REPLY)
     assert not one.put(out(lane=Lane.REPLY))
+    assert one.put(out())  # from the reserve for requests
     assert not one.put(out())
 
 

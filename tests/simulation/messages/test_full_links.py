@@ -1,0 +1,120 @@
+"""Bulk traffic on a narrow link starves nothing, changes no order, and is reported if it backs the link up."""
+
+import asyncio
+
+import pytest
+
+from clusterkit import Config, GenServer, call, cast
+from clusterkit.runtime import now
+from clusterkit.testing import SimCluster
+from tests.support.bulk import Files, bulk, casts, downloads, narrow, serve_files, stream, uploads
+
+pytestmark = pytest.mark.simulation
+
+
+def pair(**settings):
+    return SimCluster("ab", app=serve_files, conditions=narrow(20, latency=0.01), config=Config(**settings))
+
+
+class Notes(GenServer):
+    seen = []  # noqa: RUF012 - shared with the test
+
+    @cast
+    async def add(self, data: bytes) -> None:
+        Notes.seen.append(len(data))
+
+    @call
+    async def touch(self) -> None: ...
+
+
+@pytest.fixture(autouse=True)
+def no_notes():
+    Notes.seen.clear()
+
+
+@pytest.mark.parametrize("steps", [[downloads] * 18, [stream]], ids=["downloads", "stream"])
+@pytest.mark.parametrize("outbox_size", [2 << 20, 16 << 20])
+async def test_a_node_that_sends_replies_all_the_time_can_still_call(steps, outbox_size):
+    async with pair(outbox_size=outbox_size) as sim, bulk(sim["b"], "a", steps):
+        await asyncio.sleep(1)
+        files = sim["a"].ref(Files, "files", on="b")
+        assert await files.call(Files.read, 1) == b"\0"
+        await files.with_(timeout=15).call(Files.write, bytes(1_200_000))
+
+
+@pytest.mark.parametrize("writer", "ab")
+async def test_writes_pass_a_queue_that_is_longer_than_their_timeout(writer):
+    async with pair() as sim:
+        files = sim["b"].ref(Files, "files", on="a").with_(timeout=60)
+        queue = asyncio.gather(*(downloads(files) for _ in range(120)))
+        await asyncio.sleep(0.1)
+        await asyncio.gather(*(sim[writer].store("flags").put(str(number), 1) for number in range(8)))
+        assert not queue.done()
+        await queue
+
+
+@pytest.mark.parametrize("outbox_size", [2 << 20, 16 << 20], ids=["full outbox", "outbox with room"])
+@pytest.mark.parametrize("kind", ["cast", "cast by key", "publication", "batched publication", "Down"])
+async def test_a_write_does_not_pass_a_message_that_it_may_announce(kind, outbox_size):
+    async with pair(outbox_size=outbox_size) as sim:
+        a, b = sim["a"], sim["b"]
+        await b.start(Notes(), name="notes")
+        worker, keyed = await a.start(Notes(), name="worker"), a.actors(Notes)
+        b.actors(Notes)
+        await a.store("flags").put("done", 0)
+        await asyncio.sleep(2)
+        by_key = keyed[next(key for key in map(str, range(99)) if keyed.owner(key).name == "b")]
+        await by_key.touch()
+        async with b.topic("news").subscribe() as news, b.monitor(b.ref(Notes, "worker", on="a")) as down:
+            arrival = asyncio.ensure_future(down if kind == "Down" else anext(aiter(news)))
+            queue = asyncio.gather(*(uploads(a.ref(Files, "files", on="b")) for _ in range(25)))
+            await asyncio.sleep(0.1)
+            if kind == "batched publication":  # the second of one turn of the loop waits for its end
+                a.topic("other").publish_nowait(1)
+            if "publication" in kind:
+                a.topic("news").publish_nowait(1)
+            elif kind == "Down":
+                await a.stop(worker)
+            else:
+                await (by_key.add(b"") if kind == "cast by key" else a.ref(Notes, "notes", on="b").cast(Notes.add, b""))
+            await a.store("flags").put("done", 1)
+            assert Notes.seen or arrival.done()
+            arrival.cancel()
+            await queue
+
+
+def backlog_warnings(caplog):
+    return [record for record in caplog.records if "backed up" in record.msg]
+
+
+async def test_a_flood_of_casts_is_reported_once_a_minute(caplog):
+    async with pair() as sim:
+        await sim["b"].start(Notes(), name="notes")
+        for seconds, expected in ((2, 0), (55, 1), (10, 2)):
+            end = now() + seconds
+            while now() < end:
+                await sim["a"].ref(Notes, "notes", on="b").cast(Notes.add, bytes(200_000))
+            assert len(backlog_warnings(caplog)) == expected
+    warning = backlog_warnings(caplog)[0]
+    assert (warning.levelname, warning.args[0]) == ("WARNING", "b")
+    assert 15 << 20 < warning.args[1] <= 16 << 20
+    assert 'Mailbox(overflow="block")' in warning.getMessage()
+
+
+async def large_calls(files):
+    await files.call(Files.write, bytes(5_000_000))
+
+
+@pytest.mark.parametrize("step", [casts, stream, downloads, large_calls])
+async def test_a_paced_transfer_is_not_reported(caplog, step):
+    async with pair() as sim, bulk(sim["a"], "b", [step]):
+        await asyncio.sleep(10)
+    assert not backlog_warnings(caplog)
+
+
+async def test_an_idle_connection_that_a_firewall_forgot_is_replaced_before_it_is_needed():
+    async with SimCluster(3, app=serve_files) as sim:
+        await asyncio.sleep(30)
+        sim.world.forget("a", "b")
+        await asyncio.sleep(40)
+        assert await sim["a"].ref(Files, "files", on="b").call(Files.read, 1) == b"\0"
