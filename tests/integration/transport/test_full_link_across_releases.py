@@ -58,6 +58,7 @@ async def test_a_node_that_serves_downloads_keeps_its_lock_and_its_calls_succeed
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert(*"abc").private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
+    (tmp_path / "node.pem").chmod(0o600)
     trees = {"b": unpack_release("0e3c37cb", tmp_path / "released"), "c": ROOT, "a": ROOT}
     members, seeds = {}, []
     async with AsyncExitStack() as stack:
