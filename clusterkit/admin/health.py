@@ -341,12 +341,13 @@ def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
     ill = {problem["node"] for problem in problems}
-    remedy = "both members are running: check the addresses that they announce, and any firewall between them"
+    alive = {member["name"] for member in members if member["state"] == "alive"}  # even if silent for the asked node
+    remedy = "neither member is down: check the addresses that they announce, and any firewall between them"
     problems += [
         _problem(member["name"], f"does not reach {name}", why) | {"remedy": remedy}
         for member in members
         for name, why in member.get("unreached", {}).items()
-        if name not in ill
+        if name not in ill or (name in alive and why.startswith("no link to"))
     ]
     row = _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and responding", problems)
     return row | {"remedy": LATE_ANSWER} if ill and ill <= late_members(members) else row

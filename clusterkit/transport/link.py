@@ -46,7 +46,7 @@ _REQUEST = int(Lane.REQUEST)
 _BACKED_UP = (
     "the link to %s has been backed up for seconds, with %d bytes queued, so calls, writes and locks may time out."
     ' Pace bulk casts with Mailbox(overflow="block") on their receiver, send bulk data to actors by key with calls,'
-    " and run fewer large calls at a time"
+    " and use fewer large calls, streams and receivers at a time"
 )
 
 

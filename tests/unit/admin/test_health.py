@@ -280,3 +280,13 @@ def test_late_counts_of_jobs_are_a_warning_unless_the_stores_explain_them(unavai
     told = simulate(play)
     assert [row["state"] for row in told["rows"] if row["name"] == "jobs" and "unknown" in row["text"]] == expected
     assert (told["well"], told["attention"]) == (not unavailable, [])
+
+
+def test_a_member_of_a_broken_pair_gives_the_error_of_its_own_dial():
+    why = "no link to h:1 (connection refused)"
+    members = [member("a", unreached={"b": why}), silent("b"), member("c")]
+    text = "\n".join(shown(judge("r", "a", members)))
+    assert why in text
+    assert "remove" not in text
+    members[1]["state"] = "down"
+    assert why not in "\n".join(shown(judge("r", "a", members)))
