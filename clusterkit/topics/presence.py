@@ -18,6 +18,7 @@ from clusterkit.errors import MessageTooLarge, UsageError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
+from clusterkit.topics.subscription import LATE_PAUSE
 from clusterkit.values.payload import PayloadError, decode, decode_plain, encode
 from clusterkit.values.signatures import UNTYPED
 
@@ -133,6 +134,7 @@ class Presence:
         self._context = copy_context()
         self._connections: Counter[str | None] = Counter()  # by name, as the reader knows them
         self._is_closed = False
+        self._is_late = feed.has_ended  # its node was closing already
 
     def __repr__(self) -> str:
         return f"<Presence of {self.feed.topic!r}>"
@@ -173,6 +175,8 @@ class Presence:
             return self._event_of(change)
         if self.feed.error is not None:
             raise self.feed.error
+        if self._is_late:
+            await asyncio.sleep(LATE_PAUSE)
         raise StopAsyncIteration
 
     def unread(self) -> Iterator[Joined | Left | Lagged]:
