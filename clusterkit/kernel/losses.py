@@ -22,6 +22,7 @@ _MAX_KINDS = 256  # a program may generate unlimited names
 _FIRST_INTERVAL, _LAST_INTERVAL = 1.0, 60.0  # seconds
 _GROWTH = 4
 _OWN = "clusterkit."
+UNCONFIRMED = "not confirmed, but may have been handled"  # in place of a code, if the handler may have run
 _Kind = tuple[str, str, str]  # the node, the actor with its handler, and the code of the dead letter
 _OTHERS: _Kind = ("any node", "other actors", "")
 
@@ -65,9 +66,10 @@ class LossLog:
             tally.reason = reason
             return
         self._begin(kind)
-        text = "%s for %s on %s %s not delivered: %s (DeadLetter and Refused events have the details)"
+        text = "%s for %s on %s %s %s: %s (DeadLetter and Refused events have the details)"
         amount, verb = ("1 message", "was") if count == 1 else (f"{count} messages", "were")
-        logger.warning(text, amount, one_line(target), node, verb, one_line(reason))
+        fate = UNCONFIRMED if code == UNCONFIRMED else "not delivered"
+        logger.warning(text, amount, one_line(target), node, verb, fate, one_line(reason))
 
     def add_backlog(self, node: str, actor: str, queued: Iterable[Request]) -> None:
         """Log the messages that an actor has left in its mailbox. A call raises at its caller instead."""
@@ -98,6 +100,7 @@ class LossLog:
 
 def _log_count(kind: _Kind, tally: _Tally) -> None:
     if tally.count:
-        node, target, _ = kind
+        node, target, code = kind
         amount = "1 more message" if tally.count == 1 else f"{tally.count} more messages"
-        logger.warning("lost %s for %s on %s: %s", amount, one_line(target), node, one_line(tally.reason))
+        text = f"%s for %s on %s {UNCONFIRMED}: %s" if code == UNCONFIRMED else "lost %s for %s on %s: %s"
+        logger.warning(text, amount, one_line(target), node, one_line(tally.reason))

@@ -5,7 +5,7 @@ remembers it. From then on a message is an ordinary call. It is resent only if i
 
 Each cast is a call that this node makes in the background. The sender therefore keeps a cast until it is handled and saved.
 The cast follows its actor to another member, keeps its order relative to calls, and becomes a dead letter on the sender if
-it fails.
+it fails. The sender also logs that.
 """
 
 import asyncio
@@ -34,11 +34,13 @@ from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address, OneWayAddress
 from clusterkit.kernel.calls import GONE
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.turns import TIME_WAS_UP, inherited
+from clusterkit.kernel.losses import UNCONFIRMED
+from clusterkit.kernel.turns import OWN_INBOX, TIME_WAS_UP, inherited
 from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.holder import Location, shown_key
 from clusterkit.keyed.placement.handover import FIRST_PAUSE, LONGEST_PAUSE
 from clusterkit.keyed.placement.owners import ActorOwners
+from clusterkit.keyed.running.activation import Activation
 from clusterkit.keyed.running.copies import copied, size_of
 from clusterkit.runtime import Tasks, clock, now, until
 from clusterkit.values.signatures import Signature
@@ -300,6 +302,7 @@ class CastOutbox:
         self._sender = sender
         self._tasks = tasks
         self._open: Counter[str] = Counter()
+        self._from_keys: set[asyncio.Task[Any]] = set()  # the open casts that actors by key have sent
         self._progress = asyncio.Event()
         self._is_closed = False
         kernel.links.unsent_checks.append(partial(sender.has_unsent, self._open))
@@ -334,7 +337,10 @@ class CastOutbox:
             return
         call = sender.call(key, handler, args, kwargs, _LIFETIME, signature, headers, sender.reserve(key))
         self._open[key] += 1
-        self._tasks.spawn(call, target).add_done_callback(partial(self._ended, key, target))
+        task = self._tasks.spawn(call, target)
+        task.add_done_callback(partial(self._ended, key, handler, target))
+        if (own := OWN_INBOX.get()) is not None and isinstance(own.holder, Activation):
+            self._from_keys.add(task)
 
     async def _wait_for_progress(self, deadline: float) -> bool:
         self._progress.clear()
@@ -343,7 +349,8 @@ class CastOutbox:
         except TimeoutError:
             return False
 
-    def _ended(self, key: str, target: str, task: asyncio.Task[Any]) -> None:
+    def _ended(self, key: str, handler: str, target: str, task: asyncio.Task[Any]) -> None:
+        self._from_keys.discard(task)
         self._open[key] -= 1
         if not self._open[key]:
             del self._open[key]
@@ -354,10 +361,13 @@ class CastOutbox:
         elif (error := task.exception()) is not None:
             code = Code.MAILBOX_FULL if isinstance(error, MailboxFull) else Code.SERVER_DOWN
             kernel.dead(kernel.id, target, text_of(error), getattr(error, "executed", "maybe"), code)
+            # Another error, such as a store's, may come from the handler, and then ``executed`` is not about the cast.
+            fate = code if isinstance(error, CallError) and error.executed == "no" else UNCONFIRMED
+            kernel.losses.add(kernel.id.name, f"{self._sender.name}.{handler}", fate, text_of(error))
 
-    async def drain(self, deadline: float) -> None:
-        """Wait until all casts are handled, or until the deadline."""
-        while self._open and now() < deadline:
+    async def drain(self, deadline: float, *, only_from_keys: bool = False) -> None:
+        """Wait until all casts are handled, or only those that actors by key have sent, or until the deadline."""
+        while (self._from_keys if only_from_keys else self._open) and now() < deadline:
             await self._wait_for_progress(deadline)
 
     async def aclose(self) -> None:
@@ -365,5 +375,5 @@ class CastOutbox:
         self._is_closed = True
         if unhandled := self._open.total():
             reason = "their sender closed first. Raise Config.drain_timeout"
-            self._kernel.losses.add(self._kernel.id.name, self._sender.name, "session_ended", reason, unhandled)
+            self._kernel.losses.add(self._kernel.id.name, self._sender.name, UNCONFIRMED, reason, unhandled)
         await self._tasks.aclose()
