@@ -62,6 +62,7 @@ class Process:
 
     dispatcher: ClassVar[type[Dispatcher]] = Dispatcher
     copies_replies: ClassVar[bool] = False  # whether a caller on the same node gets copies too
+    restarts_after: Callable[[str], bool] | None = None  # whether its supervisor restarts it immediately, by reason
 
     # These change only while the actor stops.
     phase = Phase.RUNNING
@@ -274,8 +275,14 @@ class Process:
             self.started.set_result(None)
             self.started = self.kernel.done
 
-    async def _terminate(self, reason: object) -> None:
+    def _shut_mailbox(self, reason: object) -> None:
+        """Accept no more messages. If nobody has asked the actor to stop, senders may wait for its successor."""
+        if self.restarts_after is not None and not self.mailbox.closing:
+            self.mailbox.expects_successor = self.restarts_after(reason_text(reason))
         self.mailbox.shut()
+
+    async def _terminate(self, reason: object) -> None:
+        self._shut_mailbox(reason)
         self._stop_timers()
         await self._end_tasks()
         try:
@@ -496,6 +503,7 @@ class Process:
                 logger.warning(text, self.mailbox.shown, ref, reason, self.advice if is_fault else "")
             if is_fault:
                 self.fault = f"it was linked to {ref!r}, which exited: {reason}"
+                self._shut_mailbox(reason)
             self.stop(reason, drain=is_closing and not is_fault)
 
     def is_stopping_on(self, kernel: object) -> bool:
@@ -654,7 +662,7 @@ class Process:
     def _close(self, reason: object) -> None:
         self.actor._clusterkit_process = None
         self._enter(Phase.TERMINATING)
-        self.mailbox.shut()
+        self._shut_mailbox(reason)
         self._stop_timers()
         if not self.started.done():
             self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it started"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
-from contextlib import suppress
 from functools import partial
 from types import EllipsisType
 from typing import (
@@ -221,7 +220,8 @@ class Ref(Reference, Generic[A_co]):
         Raises `NodeDown` for an unknown node, `LinkFull`, `UnsupportedPayload` and `MessageTooLarge`. For a local actor
         it also raises `NoSuchServer`, `ServerDown` and `MailboxFull`. If a remote node refuses the message, a `Refused`
         event is reported on this node. If the cause was a full mailbox, the next cast to that actor also raises
-        `MailboxFull`. A stopping actor's cast to itself is logged as lost, and raises nothing.
+        `MailboxFull`. A stopping actor's cast to itself is logged as lost, and raises nothing. But a task that has
+        had to wait for room in its own actor's mailbox gets `ServerDown`, which does not crash the actor.
         """
         kernel, _, casts, address, own_timeout, retry = self._all
         try:
@@ -243,13 +243,21 @@ class Ref(Reference, Generic[A_co]):
         """Like `cast`, but return False if the actor or its node is known to be gone. Use it to answer a reference.
 
         The message is then a dead letter. True does not guarantee delivery: another node reports that an actor has
-        exited only after a message to it. All other errors of `cast` are raised, such as `MailboxFull`.
+        exited only after a message to it. All other errors of `cast` are raised, such as `MailboxFull`. So is `LinkFull`,
+        unless this refers to one run of an actor, whose node has said that it stopped.
         """
         name, _, _ = (callable(method) and self._cls.__casts__.get(method)) or self._target(method, "cast")
         kernel = self._kernel.real
         if not kernel.is_gone(self._address):
-            with suppress(*GONE):
+            try:
                 await self.cast(method, *args, **kwargs)
+            except GONE:
+                pass
+            except LinkFull:
+                link = kernel.links.get(self.node.name)
+                if not (self._address.pinned and link is not None and link.down and link.why == "stopped"):
+                    raise  # a name may return, and so may a node that is only silent
+            else:
                 return True
         kernel.dead(self.node, f"{self._address.to}.{name}", "the receiver of try_cast is gone", "no", "server_down")
         await asyncio.sleep(0)  # a sender that ignores the result must not starve the event loop

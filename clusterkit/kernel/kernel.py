@@ -20,6 +20,7 @@ from itertools import count
 from math import floor
 from threading import get_ident
 from typing import Any, ClassVar
+from weakref import WeakSet
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, draw_incarnation
@@ -51,7 +52,7 @@ from clusterkit.kernel.losses import is_internal
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
-from clusterkit.kernel.turns import AMBIENT, OWN_INBOX, TIME_WAS_UP, cycle_text, inherited
+from clusterkit.kernel.turns import AMBIENT, OWN_INBOX, TIME_WAS_UP, current_turn, cycle_text, inherited
 from clusterkit.runtime import Tasks, entropy, wall_time
 from clusterkit.system.logs import protect_loggers
 from clusterkit.transport.base import Network
@@ -275,12 +276,18 @@ class Kernel(Endpoint):
     def _not_taken(self, inbox: Inbox, request: Request) -> CallError:
         target = f"{inbox.shown}.{request.handler}"
         if inbox.closing:
-            return ServerDown(inbox.full_text, node=self.id, target=target)
+            error = ServerDown(inbox.full_text, node=self.id, target=target)
+            if inbox.paced is not None and task_of(self.loop) in inbox.paced:
+                inbox.paced.add(error)
+            return error
         self.mailbox_full(inbox, request)
         return MailboxFull(inbox.refusal_text, node=self.id, target=target)
 
     async def _wait_for_place(self, inbox: Inbox, request: Request, deadline: float) -> None:
         """Wait for room in a local inbox that blocks its senders. Raises `MailboxFull` at the deadline."""
+        if inbox is OWN_INBOX.get() and ((turn := current_turn()) is None or turn.holder is None):  # not in a handler
+            inbox.paced = inbox.paced or WeakSet()
+            inbox.paced.add(task_of(self.loop))
         if not await inbox.put_when_room(request, deadline):
             raise self._not_taken(inbox, request)
 
@@ -381,7 +388,7 @@ class Kernel(Endpoint):
             await asyncio.sleep(0)  # as in `call`
             if isinstance(error, GONE) and not is_internal(str(address.to)):
                 error.args = (f"{error}. If the receiver may be gone, use try_cast",)
-            if not self._drop_own_message(address, handler):
+            if not self._drop_own_message(address, handler, error):
                 raise
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
@@ -395,14 +402,15 @@ class Kernel(Endpoint):
                     await self._wait_for_place(*waiting, self._deadline(timeout))
             elif rest := self._send_there(INFO, address, "info", value, {}, timeout, UNTYPED, None):
                 await rest
-        except CallError:
+        except CallError as error:
             await asyncio.sleep(0)
-            if not self._drop_own_message(address, "info"):
+            if not self._drop_own_message(address, "info", error):
                 raise
 
-    def _drop_own_message(self, address: Address, handler: str) -> bool:
+    def _drop_own_message(self, address: Address, handler: str, error: CallError) -> bool:
         """Report what a stopping actor has sent to itself, because an error would cost it its backlog."""
-        if address.node is not None or not self.is_gone(address):
+        own = OWN_INBOX.get()
+        if own is None or address.node is not None or not self.is_gone(address) or own.is_paced_refusal(error):
             return False
         request = Request(CAST, handler, (), None, self.id)
         reason = "the actor sent it to itself while it was stopping"

@@ -10,8 +10,9 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from typing import Any, Literal, get_args
+from weakref import WeakSet
 
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ConfigError, ServerDown, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
@@ -90,6 +91,11 @@ class Arrival(Waiter):
 class Inbox:
     """The queue of one actor. ``dropped`` is called with each request that is dropped, and the reason."""
 
+    # The actor's own tasks that have waited for room here, and the errors that they get when it stops. If their
+    # messages were dropped instead, as those of its other tasks are, nothing would slow them down any more.
+    paced: WeakSet[object] | None = None
+    expects_successor = False  # it is closing, and a supervisor is about to give its name to a new run
+
     def __init__(self, serial: int, name: str | None, policy: Mailbox, dropped: Callable[[Request, str], None]) -> None:
         self.serial = serial
         self.name = name
@@ -143,6 +149,12 @@ class Inbox:
         """`full_text` with the remedy, for a sender."""
         is_rejecting = self.overflow == "reject" and not self.closing
         return self.full_text + advice_for(self.shown) if is_rejecting else self.full_text
+
+    def is_paced_refusal(self, error: BaseException) -> bool:
+        """Return whether an error, or each one in a group, only tells a `paced` task that the actor stops."""
+        if type(error) is ExceptionGroup:
+            return all(map(self.is_paced_refusal, error.exceptions))
+        return type(error) is ServerDown and self.paced is not None and error in self.paced
 
     # -- in
 

@@ -66,6 +66,10 @@ class ChildSpec:
                 f"child {self.key!r} is permanent: only a transient or temporary child can be significant"
             )
 
+    def restarts_after(self, reason: str) -> bool:
+        """Return whether the child is restarted when it exits for this reason."""
+        return self.restart == "permanent" or (self.restart == "transient" and reason not in ("normal", "shutdown"))
+
 
 # -- events
 

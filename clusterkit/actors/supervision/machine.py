@@ -62,7 +62,6 @@ from clusterkit.core.backoff import Backoff
 from clusterkit.core.rng import Rng
 from clusterkit.errors import ConfigError
 
-NORMAL = ("normal", "shutdown")
 """The reasons after which a transient child is not restarted."""
 
 
@@ -242,8 +241,7 @@ class Supervision:
         child = self._at(event.key, event.run)
         if child is None or child.state is not ChildState.ENDED:
             return  # handled already: it was awaited, or restarted with others
-        restart = child.spec.restart
-        if restart == "permanent" or (restart == "transient" and event.reason not in NORMAL):
+        if child.spec.restarts_after(event.reason):
             yield from self._restart(child)
             return
         self._retire(child)

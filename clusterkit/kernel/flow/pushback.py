@@ -6,6 +6,7 @@ the sender. If it does block, at most two *windows* of messages are in flight to
 followed by a request that is answered when there is room, so a flood waits at its sender. A window is sized to what the
 actor handles in about a tenth of a second, because other senders' messages queue behind it and have deadlines.
 A mailbox that is closing grants no room, so its windows stay in flight and the senders that wait get `ServerDown`.
+If a supervisor is about to restart the actor, the requests for its name are left to the successor.
 
 Refused messages are counted and reported to the sender once per loop iteration (REFUSED). The sender's next cast to
 that actor then raises `MailboxFull`. The default mailbox stops its senders instead (`clusterkit.kernel.flow.bursts`).
@@ -251,6 +252,9 @@ class Pushback:
         inbox, session = self._endpoint.find(to), link.session
 
         def answer(*, blocks: bool) -> None:
+            if waits and blocks and inbox is not None and inbox.expects_successor and to == inbox.name:
+                inbox.watchers[ask_again] = lambda _: ask_again()  # the exit is reported once a successor has the name
+                return
             body = pack_reply(number, _YES if blocks else _NO)
             if waits and (inbox is None or inbox.closing):
                 body = pack_error(number, Code.SERVER_DOWN, pack_text("the actor is stopping or gone"), maybe=False)

@@ -11,6 +11,7 @@ from clusterkit import (
     Config,
     DeadLetter,
     GenServer,
+    LinkFull,
     Mailbox,
     MailboxFull,
     NoSuchServer,
@@ -259,3 +260,23 @@ async def test_a_loop_over_a_topic_ends_before_its_actor_drains(feed):
         await asyncio.sleep(1)
         await asyncio.wait_for(sim.stop("a"), 1)
     assert rows == ["flushed"]
+
+
+@pytest.mark.parametrize("way", ["stopped", "killed", "cut off"])
+async def test_try_cast_returns_false_for_a_full_outbox_only_if_that_run_is_known_to_have_ended(way):
+    async def fill(ref):
+        return [await ref.try_cast(Writer.write, bytes(500_000)) for _ in range(100)]
+
+    async with SimCluster(3, config=Config(leave_on_close=False)) as sim:
+        run = await reference_from_a(sim, "b", [])
+        if way == "stopped":
+            await sim.stop("b")
+        elif way == "killed":
+            sim.crash("b", reset=True)
+        else:
+            sim.partition("b", ["a", "c"])
+        await asyncio.sleep(60)
+        if way == "stopped":
+            assert (await fill(run))[-1] is False
+        with pytest.raises(LinkFull):
+            await fill(sim["a"].ref(Writer, "writer", on="b") if way == "stopped" else run)
