@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -482,3 +483,61 @@ def test_a_later_patch_of_the_class_surrounds_each_call():
     original = Task.__call__
     with mock.patch.object(Task, "__call__", lambda task, value: [original(task, value)]), IsolatedJobs(eager=True):
         assert (echo(1), echo.delay(2).get()) == ([1], [2])
+
+
+def read_elsewhere(group, database, results):
+    """Return what a process without any task gets for each result, as its ``repr``."""
+    program = (
+        "import sys\n"
+        "from clusterkit import sync\n"
+        "from clusterkit.contrib.celery import AsyncResult\n"
+        f"with sync.Node({group!r}, database={database!r}):\n"
+        f"    for task_id in sys.argv[1:]: print(repr(AsyncResult(task_id).get({WAIT})))\n"
+    )
+    command = [sys.executable, "-c", program, *(result.id for result in results)]
+    return subprocess.check_output(command, text=True, timeout=WAIT).splitlines()
+
+
+def test_a_result_is_the_same_in_a_process_that_has_not_imported_its_task(node, group, database):
+    values = [{"errors": [], "total": Decimal("9.50")}, ORDER, str(ORDER), Decimal(1), ["list", 7], 2**70, None]
+    node.jobs.work(echo)
+    assert read_elsewhere(group, database, map(echo.delay, values)) == list(map(repr, values))
+
+
+@dataclass
+class Report:
+    rows: int
+
+
+def test_the_result_of_a_plain_job_has_its_type_where_the_job_is_known_and_is_plain_elsewhere(node, group, database):
+    @job
+    def report() -> Report:
+        return Report(3)
+
+    @job
+    def pair() -> tuple[int, int]:
+        return 1, 2
+
+    node.jobs.work(report, pair)
+    handles = [node.jobs.enqueue(report), node.jobs.enqueue(pair)]
+    assert [AsyncResult(handle.id).get(WAIT) for handle in handles] == [Report(3), (1, 2)]
+    assert read_elsewhere(group, database, handles) == ["{'rows': 3}", "[1, 2]"]
+
+
+def test_update_state_stores_an_exception_as_text(node):
+    is_seen = threading.Event()
+
+    @shared_task(bind=True)
+    def load(self):
+        self.update_state(state="FAILURE", meta=(error := ValueError("row 3")))
+        is_seen.wait(WAIT)
+        raise error
+
+    node.jobs.work(load)
+    result = load.delay()
+    next(info for info in node.jobs.handle(result.id).watch() if info.progress or info.is_finished)
+    seen = result.state, result.info
+    is_seen.set()
+    assert seen == ("FAILURE", "ValueError: row 3")
+    with pytest.raises(ValueError, match="row 3"):
+        result.get(WAIT)

@@ -191,3 +191,23 @@ async def test_the_check_names_leftover_settings_without_failing(site):
     assert re.findall(r"I001\) (\w+)", output) == names
     Path("shop/tasks.py").write_text("raise SystemExit('these tasks are for Celery, and a check does not import them')")
     assert "no issues" in await site.run("check")
+
+
+@pytest.mark.slow
+async def test_the_check_names_applications_that_still_need_celery_without_failing(site):
+    sources = {
+        "mailer/tasks.py": "from celery import shared_task",
+        "probes/tasks/disk.py": "import celery\n",
+        "moved/tasks.py": "from celery import states\nfrom clusterkit.contrib.celery import shared_task",
+        "native/tasks.py": "from celery.utils.log import get_task_logger\n# from celery import shared_task",
+    }
+    for name, text in sources.items():
+        Path(name).parent.mkdir(parents=True)
+        Path(name).write_text(text)
+        Path(app := Path(name).parts[0], "__init__.py").touch()
+        add_settings(f"INSTALLED_APPS += [{app!r}]")
+    output = await site.run("check", "--fail-level", "DEBUG")
+    assert re.findall(r"I002\) The tasks of (\w+)", output) == ["mailer", "probes"]
+    for app in ("shop", "moved"):  # a project without the adapter has chosen Celery
+        Path(app, "tasks.py").unlink()
+    assert "no issues" in await site.run("check")
