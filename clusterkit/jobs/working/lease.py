@@ -75,6 +75,10 @@ class WorkerLease:
         """Return the seconds for which the lease has been valid without a gap."""
         return self._timer.clock() - self._valid_since if self._timer.is_valid else 0.0
 
+    def has_just_lapsed(self) -> bool:
+        """Return whether the lease has had a gap, and has not been valid for its whole duration since."""
+        return self.lapses > 0 and self.uptime() < self._duration
+
     async def keep(self) -> None:
         """Renew the lease until cancelled."""
         warnings = WarningLimit()

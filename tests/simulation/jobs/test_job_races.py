@@ -57,6 +57,6 @@ async def test_recovery_leaves_a_job_that_another_worker_has_claimed_since_the_m
     async with SimCluster(1) as sim:
         table = JobTable(sim["a"].store("jobs"))
         await table.add_many([("lost", seen), ("claimed", claimed)])
-        await Recovery(table, lease=10.0).review(mirror)
+        await Recovery(table, lease=10.0, is_after_outage=lambda: False).review(mirror)
         assert (await table.read("lost")).record.state == WAITING
         assert (await table.read("claimed")).record == claimed
