@@ -509,7 +509,7 @@ class JoinedRing:
             case events.Stopped(verdict=verdict, is_automatic=is_automatic):
                 former = [link.peer.address for link in self._kernel.links if link.peer.port]
                 rejoins = is_automatic and self.group is not None
-                self._stopped(verdict, rejoins=rejoins)
+                self._stopped(verdict, is_automatic=is_automatic, rejoins=rejoins)
                 if rejoins:
                     self._tasks.spawn(self._rejoin(former), "rejoin")
             case events.JoinAgain(name=name):
@@ -517,7 +517,7 @@ class JoinedRing:
             case events.LeaveAcknowledged():
                 self._left.set()
 
-    def _stopped(self, verdict: Verdict, *, rejoins: bool) -> None:
+    def _stopped(self, verdict: Verdict, *, is_automatic: bool, rejoins: bool) -> None:
         me = self._kernel.id.name
         self._refresh()
         self._tasks.spawn(self._stop_seeking(), "stop seeking")
@@ -527,7 +527,8 @@ class JoinedRing:
             self.dialer.fatal = NameConflict(f"another live node is named {me!r}: give this one another name")
             self._notify(self.dialer.fatal)
         else:
-            remedy = (
-                "" if rejoins else ", and does not rejoin by itself: to bring it back, restart it or call ring.join"
-            )
-            logger.warning("node %s was removed from ring %s%s", me, self._kernel.links.me.ring, remedy)
+            details = " because it was down for too long" if is_automatic else ""
+            if not rejoins:
+                details += ", and does not rejoin by itself: to bring it back, restart it or call ring.join"
+                details += ". A program can exit or join again when it gets MemberRemoved for its own node"
+            logger.warning("node %s was removed from ring %s%s", me, self._kernel.links.me.ring, details)
