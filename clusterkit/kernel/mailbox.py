@@ -92,7 +92,7 @@ class Inbox:
     """The queue of one actor. ``dropped`` is called with each request that is dropped, and the reason."""
 
     # The actor's own tasks that have waited for room here, and the errors that they get when it stops. If their
-    # messages were dropped instead, as those of its other tasks are, nothing would slow them down any more.
+    # messages were dropped without an error, nothing would slow them down any more.
     paced: WeakSet[object] | None = None
     expects_successor = False  # it is closing, and a supervisor is about to give its name to a new run
 
