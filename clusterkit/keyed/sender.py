@@ -361,8 +361,7 @@ class CastOutbox:
         elif (error := task.exception()) is not None:
             code = Code.MAILBOX_FULL if isinstance(error, MailboxFull) else Code.SERVER_DOWN
             kernel.dead(kernel.id, target, text_of(error), getattr(error, "executed", "maybe"), code)
-            # Another error, such as a store's, may come from the handler, and then ``executed`` is not about the cast.
-            fate = code if isinstance(error, CallError) and error.executed == "no" else UNCONFIRMED
+            fate = code if getattr(error, "executed", "maybe") == "no" else UNCONFIRMED
             kernel.losses.add(kernel.id.name, f"{self._sender.name}.{handler}", fate, text_of(error))
 
     async def drain(self, deadline: float, *, only_from_keys: bool = False) -> None:
