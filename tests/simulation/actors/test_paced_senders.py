@@ -207,3 +207,14 @@ async def test_a_remote_sender_gets_an_error_if_the_supervisor_gives_up():
         writer = await start_writer(sim, [], "crash", restarts=0)
         with pytest.raises(ServerDown):
             await feed(writer)
+
+
+async def test_a_remote_sender_that_begins_during_the_terminate_of_a_requested_stop_does_not_wait():
+    async with SimCluster(2) as sim:
+        writer = await start_writer(sim, written := [], "asked")
+        await writer.cast(Writer.write, 100)
+        await asyncio.sleep(0.1)
+        with pytest.raises(ServerDown):
+            await feed(writer)
+        assert written == [100]
+        await asyncio.sleep(5)
