@@ -243,8 +243,8 @@ class Ref(Reference, Generic[A_co]):
         """Like `cast`, but return False if the actor or its node is known to be gone. Use it to answer a reference.
 
         The message is then a dead letter. True does not guarantee delivery: another node reports that an actor has
-        exited only after a message to it. All other errors of `cast` are raised, such as `MailboxFull`. So is `LinkFull`,
-        unless this refers to one run of an actor, whose node has said that it stopped.
+        exited only after a message to it. All other errors of `cast` are raised, such as `MailboxFull`. So is
+        `LinkFull`, unless this refers to one run of an actor, whose node has said that it stopped.
         """
         name, _, _ = (callable(method) and self._cls.__casts__.get(method)) or self._target(method, "cast")
         kernel = self._kernel.real
