@@ -1,7 +1,7 @@
 """All members of a large ring start together and write at once. A slow network stands in for overloaded machines."""
 
 import asyncio
-from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -12,6 +12,7 @@ from clusterkit.store.protocol.reconfiguration import CALM
 from clusterkit.store.replication.calls import StoreCalls
 from clusterkit.store.replication.registrar import Registrar
 from clusterkit.testing import Conditions, SimCluster
+from tests.support.counting import Work
 
 pytestmark = [pytest.mark.simulation(seeds=1), pytest.mark.slow]
 MEMBERS, KEYS = 20, 8
@@ -21,17 +22,8 @@ CONFIG = Config(watchdog=None)
 @pytest.fixture
 def work(monkeypatch):
     """Count the requests of the protocol by type, and the elections and registrations."""
-    counts = Counter()
-
-    def count(owner, method, label):
-        original = getattr(owner, method)
-
-        def counted(self, *arguments, **options):
-            counts.update(label(*arguments))
-            return original(self, *arguments, **options)
-
-        monkeypatch.setattr(owner, method, counted)
-
+    counts = Work()
+    count = partial(counts.count, monkeypatch)
     count(StoreCalls, "send", lambda _, request, __: [type(request).__name__, "requests"])
     count(Elections, "_fail", lambda *_: ["failed elections"])
     count(Elections, "_lead", lambda candidate, _: ["catalog terms" if candidate.part == CATALOG else "terms"])
