@@ -78,6 +78,8 @@ class Jobs(JobQueue):
         job names take turns. The default is "oldest" with one slot, and otherwise "turns".
 
         With ``queues`` it runs only the jobs in those queues, and declares only the schedules whose jobs go there.
+        Two functions with one name raise ``ConfigError`` in a process that uses both. If a notebook cell or a reloaded
+        module defines a job again, repeat the call of ``work`` to replace it.
         """
         self._apply(self.declared.with_work(jobs, concurrency, order, queues))
 
@@ -120,6 +122,12 @@ class Jobs(JobQueue):
         `save_schedule` makes a schedule that outlives this process.
 
         Raises `ConfigError` for an invalid expression, zone or option, and `TypeError` for arguments that do not fit.
+
+        A new expression may have up to 4,096 characters. Missed runs are counted, for an expression up to 200 of each
+        gap. They are logged as a sum for each job, at most once a minute: as a warning with ``"skip"``, and at the
+        level INFO with ``"once"``. If a clock that was more than a minute ahead is corrected, a warning names each
+        schedule that it has advanced. The schedule continues by the corrected clock after about one period. Until the
+        clock reaches the wrong time, the ids of its jobs end in ``+``, and ``missed="all"`` acts like ``"once"``.
         """
         self.producer.remember(job_type(job))
         options = ScheduleOptions(

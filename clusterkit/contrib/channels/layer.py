@@ -29,6 +29,12 @@ class ChannelLayer(BaseChannelLayer):
 
     ``prefix``, ``expiry``, ``group_expiry``, ``capacity`` and ``channel_capacity`` are as in channels_redis. The other
     keywords are ``role`` and the settings of a `Node`.
+
+    ``send`` raises ``ChannelFull`` if the receiving worker reports that within half a second. ``group_send`` skips full
+    channels, and logs that at level INFO to ``clusterkit.contrib`` in the receiving worker. While a worker is stalled,
+    or has just been killed, each send to it waits for half a second, and joining a group that is new to a worker waits
+    for up to ``Config.call_timeout``. This ends when that worker is marked down. If the stalled worker is the one that
+    a command or task is connected to, its ``group_send`` goes through another worker.
     """
 
     extensions = ["groups", "flush"]  # noqa: RUF012 - the specification asks for a list

@@ -99,6 +99,17 @@ class TaskBackend(BaseTaskBackend):
     """Runs Django's tasks as jobs, in the workers of ``manage.py clusterkit_worker``. See docs/guides/django-tasks.md.
 
     ``OPTIONS`` has the ``group``, and may have ``role``, the settings of a `Node`, and the options of ``@job``.
+
+    ``enqueue`` raises ``TypeError`` for arguments that do not fit the function. An async task has its own event loop,
+    in a thread of the worker. A ``timeout`` cancels it. With ``soft_timeout`` and without ``process``, defining a task
+    that is not async raises ``InvalidTask``. A task is ``unique`` by its own arguments. For a duplicate, ``enqueue``
+    sends no signal and returns the waiting task's result, whose ``is_duplicate`` is true. ``errors`` and ``worker_ids``
+    list every attempt. A cancelled task has failed with ``JobCancelled``, an expired one with ``JobExpired``, and an
+    attempt whose worker or process died with ``JobFailed``.
+
+    If a task waits for a commit, so does ``task_enqueued``. ``task_started`` is sent for each attempt.
+    ``task_finished`` is sent after the last one, just before the result is stored, and not after a timeout, a crash, a
+    cancellation or an expiry. An exception from its receivers is only logged.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True

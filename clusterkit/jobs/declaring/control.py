@@ -14,6 +14,8 @@ class RetryJob(Exception):
     The attempt counts, so the job fails if it has no retries left. With ``use_attempt=False`` it does not count.
     ``retries`` takes the place of the job's own number for this decision. A subclass that sets no valid ``delay`` gets
     the job's backoff.
+    With ``retries`` here and ``@job(retries=0)``, a job is retried only when it asks, and not after a timeout. With
+    ``raise ... from error``, the job's error names that too.
     """
 
     def __init__(
@@ -32,7 +34,18 @@ class FailJob(Exception):
 
 
 class SoftTimeout(Exception):
-    """Is raised inside a job that has reached its ``soft_timeout``. Catch it to clean up before the ``timeout``."""
+    """Is raised inside a job that has reached its ``soft_timeout``. Catch it to clean up before the ``timeout``.
+
+    An ``async def`` gets the exception at an ``await``, where it also counts as a ``CancelledError``; around a
+    ``TaskGroup``, use ``except*``. A plain ``def`` gets it at any line or blocking call, but only after a long call
+    into C code has returned. Its process is replaced afterwards, and without one ``@job`` raises `ConfigError`. If the
+    function lets `SoftTimeout` pass, the attempt fails as with any exception, and a retry repeats the interrupted step.
+
+    A query of psycopg 3, and so of Django on PostgreSQL, is cancelled on the server, and the connection can be used for
+    cleaning up. As after any failed query, catch the exception outside ``transaction.atomic()``. In a query it is the
+    subclass ``SoftInterrupt``, which also counts as a ``KeyboardInterrupt``. A query of psycopg2, or one in another
+    thread as with Django's async ORM, is not interrupted: give it a ``statement_timeout``.
+    """
 
 
 class Verdict(NamedTuple):

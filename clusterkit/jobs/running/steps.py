@@ -87,6 +87,10 @@ class Waits:
         """Return `call`, `map` and `wait` with a timeout, counted from the first time that the job gets to each.
 
         After it they raise `TimeoutError`, and the children that have not ended are cancelled.
+
+        A child whose time is over already is not enqueued. The time at which the child ended or the value was sent
+        decides, however late the job runs again. Automatic retries find the same timeout expired, and ``retry()``
+        starts it again.
         """
         return Waits(self._steps, None if timeout is None else _seconds(timeout, "timeout"))
 
@@ -99,7 +103,13 @@ class Waits:
         self, name: str, job: Callable[P, R] | str, /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]: ...
     def call(self, name: str, job: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a job as a child, and return its result. Raises `JobFailed` and `JobCancelled`."""
+        """Run a job as a child, and return its result. Raises `JobFailed` and `JobCancelled`.
+
+        A child inherits its parent's headers, and its place in the queue unless it has a ``concurrency_key``. The
+        arguments of ``run.call`` and the items of ``run.map`` are stored the first time, and later runs use those.
+        Steps and children are deleted when their parent expires or is purged, whatever the children's ``keep_result``
+        says. Until the parent is done, ``purge`` skips its children. A job that reuses an id starts without steps.
+        """
         steps, kind = self._steps, job_type(job)
         perform = partial(steps._children, self._timeout, kind, [args], kwargs)
         return steps._begin(name, "call", perform, Work(kind.name, args, kwargs))
@@ -124,6 +134,11 @@ class Waits:
         """Return the next value of the type ``kind`` that is sent to this job under a name, by `JobHandle.send`.
 
         Raises `TimeoutError` if none was sent within ``timeout``, counted from the first time that the job got here.
+
+        A wait that times out or is cancelled takes no value. If the job already waits for a bool, int, float, str or
+        bytes, ``send`` raises ``TypeError`` for another type. ``jobs send`` fails if the job is already waiting and the
+        value cannot fit, as when a field is missing. Only the worker runs your validators and constraints, so a value
+        that they refuse is sent, and passed over with a warning.
         """
         seconds = self._timeout if timeout is None else _seconds(timeout, "timeout")
         return self._steps._begin(name, "wait", partial(self._steps._value, seconds, Expected(kind)), Work())
@@ -139,6 +154,10 @@ class Steps(Waits):
     """The steps of a running job. Await them in an ``async def``. In a plain ``def`` they block, and return the result.
 
     Without a ``link``, as in a function that a test calls directly, nothing is stored and nothing waits.
+
+    If several branches wait, the next run begins when the first wait ends. If that is a ``call`` or ``map`` and others
+    are still running, it begins when all have ended, or else after a delay: 0.2 seconds with two of them, and up to a
+    minute with dozens.
     """
 
     id: str
@@ -163,7 +182,12 @@ class Steps(Waits):
 
     @property
     def is_suspended(self) -> bool:
-        """Whether the function is being left because the job waits. ``finally`` blocks run then, too."""
+        """Whether the function is being left because the job waits. ``finally`` blocks run then, too.
+
+        An ``async`` function sees a ``CancelledError``, and a plain one another ``BaseException``. The job waits even
+        if the function catches that. Steps in ``finally`` blocks and in the exits of ``with`` blocks do not run until
+        the job really gets there.
+        """
         return self._run is not None and self._run.is_suspended
 
     @property
@@ -180,7 +204,25 @@ class Steps(Waits):
         self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]: ...
     def step(self, name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Call a function and store its result or exception. Later runs get that instead of calling it again."""
+        """Call a function and store its result or exception. Later runs get that instead of calling it again.
+
+        A step may contain other steps, but it cannot wait. A plain step of an ``async`` job runs in a thread. If the
+        attempt times out or is cancelled, that thread runs on, without a slot or a place in a limit. A step that the
+        job has cancelled, as with ``asyncio.timeout``, is not called again. Later runs wait until they cancel it
+        too, so that timeout passes in each run. If they no longer cancel it, it runs after all.
+
+        A result has the type of the function's return annotation. Without one it keeps its own class, so
+        ``run.step("id", uuid.uuid4)`` works, but a list of such objects needs the annotation, and so does a
+        ``defaultdict``, whose factory comes from it. The worker warns if that changes the factory. A result that cannot
+        be stored, is larger than a job's result may be, or no longer fits a changed annotation fails the job
+        immediately, with the step's name.
+
+        A stored exception keeps its class, message and cause, and the attributes that a step could return. Of other
+        objects it keeps the numbers, and of an HTTP response also the headers, except those whose names suggest a
+        credential, such as cookies, keys, tokens and ``Location``. The worker warns when a job waits with such an
+        incomplete exception. If a later run fails because it reads a missing part, the step runs again without using an
+        attempt. But if a later step of its name has succeeded, the job fails instead.
+        """
         if not callable(function):
             if inspect.iscoroutine(function):
                 function.close()
