@@ -11,6 +11,10 @@ of the event loop, or earlier if it is full. While two batches are in flight, th
 
 The owner answers a batch immediately, with the values that it holds. Each remaining key is then requested alone, which
 makes the owner load it.
+
+With ``stale_if_error``, a caller asks the owner for the expired value 0.25 s before its wait ends, or 5 ms for each key
+of a large ``get_many``, but only in the last fifth of the wait. If that answer is late too, it gets `CallTimeout`. An
+owner of 0.5.0 or earlier serves expired values only when a load fails, and neither hands them over nor takes them.
 """
 
 import asyncio

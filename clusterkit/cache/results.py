@@ -51,7 +51,7 @@ class CacheStats:
     handed_over: int
     """Values that came from a former owner instead of the source."""
     stale: int
-    """Stale values served because the source failed."""
+    """Stale values served because the source failed or was too slow."""
     passed_over: int
     """Requests to owners that could not be reached or did not answer in time."""
     served: int
@@ -59,6 +59,8 @@ class CacheStats:
     evicted: int
     """Entries evicted for lack of space."""
     entries: int
+    """The entries that this node holds now."""
     copies: int
+    """The copies of other nodes' keys that it holds now."""
     bytes: int
     """Size of all entries and copies."""

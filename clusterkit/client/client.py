@@ -48,6 +48,15 @@ class ClusterClient:
 
     Its stores, topics, locks and actors have the same classes as on a `Node`. It talks to one member at a time, and
     moves to another when that one stops or does not answer.
+
+    It differs from a member in these ways:
+
+    - The connected member is the ``sender`` of the client's messages, keeps the ``history``, and reports failed casts.
+    - `Topic.subscribers` and `Actors.owner` raise `UsageError`. `Topic.presence` works.
+    - ``publish_nowait`` raises `LinkFull` when 16 MiB are waiting, and logs a warning if it has to drop messages.
+    - ``locks.free`` revokes the locks of members and of this client, but not those of other clients. A client cannot
+      admit a voter.
+    - Of the operations on all stores, it has only ``store.export``, which fails if its member stops meanwhile.
     """
 
     def __init__(self, target: Target, network: Network) -> None:
@@ -72,7 +81,8 @@ class ClusterClient:
 
         Raises `NodeDown` immediately if no member is running, `AuthFailed` for a wrong cookie, `WrongDatabase` if the
         client names another database than the members have, `StoreError` if it cannot use the one that it names, and
-        `VersionMismatch` if all members are of a release that does not serve clients.
+        `VersionMismatch` if all members are of a release that does not serve clients. If a member on this machine is
+        starting or does not answer, it keeps trying for `Config.call_timeout`.
         """
         if self._has_begun:
             raise UsageError(f"{self!r} was opened before: call connect() again")
@@ -229,13 +239,18 @@ def connect(
     - ``target``: the name of a group, or the address of a member, or a list of addresses.
     - ``seeds``: where members of the group run on other machines. Without it, CLUSTERKIT_SEEDS is read.
     - ``cookie``: the secret of the cluster. Without it, CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE is read. A group on
-      this machine needs none, unless its members were given one.
+      this machine needs none, unless its members were given one. Addresses and ``seeds`` always need one.
     - ``database``: the members' database. The client refuses members that have another one, and finds the members of a
       group through a SQLite file, or through PostgreSQL with ``Config(discovery="database")``. The default is
       CLUSTERKIT_DATABASE; ``""`` accepts any members.
     - ``tls``, ``config`` and ``network``: as for `Node`, including their variables.
 
     Raises `ConfigError` for invalid arguments. `ClusterClient.open` lists the errors of connecting.
+
+    A client logs a warning for variables that only a member can apply, such as CLUSTERKIT_STATE_DIR. Whenever it
+    reconnects, it reads cookie files and certificates again, and checks the member's database. That check is skipped,
+    with a warning, if CLUSTERKIT_DATABASE names a SQLite file that does not exist, as it may when it was meant for a
+    server in another folder or container. A client never creates that file.
     """
     client = new_client(target, seeds=seeds, cookie=cookie, tls=tls, config=config, network=network, database=database)
     report_member_variables()

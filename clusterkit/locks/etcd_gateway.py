@@ -1,8 +1,9 @@
 """`EtcdGateway`: sends requests to etcd's JSON gateway, with TLS, authentication and failover between endpoints.
 
 A request that gets no answer or arrives during an election is sent again, so it must be safe to repeat. A temporary
-fault raises `NoQuorum`. A fault that needs an operator raises `ConfigError` or `StateError`. No error message contains
-the password.
+fault raises `NoQuorum`. A fault that needs an operator raises `ConfigError` or `StateError`. A wrong password, a
+missing permission or an untrusted certificate raises `ConfigError` immediately. The password never appears in errors,
+logs or ``repr``.
 
 Reference: https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/
 """

@@ -156,7 +156,8 @@ class LockFactory(ABC):
         has no token. A reader that arrives after a waiting writer waits for that writer.
 
         If the lock is lost, the block is cancelled and `LockLost` is raised. Raises `ConfigError` if this cluster has
-        no safe lock backend, and `UsageError` if the same task already holds the name or the node closes first.
+        no safe lock backend, and `UsageError` if the same task already holds the name or the node closes first. If
+        the node closes while the backend is not responding, the error is `NoQuorum`.
         """
         check_type("shared", shared, bool, "True or False")
         return Lock(self, _check_name(name), 1, _check_timeout(timeout, wait), shared=shared)
@@ -188,15 +189,20 @@ class LockFactory(ABC):
 
         Returns True if this call ran the job, and False if any member had already completed it, even before a restart.
         While another member is running the job, this call waits, and runs the job itself if that member fails or
-        crashes. If ``job`` takes an argument, it receives the `Lock`, whose token can protect its writes.
+        crashes. If ``job`` takes an argument, it receives the `Lock`, whose token can protect its writes. Bind any
+        other arguments with `functools.partial`.
 
         An async function runs on the event loop. A plain function runs in a thread with ``thread=True``, and on the loop
         with ``thread=False``. By default it runs in a thread, unless its code visibly starts asyncio tasks. A thread
         cannot be cancelled: if this call is cancelled, the thread keeps the lock until it finishes, and the job counts
-        as done if it returns.
+        as done if it returns. A long job in a thread can call `Lock.check` to find out whether the lock has been lost.
+
+        Without ``thread``, a function such as ``lambda: asyncio.gather(...)`` runs on the loop with a warning. Pass
+        False to confirm that, or True if it blocks. One that turns out to need the loop in its thread is not called
+        again, and `UsageError` is raised. An awaitable that a plain function returns is awaited on the loop.
 
         Raises any exception from the job, `LockLost` if another member may run it again, and `LockTimeout` after
-        ``timeout`` seconds.
+        ``timeout`` seconds. In a background loop, catch these, or they end the loop and any ``TaskGroup`` around it.
         """
         lock = self.lock(name, timeout=timeout, wait=wait)
         bound = bind_job(job, lock)

@@ -94,7 +94,7 @@ class LocalStore:
 
     A write returns when it is on disk. It survives a crash of the program or the system and a power failure, provided
     that the disk keeps what it has synced. Without a path the store is in memory, and nothing survives. Reads see all
-    writes that have returned.
+    writes that have returned, and none that could still be lost.
 
     Keys are strings of 1 byte to 1 KiB. A value can be anything that a message can carry without an annotation
     (docs/reference/types.md), up to 1 MiB when packed. All values are also kept in memory. Each read returns a new

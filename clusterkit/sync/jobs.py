@@ -170,7 +170,10 @@ class CronOptions(ScheduleOptions, total=False):
 
 
 class Jobs(JobQueue):
-    """The jobs of a `clusterkit.sync.Node`. `work` and `cron` take effect in each process when its node is open."""
+    """The jobs of a `clusterkit.sync.Node`. `work` and `cron` take effect in each process when its node is open.
+
+    Conflicting calls raise `ConfigError` even before that.
+    """
 
     def __init__(self, shared: SharedNode) -> None:
         super().__init__(shared)

@@ -124,6 +124,15 @@ class Presence:
 
     The events are `Joined`, `Left` and, for a slow reader, `Lagged`. The iteration ends when the node closes. It uses
     no more resources after `aclose`, at the end of an ``async with`` block, or once the program has dropped it.
+
+    The events of one id alternate, beginning with `Joined`. The subscribers of a pattern are present in each topic that
+    it matches, and the presence of a pattern has only the subscribers of exactly that pattern. A reader whose classes
+    do not fit a ``meta`` gets plain dicts and lists. A subscriber that has left during a network split may reappear for
+    a moment afterwards, until its node has reported that.
+
+    On a member, following costs no network traffic. A client follows through its member, gets no events while it
+    reaches none, and gets only the differences after a fail-over. A subscribing client that loses its member causes a
+    `Left`, and a `Joined` with a new id on the next member, in either order.
     """
 
     def __init__(self, feed: PresenceFeed, kernel: Kernel, begin: Callable[[], Awaitable[None]] | None = None) -> None:

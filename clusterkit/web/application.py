@@ -45,6 +45,18 @@ def lifespan(
     Takes the arguments of `Node`. The node is ``request.state.node`` and ``websocket.state.node`` in FastAPI and
     Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs
     while the node is open. The back ends and the `clusterkit.sync.Node` of the same group use this node too.
+
+    Data that a back end has stored before the lifespan is created is copied to the lifespan's storage, also under
+    ``gunicorn --preload``. Keys that exist there keep their value, with a warning.
+
+    A job that an open ``sync.Node`` is running ends undisturbed on the former member, which stays in the cluster until
+    then, and the job does not count towards ``concurrency``. If the job is long, and that node was opened before the
+    lifespan gave it a setting such as ``state_dir``, the worker logs a warning and stays two members. If the setting is
+    ``database``, ``cookie`` or ``tls``, the two would refuse each other, so the job first gets its time to finish.
+
+    When the lifespan ends, a ``sync.Node`` that you have used and not closed takes the data in memory back, so a test
+    can read it after its ``TestClient`` block. It runs jobs and actors again from its next use. After SIGTERM the
+    process is about to end, so the data goes only to other processes.
     """
     known = [name for name in signature_of(Node).parameters if name != "address"]
     if unknown := [name for name in settings if name not in known]:  # here, and not only in the worker

@@ -9,6 +9,8 @@ key                value                                                        
 =================  =============================================================  ==================================
 
 Any client that can reach the Portal can write to it, so a value that cannot be parsed counts as missing.
+A reported value of the wrong type is left out of the lists. A worker id is 1 to 249 bytes of printable text without
+``/``. A worker with any other id is listed as ``failed``, and is never started.
 """
 
 import json

@@ -34,7 +34,8 @@ class Task:
     directory: str = ""
     """The working directory; empty for the agent's. In a file, it is relative to the folder of that file."""
     environment: Mapping[str, str] = field(default_factory=dict)
-    """Variables that are added to the agent's environment."""
+    """Variables that are added to the agent's environment. Those that the agent does not set itself are passed on
+    unchanged, whatever their names, except that an inherited ``PWD`` is set to the worker's directory."""
     restart: Restart = "always"
     stop_timeout: float = 10.0
     """Seconds from SIGTERM to SIGKILL."""

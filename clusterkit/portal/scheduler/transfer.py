@@ -223,7 +223,9 @@ class Transfer:
         is done starts again too. Raises `ConfigError` for a worker that may run only once, and `NoQuorum` during a
         `failure`.
 
-        With ``spread``, it gets a host as a new worker does. That raises `ConfigError` if its agent is too old.
+        With ``spread``, it gets a host as a new worker does: the one with the fewest workers per core, counting all
+        tasks. That raises `ConfigError` if its agent is of 0.5.0 or earlier. A Transfer of such a release makes
+        ``clusterkit workers restart --spread`` fail, and while one runs beside newer ones, a worker may keep its host.
         """
         self._check_available()
         while True:

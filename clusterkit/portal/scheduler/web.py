@@ -51,7 +51,7 @@ _HEADERS = {
 
 
 def transfer_app(transfer: Transfer, *, names: Collection[str] = (), token: str | None = None) -> Starlette:
-    """Return an ASGI app that creates, lists, stops and restarts workers. docs/behaviour/scheduler.md has its paths.
+    """Return an ASGI app that creates, lists, stops and restarts workers. docs/guides/scheduler.md has its paths.
 
     The app answers requests addressed to an IP address, ``localhost``, this machine's name, or one of ``names``, so
     list any other host names that browsers use.
@@ -59,7 +59,8 @@ def transfer_app(transfer: Transfer, *, names: Collection[str] = (), token: str 
     With a ``token``, every request under ``/manage/`` needs the header ``Authorization: Bearer TOKEN``. Without one,
     anyone who can reach the app can start and stop workers. Raises `ConfigError` if the token is too short.
 
-    Call `Transfer.end_streams` before you stop the server, because the server waits for open responses.
+    Call `Transfer.end_streams` before you stop the server, because the server waits for open responses. With uvicorn,
+    you can set ``timeout_graceful_shutdown`` instead.
     """
     front = _SchedulerFront(transfer, frozenset(name.lower() for name in names), token)
     routes = [

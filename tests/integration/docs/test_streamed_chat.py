@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium"),
 ]
 
-CHAT, APP, HTML, COMMANDS = (block.text for block in blocks_of(ROOT / "docs/guides/streamed-chat.md"))
+CHAT, APP, HTML, COMMANDS = (block.text for block in list(blocks_of(ROOT / "docs/guides/web.md"))[-4:])
 SERVER, WORKER = map(shlex.split, COMMANDS.splitlines())
 QUESTION = "<b>why</b>"
 WORDS = ["You", "asked:", f"{QUESTION}.", "Let", "me", "count:", *map(str, range(1, 40)), "40."]
