@@ -33,6 +33,10 @@ def alarm(given: Any = "", /, *, thread: bool = False) -> Any:
 
     The alarm's tag is the name of the method. To rename the method without losing saved alarms, keep the tag:
     ``@alarm("expire")``. Raises `TypeError` for a method that cannot handle an alarm.
+
+    The number of failures is saved with the alarm. If the failed handler has changed the state, or the error is in
+    ``crash_on``, the actor restarts from its saved state. Queued calls go to the new instance, but unfinished
+    concurrent handlers and deferred replies fail with `ServerDown`.
     """
 
     def mark(function: Any, tag: str = "") -> Any:

@@ -52,7 +52,8 @@ class Child(Generic[A_co]):
     """The first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts immediately.
 
     The delay doubles with each failure, less a random part of up to half. It begins again after the child has run for
-    as long as the longest delay. These restarts do not count towards `Supervisor.intensity`.
+    as long as the longest delay. These restarts do not count towards `Supervisor.intensity`. Monitors are notified
+    before the delay, and the children that the strategy restarts with this one wait too.
     """
 
     def __post_init__(self) -> None:

@@ -53,8 +53,8 @@ class Stop(ControlFlow):
     """Raise this in any handler or callback to stop the actor: ``raise Stop("shutdown")``.
 
     ``reason`` is passed to ``terminate``, to monitors and to the supervisor. Any reason other than "normal" or
-    "shutdown" counts as a failure. ``reply`` answers the call that is being handled; without it the caller gets
-    `ServerDown`.
+    "shutdown" counts as a failure for the supervisor. Any reason other than "normal" stops linked actors. ``reply``
+    answers the call that is being handled; without it the caller gets `ServerDown`.
     """
 
     def __init__(self, reason: object = "normal", *, reply: Any = NOREPLY) -> None:
@@ -107,8 +107,11 @@ class GenServer:
 
     You can override the callbacks `init`, `handle_continue`, `handle_call`, `handle_cast`, `handle_info` and
     `terminate`. The ``handle_*`` callbacks may be plain ``def``. There is no need to call ``super().__init__()``.
-    An annotated field without a value, such as ``items: list[str]``, starts empty if its type is plain data.
-    A context variable set by one handler may or may not be visible to the next, so reset it before returning.
+    An annotated field without a value, such as ``items: list[str]``, starts empty if its type is plain data, which is
+    logged once as a warning. Assign it in ``__init__`` to silence that, or begin its name with ``_`` to leave it unset.
+    A context variable set by one handler may or may not be visible to the next, so reset it before returning. A
+    `CancelledError` from something that a handler awaits counts as an error of that handler, and reaches a caller as
+    `RemoteError`.
     """
 
     mailbox: ClassVar[Mailbox | None] = None
@@ -244,9 +247,11 @@ class GenServer:
 
         With ``every`` the alarm repeats, by default from one period after now. Missed repetitions are skipped. Setting
         it again with the same period keeps its next time, unless ``at`` shifts it, so it is safe to do that in `init`.
-        A new ``delay`` is ignored then, unless you pass ``restart=True``.
+        A new ``delay`` is ignored then, with one warning if a handler has set it, unless you pass ``restart=True``.
 
         ``handler`` may also be a tag. One that no `alarm` method has is passed to ``handle_info`` as ``TimerFired(tag)``.
+        Without ``handle_info``, as after a rollback, the alarm is kept and fails until a version that knows it runs.
+        Times are read from the clock of the member that runs the key.
         Raises `ConfigError` for invalid arguments, and `UsageError` if the actor was not started by ``node.actors``.
         """
         process = _by_key(self)
@@ -284,7 +289,10 @@ class GenServer:
     def enqueue_after_save(self, job: Callable[..., Any] | str, /, *args: Any, **kwargs: Any) -> str:
         """Save a job with the state, and enqueue it if and only if that save succeeds. Returns the id of the job.
 
-        It takes the arguments and options of ``node.jobs.enqueue``, and raises the same errors for invalid ones.
+        It takes the arguments and options of ``node.jobs.enqueue``, and raises the same errors for invalid ones. The
+        job is enqueued even if the member dies right after the save, or the handler calls `delete_state`. The id is
+        saved too, so a crash adds no second job unless the first has expired (``keep_result``). A caller may get the id
+        shortly before the job exists. Until then its arguments count towards the size of the state.
         """
         job_id: str = _by_key(self).enqueue_after_save(job, args, kwargs)
         return job_id
@@ -318,7 +326,7 @@ class GenServer:
         on_its_loop(self).watching.demonitor(monitor)
 
     def link(self, ref: Ref[Any]) -> None:
-        """Link this actor to another one: when either fails, the other is stopped with the same reason.
+        """Link this actor to another one: when either exits with a reason other than "normal", the other does too.
 
         An actor with `trap_exit` is not stopped. It gets an `Exit` in ``handle_info`` instead, even for a normal exit.
         Linking twice has no effect. An actor that does not exist counts as having exited with the reason "noproc", and
@@ -391,7 +399,7 @@ class GenServer:
 
         ``reason`` is "normal", "shutdown", the reason given to `Stop` or ``node.stop``, or the error that stopped the
         actor. It also runs if a backlog or a waiting caller has used up the time of a stop, but not if the actor is
-        killed ("How actors stop" in docs/evaluation/guarantees.md).
+        killed ("How actors stop" in docs/guides/stopping.md). An error in it is logged.
         """
 
 

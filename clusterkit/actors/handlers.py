@@ -91,7 +91,8 @@ def call(
     - ``cancellable=True``: the handler is cancelled when its caller gives up or the deadline passes. Other handlers
       run to completion.
     - ``thread=True``: the method is a plain ``def`` that may block. It runs in a thread, and callers and subclasses
-      await it like an ``async def``. It can use `on_loop` to run code on the event loop.
+      await it like an ``async def``. It can use `on_loop` to run code on the event loop. A node runs at most 64 such
+      handlers at the same time.
 
     An async generator streams its items to a caller that uses `Ref.stream`. It runs as a task of the actor, and its
     ``timeout`` applies to each item.
@@ -132,7 +133,8 @@ def cast(*, thread: Literal[True]) -> Callable[[Plain[S, P, None]], Awaited[S, P
 def cast(function: Any = None, /, *, thread: bool = False) -> Any:
     """Export an ``async def`` method that returns nothing. Senders do not wait for it to run.
 
-    With ``thread=True`` the method is a plain ``def`` that runs in a thread, as in `call`.
+    With ``thread=True`` the method is a plain ``def`` that runs in a thread, as in `call`. Calling a `cast` method, or
+    casting to a `call` method, raises `UsageError`.
     """
     if function is None:
         return lambda given: _marked(given, Mark("cast"), thread=thread)

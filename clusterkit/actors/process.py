@@ -3,7 +3,7 @@
 A *turn* is the time during which one handler or callback has exclusive use of the actor.
 
 An error in a call handler goes to the caller, and an error in any other handler stops the actor. `SystemExit` and
-similar exceptions never reach a caller. See "When a handler raises" in docs/behaviour/actors.md.
+similar exceptions never reach a caller. See "When a handler raises" in docs/guides/actors.md.
 
 When an actor exits, ``terminate`` runs, open calls fail, the name is released, the supervisor acts, and finally
 monitors are notified.

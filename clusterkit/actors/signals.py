@@ -26,9 +26,10 @@ class Down:
 
     ``reason`` is one of:
 
-    - "normal", "shutdown" or "killed";
+    - "normal" after ``node.stop`` or ``raise Stop``, and "shutdown" if its supervisor or its closing node stopped it;
+    - "killed" if it did not stop in time;
     - the reason given to `Stop` or ``node.stop``;
-    - the summary of an exception, such as ``"ValueError: text"``;
+    - the summary of an exception, such as ``"ValueError: text"``, cut to 1 KiB;
     - "noproc" if there was no such actor;
     - "noconnection" if its node is down, has restarted or is unknown.
 

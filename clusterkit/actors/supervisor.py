@@ -47,6 +47,10 @@ class Supervisor(GenServer):
     ``terminate`` after they have stopped.
 
     A restart loses the state of the child and the messages in its mailbox.
+
+    The rules are those of Erlang/OTP, with four differences. A start has a timeout. A failed start raises the child's
+    own exception. A child that ignores its cancellation is abandoned, and this is logged. Requests to a supervisor do
+    not queue behind its other messages.
     """
 
     strategy: Strategy = "one_for_one"

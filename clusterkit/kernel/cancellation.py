@@ -4,7 +4,9 @@
 Home-made timeouts do that, and so does a failed `TaskGroup` before Python 3.13.
 
 The rule here is that an error cancels a task if it delivered a request of `Task.cancel` that had not been delivered
-before, and that nobody has withdrawn since. `Observed` sees each delivery, and marks the error.
+before, and that nobody has withdrawn since. `Observed` sees each delivery, and marks the error. Actors, callbacks,
+cache loaders and functions that return seeds all follow this rule. A request that an awaited task has swallowed is
+missed until the handler returns.
 """
 
 import asyncio

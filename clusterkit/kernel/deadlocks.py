@@ -12,6 +12,9 @@ A cycle is a deadlock only if none of its waits can end by itself. So before a c
 search showed the cycle, the nodes of all turns on the cycle are asked how those wait (`clusterkit.kernel.waits`).
 If that is uncertain for one of them, time decides: the cycle is a deadlock if it still exists shortly before its
 first call would time out. A handler's own call to its actor can never be answered, and is refused without asking.
+
+"Shortly" is the last tenth of that call's time, within `_MARGINS`, which lets the other handlers finish. A node of
+0.3.0 does not let time decide, and a handler on a node of 0.2.0 is assumed to wait for every call that it makes.
 """
 
 import asyncio

@@ -6,7 +6,9 @@ arguments and attributes. If the class is not loaded, the exception arrives as a
 be sent, or the rebuilt message differs, the exception is an instance of both its class and `RemoteError`, and has the
 original message. Its ``__cause__`` is a `RemoteTraceback` that holds the original traceback as text.
 
-Packing and rebuilding are safe whatever the exception class does (`clusterkit.core.foreign_errors`).
+Packing and rebuilding are safe whatever the exception class does (`clusterkit.core.foreign_errors`). `StopIteration`,
+and anything that is not an `Exception`, arrive as a `RemoteError`. An `ExceptionGroup` arrives with up to 64 of its
+errors, nested up to four levels deep. The message and the traceback are each cut to their last 16 KiB.
 """
 
 from collections.abc import Mapping

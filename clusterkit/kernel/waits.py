@@ -8,7 +8,8 @@ Reading frames can show that a wait is plain, but not what other code will do. S
 a context manager that is not known here, in code that deals with cancellation, or behind frames that cannot be read.
 Time decides about those (`clusterkit.kernel.deadlocks`). A mistake in that direction only delays the error.
 
-A timeout is *short* if it is less than `Config.call_timeout`. A longer one is a safety net rather than a plan.
+A timeout is *short* if it is less than `Config.call_timeout`. A longer one is a safety net rather than a plan. A
+timeout that leaves no trace in the waiting functions is not seen: one in a hook, or another task that cancels the call.
 """
 
 import asyncio

@@ -109,7 +109,9 @@ class Actors(Generic[A]):
     `DeadLetter`. Messages from one node to one key are handled in order and at most once.
 
     Calls raise the same errors as `Ref.call`, and also `NotSaved`, `NoQuorum`, `StateUnreadable`, `GivenUp` and
-    `TooManyActors`.
+    `TooManyActors`. Up to 10,000 messages can wait for a moving key, and further ones raise `MailboxFull`. This node
+    keeps up to 100 casts for each key, and further ones wait for room. A cast over 512 KiB waits like a call, and
+    messages from other tasks may overtake a large one.
     """
 
     __iter__ = None  # every key has an actor, so Python's fallback would try 0, 1, 2, ...
@@ -146,6 +148,10 @@ class Actors(Generic[A]):
 
         Its changes are saved like a task's changes, and the stream ends normally only when they are saved as the
         ``save`` option says. If the key moves, the stream ends with `ServerDown`.
+
+        To export and then delete, call ``delete_state`` after the last ``yield``. The generator and the save then have
+        two seconds, because the key's next messages wait for them. After that the reader gets `ServerDown`, and the
+        deletion is not undone.
         """
         proxy = self._proxy(check_key(key), self._timeout, self._retry)
         items: ReplyStream[R] = proxy._clusterkit_stream(method, args, kwargs)  # noqa: SLF001 - of this module

@@ -115,17 +115,24 @@ class ActorClasses:
           "never".
         - ``idle_timeout`` (120): an actor stops after this many seconds without a message.
         - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these limits, idle actors stop earlier.
-        - ``factory``: a function that creates an actor, for a class that takes arguments.
+          Each actor is estimated at 5 KiB plus twice its packed state. The store's replicas do not count.
+        - ``factory``: a function that creates an actor, for a class that takes arguments. A warning names the fields
+          that it gives a value and that the class does not annotate, since they may be settings.
         - ``alarm_attempts``: how many times a failing alarm is tried before it is reported as a `DeadLetter` and
-          removed. By default it is reported after ten attempts, and tried until it succeeds.
+          removed; a repeating one continues with its next occurrence. By default it is reported after ten attempts,
+          and tried until it succeeds.
         - ``alarm_backoff`` (1): the seconds before the second attempt. The delay doubles each time, up to five minutes.
         - ``max_overdue`` (50): how many keys work on overdue alarms at a time, for example after downtime.
         - ``init_timeout`` and ``terminate_timeout`` (300): the seconds after which these callbacks are cancelled.
+          Callers that wait for ``init`` then get `CallTimeout`, and the next message starts the actor again.
         - ``move_timeout`` (2): the seconds that concurrent handlers and deferred replies get when their key moves.
+          A closing node waits for up to half of `Config.drain_timeout` instead.
 
         The first call on a node sets the options, and later calls return the same actors. A class that a notebook cell
-        or a reloaded module has defined again replaces the earlier definition. Raises `ConfigError` if an option is
-        invalid or differs from the first call, or if the fields of the class cannot be saved.
+        or a reloaded module has defined again replaces the earlier definition, and its actors start again from their
+        saved state. Only ``factory`` may change with it.
+
+        Raises `ConfigError` if an option is invalid or differs from the first call, or if the fields cannot be saved.
         """
         if not isinstance(cls, type) or not issubclass(cls, GenServer):
             raise ConfigError(f"node.actors takes a class that is derived from GenServer, not {cls!r:.80}")

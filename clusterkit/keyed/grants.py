@@ -9,6 +9,9 @@ The notice carries the sender's confirmation of the store's leader. If the two a
 a message, and has every change that was saved before the notice was sent. That is enough only if no other member has
 run the key since then. So a grant is given while all members are settled (`clusterkit.keyed.placement.handover`), and
 lasts for that epoch.
+
+Since the sender does not ask an owner that it has heard from in the last 0.2 s, even the first call to a key fails with
+``executed="maybe"`` if that owner has just died.
 """
 
 from collections.abc import Iterator

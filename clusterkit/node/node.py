@@ -106,12 +106,12 @@ class Node(BaseNode):
     - ``seeds``: for a group only. A node with an address passes its seeds to ``node.ring.join``.
     - ``network``: a replacement for TCP, for tests. It cannot be combined with ``tls``.
     - ``environ``: the variables to read instead of `os.environ`; ``{}`` for none. Each argument that you omit, and each
-      field that ``config`` does not set, comes from its CLUSTERKIT_* variable (docs/operations/configuration.md).
+      field that ``config`` does not set, comes from its CLUSTERKIT_* variable (docs/reference/settings.md).
     - ``ready``: with False, lookups with ``alive=True`` skip this node until the program calls
       ``node.ring.set_ready(True)``. Use it if starting the actors takes more than a second.
 
     Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
-    ring, within one and a half `Config.drain_timeout`. After an exception or a cancellation nothing is drained,
+    ring (docs/guides/stopping.md has the time limits). After an exception or a cancellation nothing is drained,
     and closing takes at most half a second. A closed node cannot be opened again.
 
     Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
@@ -221,7 +221,7 @@ class Node(BaseNode):
         """Open the node and return it, for code that cannot use ``async with``: ``node = await Node(...).open()``.
 
         Close it with `aclose`. Raises `UsageError` if the node was opened before, and `ListenError` if it cannot
-        listen.
+        listen. If the caller is cancelled, the port, the state directory and all tasks are released first.
         """
         return await self.__aenter__()
 
@@ -272,13 +272,19 @@ class Node(BaseNode):
         the ring when it restarts. The default is `Config.leave_on_close`.
 
         Closing cannot be interrupted. If the caller is cancelled, draining stops, and the cancellation takes effect
-        once the node is closed. Closing a closed node does nothing, and a concurrent second call waits for the first.
+        once the node is closed. Actors by key still get time to save. A `LocalStore`, a Portal, the clients and the
+        test clusters also finish closing before a cancellation takes effect.
+
+        Closing a closed node does nothing, and a concurrent second call waits for the first.
         Raises `UsageError` if called from one of this node's actors, because the node waits for its actors.
         """
         await self._life.aclose(drain=drain, leave=leave)
 
     async def wait_closing(self) -> None:
-        """Return when this node begins to close, so that a long poll can answer, a feeder end or a batcher flush."""
+        """Return when this node begins to close, so that a long poll can answer or a feeder can end.
+
+        Messages still arrive afterwards, so a batcher must also flush in ``terminate``.
+        """
         self.kernel.check_loop()
         await self.close_plan.begun.wait()
 
@@ -286,7 +292,8 @@ class Node(BaseNode):
         """Let a normal close wait for a block, while the whole node still works: ``with node.delay_close():``.
 
         The node waits until no block is open, for up to `Config.drain_timeout`. A block that is entered after that
-        delays nothing. In a stream, the node also waits until the reader has the block's items.
+        delays nothing. In a stream, the node also waits until the reader has the block's items. New requests by name or
+        by key still arrive during the wait, so their blocks may be cut off at its end.
         """
         return self.close_plan.delay()
 

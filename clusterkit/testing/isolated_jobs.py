@@ -39,7 +39,15 @@ class IsolatedJobs:
     """Collects the jobs that this process enqueues, and runs them on request. Use it with ``with`` or ``async with``.
 
     With ``eager``, a job runs before the call that enqueues it returns. With ``propagate``, that call then raises the
-    exception of a job that has failed. With ``delayed``, a job's ``delay`` or ``at`` is skipped.
+    exception of a job that has failed. With ``delayed``, a job's ``delay`` or ``at`` is skipped. That ends when a job
+    has enqueued itself with one 20 times. A job in ``run.wait`` continues when the test sends its value.
+
+    Inside the block, ``work`` and ``cron`` start nothing. Blocking nodes, back ends, and the members and clients that
+    are opened there ignore their settings and CLUSTERKIT_DATABASE. They share a temporary database, also for their
+    stores and locks. An async node that was open before keeps its own stores, and any job worker that it has started.
+
+    An application factory may create a blocking node with other settings for each test, inside the block or in a
+    fixture before it. A test without `IsolatedJobs` opens the real node, so close that at its end.
     """
 
     _current: "IsolatedJobs | None" = None
@@ -93,7 +101,10 @@ class IsolatedJobs:
             raise UsageError("this queue is not open: use it inside `with IsolatedJobs() as queue:`")
 
     def enqueued(self, job: JobName | None = None, *, state: str | None = None) -> list[JobInfo]:
-        """Return the jobs of one name or all, in one state or all, the oldest first. It also works in async code."""
+        """Return the jobs of one name or all, in one state or all, the oldest first. It also works in async code.
+
+        Their arguments are plain values.
+        """
         self._check_open()
         drain_in_this_thread(self._isolated.sender, self._isolated.table)
 
@@ -112,7 +123,10 @@ class IsolatedJobs:
             self.clear()
 
     def run(self, *jobs: Callable[..., Any], **options: Any) -> list[JobInfo]:
-        """Do what `arun` does, in blocking code. With a concurrency of 1, plain functions run in this thread."""
+        """Do what `arun` does, in blocking code. With a concurrency of 1, plain functions run in this thread.
+
+        They therefore see the test's open database transaction.
+        """
         self._check_open()
         if running_loop() is not None:
             raise UsageError("run() would block the event loop of this test: use `await arun()`")
@@ -136,6 +150,10 @@ class IsolatedJobs:
         or for the ``timeout`` of a wait.
         Retries and sleeps do not wait, limits do not apply, and no job gets its own process. Raises `JobFailed` unless
         ``check`` is false, `TimeoutError`, and `UsageError` for a job whose function is unknown.
+
+        Passing a function also supplies it for a job that was enqueued by name. Async functions run on the caller's
+        event loop. A job that waits for another's result needs a ``concurrency`` above 1. The jobs are cancelled after
+        ``timeout`` seconds. A job in ``run.wait`` is not waited for: send its value, and run again.
         """
         self._check_open()
         self._isolated.learn_declared()

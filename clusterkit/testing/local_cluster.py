@@ -8,8 +8,8 @@
 Use it for what a simulation cannot test: real sockets, real time, uvloop. The system chooses the ports. Nodes can be
 stopped, but not killed; `ProcessCluster` does that.
 
-Each cluster has its own locks, in memory. Voters get state directories in a temporary folder that is deleted
-afterwards.
+Each cluster has its own locks, in memory or in the backend that its ``config`` names. Voters get state directories in a
+temporary folder that is deleted afterwards.
 """
 
 import asyncio

@@ -39,7 +39,20 @@ class ReplyStream(Generic[T_co]):
 
     Iterating raises the handler's exception, or a `CallError` if the stream is cut off, after the items that have
     arrived. It raises `CallTimeout` if the next item takes longer than the timeout, after which you may read on.
-    Leaving the block closes the generator.
+    Leaving the block closes the generator. It waits up to two seconds for its ``finally``, which also runs if the
+    reader is cancelled, dies or is cut off. An item that cannot be sent raises `UnsupportedPayload` or
+    `MessageTooLarge`.
+
+    A stream opens in mailbox order, and works in the same way from a client, for which the loss of its own member also
+    cuts it off. Hooks and traces see one call, which lasts as long as the stream. Metrics time only its opening.
+
+    The generator runs at most four batches ahead, however long the reader pauses. A batch has up to 64 items and 400
+    KiB, or one larger item. Within one node it has 16 items, which are passed by reference. An `asyncio.timeout` or a
+    lock around a ``yield`` also interrupts a generator that waits for its reader, and no item is lost. If that happens
+    again during the same pause, the generator learns of it when the reader continues.
+
+    When the actor stops, the generator's ``finally`` runs before ``terminate``. Only a generator that stops its own
+    actor with ``node.stop`` may run to its end. After ``raise Stop``, the reader gets `ServerDown`.
     """
 
     def __init__(

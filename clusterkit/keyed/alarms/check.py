@@ -12,7 +12,14 @@ dropped when one may have done so since:
 They are also dropped when a clock has been set back, because repeating alarms and their notices may be too far away.
 
 While no member has more than `FEW` keys with alarms, there is no coverage. Once there is, one holder checks a sample
-each minute. That finds in the end what has left no trace, such as a late write of a member that was paused.
+each minute. That finds in the end what has left no trace, such as a late write of a member that was paused. Other
+examples are an import by an earlier release while no holder runs, an unseen holder of release 0.2 or earlier, and a
+write straight to the stores. The sample has 256 keys, so such an alarm may be late by one pass: 13 hours for 200,000
+keys.
+
+An earlier release is recognised by its entry in the ring, which is ``true`` instead of 3. A check writes its notices
+after it has read all snapshots, so that they do not hold up an alarm that is due. Meanwhile it reads a key again when
+its alarm comes near.
 """
 
 import asyncio

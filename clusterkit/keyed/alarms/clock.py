@@ -7,7 +7,8 @@ holders change. A due key is woken again every second until a snapshot with a la
 While the notices cannot be listed, because some partition has no quorum, it reads this member's own replicas instead.
 
 A key is woken immediately if its alarm is on time. Overdue ones and repeated attempts go through
-`clusterkit.keyed.model.backlog`.
+`clusterkit.keyed.model.backlog`. An alarm is overdue if it was due before this member read it, or rings over 5 s late.
+All overdue alarms are read before the oldest is started.
 """
 
 import asyncio

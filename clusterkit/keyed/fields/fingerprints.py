@@ -5,7 +5,9 @@ replaced by a mark for its class, and its contents. An immutable value is replac
 keeps it alive, so that no other object gets that `id`.
 
 Equal fingerprints mean equal values of the same types. Equal values may have different fingerprints, which only costs
-the time to pack them.
+the time to pack them. Two changes are noticed only with the next other change: replacing `bytes` by an equal
+`bytearray`, and replacing an object by an equal one that is also elsewhere in the state. A state in which a dataclass
+object refers back to itself has no fingerprint, so all its fields are packed after every message.
 """
 
 import sys

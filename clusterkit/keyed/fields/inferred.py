@@ -1,7 +1,8 @@
 """Saves a field that has no annotation in its class by the types of its values. This module is pure.
 
 Whatever can be sent without an annotation is packed as it is, so that every release reads it. Other values are tagged
-as an annotation with their own class would tag them. A tag selects a class among those that are loaded.
+as an annotation with their own class would tag them. A tag selects a class among those that are loaded. Release 0.3.0
+refuses to save such tags, and raises `StateUnreadable` for them.
 """
 
 import sys

@@ -2,7 +2,8 @@
 
 The fields of nested dataclasses and pydantic models follow the same rules as the actor's own fields
 (`clusterkit.keyed.fields.restoring`). Validators and ``__post_init__`` run again and may refuse an object. But as long
-as its class has the fields that it was saved with, they cannot change a saved value.
+as its class has the fields that it was saved with, they cannot change a saved value. Otherwise they can, which is
+logged.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

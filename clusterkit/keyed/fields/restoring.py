@@ -10,7 +10,9 @@ These rules apply to the fields of the actor, and to the fields of the dataclass
 - If the actor has a ``migrate`` method, it is called for unknown fields and for values that do not fit.
 
 A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``, because
-earlier releases loaded it too. The checksum of its definitions is then not saved, so that it is checked again.
+earlier releases loaded it too. The checksum of its definitions is then not saved, so that it is checked again. Release
+0.3.0 recorded nothing about the keys of a `TypedDict`, so its states are checked once. If ``migrate`` raises for such a
+state, it is loaded with a warning.
 """
 
 from collections.abc import Callable, Mapping

@@ -2,7 +2,8 @@
 
 The *fields* are the attributes that the class annotates or ``__init__`` sets, unless their names begin with ``_``.
 Saving an actor and loading it again changes nothing in them. Where that is impossible, there is a warning that names
-the field. `clusterkit.keyed.fields.packing` saves them, and `clusterkit.keyed.fields.restoring` loads them.
+the field. `clusterkit.keyed.fields.packing` saves them, and `clusterkit.keyed.fields.restoring` loads them. Attributes
+marked `ClassVar` or `Final` are not fields, and neither are class attributes in capitals without an annotation.
 """
 
 import sys

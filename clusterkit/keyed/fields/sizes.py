@@ -1,7 +1,8 @@
 """Refuses a state with far too much text before it is packed, since a copy may not fit in memory. This module is pure.
 
 This runs after each message. Walking a large state would take several times as long as packing it, so it looks at
-every field, but only into small containers and objects. Whatever it misses is refused after packing.
+every field, but only into small containers and objects. Whatever it misses is refused after packing. So may be a value
+that a handler sets while a task or an alarm of the same actor is running.
 """
 
 from collections.abc import Callable, Collection, Mapping

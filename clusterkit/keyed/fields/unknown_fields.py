@@ -9,7 +9,8 @@ left the state, if both have the same class and either
 - the same *place*: the same path of attributes and dict keys, or
 - a value in common that is the very object which was loaded, as after `dataclasses.replace` or ``model_copy``.
 
-A position in a list or a set is not a place, because it says nothing about which element is there.
+A position in a list or a set is not a place, because it says nothing about which element is there. None, a bool, an
+enum, a small int or a single character does not count as a value in common.
 """
 
 from collections.abc import Iterator, Mapping

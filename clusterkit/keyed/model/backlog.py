@@ -2,6 +2,8 @@
 
 After downtime all alarms may be overdue. Starting their actors together would make calls wait behind all of them, and
 time out. So each key that is woken takes one of a limited number of slots, and the oldest alarm gets the next free one.
+A key keeps its slot until its alarms are done, but for at most 10 s, so that handlers that hang do not stop the rest. A
+message starts a key out of turn, and with it its alarms.
 """
 
 from sortedcontainers import SortedList

@@ -14,7 +14,8 @@ ignores them, and omits them when it saves:
   of the fields of its named tuples (`clusterkit.keyed.fields.tuple_order`);
 - ``_defined:FIELD`` and ``_module:MODULE``: more about the annotations (`clusterkit.keyed.fields.restoring`);
 - ``_retries``: ``[failures, due]`` by the tag of each alarm whose handler has failed;
-- ``_fired``: the tags of the repeating alarms that have fired at least once;
+- ``_fired``: the tags of the repeating alarms that have fired at least once. Releases up to 0.3.0 omit it, so their
+  alarms are corrected for a wrong clock only after they have fired under a later release;
 - ``_notice``: the time of the key's entry in the index by time (`clusterkit.keyed.model.notices`).
 
 A job from ``enqueue_after_save`` is an alarm that is due immediately. It is stored as an alarm for the year 9999, with

@@ -1,4 +1,7 @@
-"""A time limit for ``init`` and ``terminate``, which also holds for code that ignores its cancellation."""
+"""A time limit for ``init`` and ``terminate``, which also holds for code that ignores its cancellation.
+
+Such code is abandoned 3 s after its timeout. The key starts again, and the old instance can save nothing.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
