@@ -1,4 +1,4 @@
-"""Processor time per call and per cast, with hooks and with OpenTelemetry. See docs/behaviour/monitoring.md.
+"""Processor time per call and per cast, with hooks and with OpenTelemetry. See docs/operations/tracing.md.
 
     python -m benchmarks.tracing
 

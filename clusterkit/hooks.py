@@ -31,7 +31,11 @@ _HANDLED = (*_SENT, "info")
 
 @dataclass(slots=True)  # not frozen, which would make it three times as slow to create
 class Work:
-    """The message, job or step that is being sent or run, as a hook sees it."""
+    """The message, job or step that is being sent or run, as a hook sees it.
+
+    A value from ``ref.send``, a timer and an alarm have the kind "info" and the name "handle_info". They have no
+    headers, and neither has a step.
+    """
 
     kind: str
     """One of "call", "cast", "info" (which includes timers and alarms), "job" and "step"."""
@@ -74,6 +78,8 @@ def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
     """Call ``hook(work)`` in the sender's context for each call, cast and job, so that it can fill ``work.headers``.
 
     If it returns a context manager, that surrounds the sending, and for a call also the wait for the reply.
+
+    If it raises, nothing is sent, and the sender gets the exception.
     """
     _register(SENDING, Registered(hook), kinds, _SENT)
     return hook
@@ -87,6 +93,13 @@ def around(hook: H, *, kinds: Collection[str] = _HANDLED, on_wait: OnWait | None
 
     ``on_wait`` says how a job that begins to wait leaves the hook: with a `BaseException` ("raise"), or as if its function
     had returned ("return"), so that a transaction commits. Without it a wait raises, and the worker logs one warning.
+
+    The work that a handler passes to ``defer`` gets the hooks again, with the same headers. ``init``, ``terminate`` and
+    the tasks of ``create_task`` get none.
+
+    If the hook raises, before or after the function or when its job waits, a caller gets the exception, the handler of
+    a cast crashes its actor, and an attempt fails. A hook sees the function's exception, but cannot suppress it. For a
+    job, that includes arguments that do not fit and a result that cannot be stored.
     """
     if on_wait not in (None, "raise", "return"):
         raise ConfigError(f"on_wait is {on_wait!r:.80}: it must be 'raise' or 'return'")

@@ -1,4 +1,8 @@
-"""The rows of ``clusterkit status`` about actors, messages and the event loop. Each uses bounded memory."""
+"""The rows of ``clusterkit status`` about actors, messages and the event loop. Each uses bounded memory.
+
+Events that differ only in numbers or quoted values share one line, which shows the latest of them. Each member
+remembers up to 64 lines per row.
+"""
 
 import re
 from abc import ABC, abstractmethod

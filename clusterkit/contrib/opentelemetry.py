@@ -68,7 +68,18 @@ _ATTEMPT: ContextVar[_Span | None] = ContextVar("clusterkit_attempt_span", defau
 
 
 def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
-    """Turn on spans for the calls, casts, jobs and steps of this process. Calling it again changes only the provider."""
+    """Turn on spans for the calls, casts, jobs and steps of this process. Calling it again changes only the provider.
+
+    ``tracer_provider`` replaces the global provider.
+
+    Every attempt that fails has a span with the status ERROR. The span of an attempt that times out ends then, even if
+    its thread keeps running. If an attempt's own span cannot show the failure, as when its process is killed, the
+    worker adds one to the same trace. Only the attempts of a worker that is itself killed have none.
+
+    The process of a process job exports its own spans after each attempt. After a failure, its next attempt waits up to
+    two seconds for the exporter. After a success it waits only if that costs little, so a process that crashes in a run
+    of very short jobs can also lose the spans of those that succeeded just before.
+    """
     _Tracing.provider = tracer_provider
     _Tracing.tracer = trace.get_tracer("clusterkit", tracer_provider=tracer_provider)
     hooks.mark_tracing(*propagate.get_global_textmap().fields)

@@ -2,6 +2,9 @@
 
 The members are read twice a second at most. The requests that go to all members, or that visit all actors, are sent
 less often as the cluster grows, so that their share of each member's time stays small.
+
+The connection is closed 15 seconds after the last request. The command also reads the list of members every five
+seconds, even without a tab, so that it can follow a cluster whose members are replaced.
 """
 
 import asyncio

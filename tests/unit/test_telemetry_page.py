@@ -1,18 +1,17 @@
-"""The events, keys, stall causes, actor fields and metrics in the manual match the code."""
+"""The events, keys, stall causes, actor lines and metrics in the manual match the code."""
 
 import re
-from dataclasses import fields
 from pathlib import Path
 from typing import get_args
 
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.metrics_table import METRICS
 from clusterkit.kernel import watchdog
-from clusterkit.kernel.events import DEAD_LETTER_CODES, ActorStopped
+from clusterkit.kernel.events import DEAD_LETTER_CODES
 from clusterkit.kernel.telemetry import EVENTS, Shape
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("operations/telemetry.md", "behaviour/monitoring.md", "reference/metrics.md")
+PAGES = ("operations/telemetry.md", "reference/metrics.md")
 PAGE = "".join((ROOT / "docs" / page).read_text(encoding="utf-8") for page in PAGES)
 
 
@@ -39,16 +38,6 @@ def test_exactly_the_existing_keys_are_explained() -> None:
 
 def test_documented_stall_causes_match_the_code() -> None:
     assert tuple(names(cause)[0] for cause, _ in rows("cause | meaning")) == get_args(watchdog.Cause)
-
-
-def test_documented_actor_info_fields_match_the_code() -> None:
-    told = [name for keys, _ in rows("field | meaning") for name in names(keys)]
-    assert sorted(told) == sorted(field.name for field in fields(ActorInfo))
-
-
-def test_documented_actor_stopped_fields_match_the_code() -> None:
-    told = [name for keys, _ in rows("attribute | meaning") for name in names(keys)]
-    assert sorted(told) == sorted([*(field.name for field in fields(ActorStopped)), "crashed"])
 
 
 def test_documented_metrics_match_the_code() -> None:

@@ -58,7 +58,11 @@ def call(settings: Settings, name: str, key: str, handler: str, arguments: tuple
 @_key
 @click.pass_obj
 def state(settings: Settings, name: str, key: str) -> None:
-    """Print the saved state of a key as JSON, without starting its actor or waiting for it."""
+    """Print the saved state of a key as JSON, without starting its actor or waiting for it.
+
+    This reads the store, so it does not show changes that the actor has not saved yet. The exit code is 1 if the key
+    has no saved state. Put -- before a key that begins with a dash.
+    """
 
     async def request(session: "NodeSession") -> Any:
         found = await _read(session, name, key)
@@ -75,7 +79,10 @@ def state(settings: Settings, name: str, key: str) -> None:
 @_key
 @click.pass_obj
 def alarms(settings: Settings, name: str, key: str) -> None:
-    """List the saved alarms of a key, earliest first, without starting its actor."""
+    """List the saved alarms of a key, earliest first, without starting its actor.
+
+    This works while the actor is stuck, but does not show changes that it has not saved yet.
+    """
 
     async def request(session: "NodeSession") -> Any:
         found = await _read(session, name, key)

@@ -103,6 +103,9 @@ def context(settings: Settings) -> None:
 
     Select a context with `clusterkit -c NAME ...` or CLUSTERKIT_CONTEXT, or make it the default with `context use
     NAME`. A context never holds a cookie, only the path of its file.
+
+    Contexts are saved in $XDG_CONFIG_HOME/clusterkit/contexts.toml, or under ~/.config if that variable is not set. The
+    file is rejected if other users can write to it.
     """
     settings.speaks_json = wants_json(settings.output)
 

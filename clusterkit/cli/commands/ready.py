@@ -28,6 +28,8 @@ def ready(settings: Settings) -> int:
 
     Unless you select a node or a group, this asks the node that CLUSTERKIT_LISTEN or CLUSTERKIT_ADDRESS describes, so
     it needs no options in that node's container.
+
+    With --group or CLUSTERKIT_GROUP, it asks the first member on this machine that responds.
     """
     _select_own_node(settings)
     return ExitCode.OK if answer(settings, ask_ready, show_ready)["ready"] else ExitCode.REFUSED

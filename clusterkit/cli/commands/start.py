@@ -367,6 +367,9 @@ def demo(
     On a terminal, it repeats until Ctrl-C. It needs no configuration, and deletes its files when it exits.
 
     With --dashboard, it kills nothing. Kill a process yourself, and watch the cluster recover in the browser.
+
+    The demo has 200 carts. Every marked line is checked against the running processes, and shows the time since its
+    step began. If a check fails, the logs are kept.
     """
     if dashboard and once:
         raise click.UsageError("--dashboard runs until Ctrl-C, so it cannot be combined with --once")

@@ -51,6 +51,9 @@ def status(settings: Settings, /, minutes: float, strict: bool, **given: float |
 
     Every member is asked. The exit code is 0 if all of them respond and nothing has failed, and 1 otherwise. Stuck
     handlers, long-held locks, slow subscribers and old jobs need attention, but only fail with --strict.
+
+    By default, a concurrent handler is not reported while its caller is still waiting. The age of a message is measured
+    from its publisher's clock. Messages that a client of clusterkit.connect drops from its own queue are not reported.
     """
     thresholds = {name: seconds for name, seconds in given.items() if seconds is not None}
 

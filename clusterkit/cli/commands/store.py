@@ -225,6 +225,8 @@ def status(settings: Settings) -> int:
     """Check that all keys are fully replicated and that it is safe to stop a member. The exit code is 1 if not.
 
     In a rolling restart, wait for this command to succeed before you stop the next member.
+
+    The keys of a database are counted for at most half of --timeout. If there are more, the output says "at least".
     """
 
     async def request(session: "NodeSession") -> Any:

@@ -122,6 +122,7 @@ def publish(settings: Settings, topic: str, value: str) -> int:
     """Publish a value to a topic, and show the nodes that it has reached. Use - to read the value from stdin.
 
     The exit code is 1 if a node that may have subscribers did not confirm the message in time.
+    That node may still receive it later.
     """
     _check(topic, "publishing")
     data = read_json(value)
@@ -152,6 +153,12 @@ def subscribe(settings: Settings, topic: str, count: int | None, history: int) -
 
     Each message is a line on a terminal, or a JSON object in a pipe. If the connection breaks, the command subscribes
     again and reports the gap.
+
+    In JSON, a message has the type "Message", with topic, sender, at and value. If the value takes more than a quarter
+    of message_limit, "omitted" gives its size instead. A gap has the type "Lagged" and the number of messages "missed",
+    or null if that is unknown, as it is after a broken connection.
+
+    The node keeps the subscription for up to 14 s after the command has exited.
     """
     from clusterkit.cli.commands.monitor import counting, run_stream
 

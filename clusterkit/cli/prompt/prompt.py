@@ -162,6 +162,11 @@ def shell(settings: Settings, /, node_alias: str | None) -> int:
 
     Unless -H, -p, --group or a context selects a node, the prompt can run its own: see start_cluster,
     join_cluster IP PORT and cluster_members.
+
+    It also accepts the cluster commands of Iridium, a virtual machine written in Rust. `clusterkit --node-alias=node1`
+    opens the prompt and names its node, and the prompt's own commands may begin with "!". Without an address,
+    `!start_cluster` listens on Iridium's port 2254 if that is free, so `!join_cluster 127.0.0.1 2254` at a second
+    prompt joins it.
     """
     if node_alias is not None:
         settings.node_alias = node_alias

@@ -3,6 +3,13 @@
 Replicas remember only the last writes of a partition. So the leader is asked first: it knows the write, or says for how many
 seconds it has forgotten none. If the first attempt is more recent than that, it was not applied. Both sides measure durations on
 their own clocks, and the caller measures after the reply, so a delayed message errs on the safe side.
+
+Otherwise a write with a ``version`` is still sent, and its success proves that it was new. In all other cases the
+caller gets ``executed="maybe"``.
+
+Leaders of earlier releases do not give that duration, so the write is repeated as they expect. Nor is a first attempt
+recognized if the network holds it back until its repetition has been applied and forgotten. In both cases, a
+``version`` keeps the write from being applied twice.
 """
 
 from collections.abc import Awaitable, Callable

@@ -10,6 +10,9 @@ An election ends in one of four ways. Only the last can lose data.
 - *Merged*: a quorum has promised, and some replicas have another branch. A new branch contains both.
 - *Forced*: a quorum is impossible, because the missing replicas are lost (`View.is_lost`). The candidate asks every member of
   the ring, and a new branch continues from the best data that any of them has. That is complete if half of the voters survive.
+
+A replica that can reach its leader refuses. A candidate insists only to merge, to take over at the leader's request, or
+when the refusal names an older term than its own.
 """
 
 from collections import defaultdict

@@ -12,6 +12,9 @@ Invariants:
 3. A follower's entries in `Leader.progress`, `replicating`, `acknowledged` and `snapshot` follow from its `FollowerState`, and
    only the methods of its `Progress` change them.
 4. A replica in `Leader.acknowledged` has saved this term, and every change up to that index.
+
+A *confirmation* is the term that a voter follows, having promised no later one. With three replicas, a read that
+carries one takes a single round trip.
 """
 
 from collections import deque

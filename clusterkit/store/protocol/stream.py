@@ -13,6 +13,9 @@ others *rest*: after a first burst they send one message per `REST`. That also b
 In a large ring, the many members that only follow the catalog rest longer still, so that their messages together are no more
 than those of one resting follower. Resting changes only when a message is sent, never what it contains or what its
 acknowledgement means.
+
+The urgent followers are those with the shortest recent round trips, so later changes avoid one that has stalled.
+Messages and pages are sized for the lowest ``message_limit`` among the members.
 """
 
 from collections import deque

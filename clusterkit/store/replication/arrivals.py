@@ -3,6 +3,16 @@
 A ring of 128 members opens 8,128 connections, which may take many times the timeout of an operation. Whatever a member
 decides before it has its own is likely to be done again: it would campaign against candidates that it cannot see, and
 choose replicas among the few members that it reaches. None of this is needed for safety, so every wait here has a limit.
+
+So in a ring of more than 16 members, a member campaigns for the catalog or for a new partition only when it is
+connected to all members, or they have stopped arriving. All then agree on who creates the store, and the first replica
+sets are the final ones. Until then a request for a leader waits where it is, and a member without replicas builds no
+views. Operations with the default timeout get extra time, because a seed has its connections long before the others.
+
+Overload must not cause more work, so elections wait for outstanding requests and take longer turns, concurrent requests
+for one new partition share one registration, and the catalog's followers get a message only every 20 ms times the
+number of members beyond 16. All of this changes only when something is sent, so members of earlier releases need not
+know of it.
 """
 
 import asyncio

@@ -3,6 +3,18 @@
 `clusterkit.store.protocol.lineage` explains marks. Two members compare them when they meet, after a file has changed, and when one
 of them closes. Only the holder of a file decides that it is a clone or was rolled back, and only from a mark that the file does
 not contain, or from the reply of another member that has the same id open.
+
+A member sends its mark to its fellow voters, and to others until there are eight. They keep it on disk, and pass it on
+to voters that they meet. Requests also carry the sender's mark of the receiver, which may have restarted since the
+sender last read its ring entry.
+
+The holder of a file that lacks a mark gives it a new replica id, and keeps the data as a member that has left does.
+Leaders replace the former id like that of any missing voter. Once all members can be reached and the mark's last holder
+has another id, the member also gives the former id up. So a ring whose directories were restored from different moments
+continues from the best of them, and reports that.
+
+If two running members have one id, they ask each other. The file that was used since they parted keeps the id. If both
+or neither were, the one with more voters in its catalog does, and then the older process.
 """
 
 import asyncio

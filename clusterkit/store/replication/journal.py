@@ -1,4 +1,7 @@
-"""Writes a member's replicas to its disk, in a thread, one transaction at a time."""
+"""Writes a member's replicas to its disk, in a thread, one transaction at a time.
+
+After deletes, it lets the file free its space once the member has written little for two seconds, or when it closes.
+"""
 
 import asyncio
 from collections.abc import Callable

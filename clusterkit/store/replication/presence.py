@@ -22,6 +22,9 @@ False if it has no replicas. ``clusterkit.replica`` is a map:
 
 The replica in a shared directory is one peer, whichever worker has it open. While none has, the entries of the waiting workers
 keep it in the view as a peer that cannot be reached, so that no replica set changes during a takeover.
+
+To the protocol, a takeover is the restart of one replica, which the hash ring still places under the name in its id. A
+waiting worker follows the catalog in memory, is never a voter, and counts for no majority.
 """
 
 import asyncio

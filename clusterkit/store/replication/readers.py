@@ -1,4 +1,9 @@
-"""Asks all members that lead partitions: for the keys of a store in order, for their changes, and for their health."""
+"""Asks all members that lead partitions: for the keys of a store in order, for their changes, and for their health.
+
+A member that the ring knows to be running, but that has no link to the reader, is asked through a third member.
+Exports, ``names`` and ``can_stop`` also ask the catalog's leader which partitions exist, because a member's own catalog
+may be empty or old.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence

@@ -1,4 +1,10 @@
-"""The actor ``clusterkit.store``, which takes the calls of other members (docs/contributing/design/store.md)."""
+"""The actor ``clusterkit.store``, which takes the calls of other members (docs/contributing/design/store.md).
+
+The protocol's requests travel as the call ``ask(replica, method, options, *arguments)``. The other calls are ``work``
+for operations, ``compare`` for marks, ``claim`` to find a leader, ``relay`` to reach it through another member, and
+``register`` and ``partitions`` at the catalog's leader. Listings, watches and the status use
+`clusterkit.store.replication.views`.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any

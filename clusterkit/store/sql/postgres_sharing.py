@@ -21,6 +21,15 @@ Rules:
 - A plan that fails is rolled back alone. Its writer repeats it without sharing, and so gets the error itself.
 - Plans are shared only among sessions with the same tables, role and ``synchronous_commit``.
 - The durable commit is the one that ends the statement. Unlike one in a procedure, it has no ``statement_timeout``.
+
+If a leader is cancelled or killed before its commit, its answers are rolled back with the changes, and a follower
+leads. If its wait for a standby is cancelled, its node sees the server's warning, and takes the outcome as unknown. So
+does a follower that times out while a leader has locked its row. A node whose follower has lost its connection records
+the attempt's id before it writes again, and leaders skip the plans with recorded ids. After a crash or a failover the
+table is empty, and nodes repeat their writes, whose request ids show which were applied.
+
+For 20 ms after it has found the lock free, a node calls the functions directly, which is cheaper. A leader calls the
+same functions as earlier releases do, under the same lock, so their members can run alongside it.
 """
 
 from clusterkit.store.sql.postgres_functions import SETTINGS, WRITE_LOCK

@@ -13,7 +13,7 @@ from tests.support.postgres import database_name
 
 TABLES = "clusterkit_meta, clusterkit_entry, clusterkit_change, clusterkit_request"
 DOCS = Path(__file__).parents[3] / "docs"
-MANUAL = (DOCS / "operations/backup.md").read_text() + (DOCS / "behaviour/databases.md").read_text()
+MANUAL = (DOCS / "operations/backup.md").read_text() + (DOCS / "operations/postgresql.md").read_text()
 CARTS = {f"{number:03}": bytes([number]) * 100 for number in range(200)}
 
 

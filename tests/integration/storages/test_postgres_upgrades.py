@@ -116,7 +116,7 @@ async def test_an_open_node_has_what_ddl_prints_and_fills_the_index_by_time_only
         assert (await use_all(node, "e"), shop.sql(BY_TIME)) == ("ecadb 1", "5")
         assert await index.TimeIndex(node.database).is_usable(creates=False)  # so the upkeep of others follows it
     assert shop.dump("--schema-only") == at_first
-    [empty] = [block.text for block in blocks_of(ROOT / "docs/behaviour/databases.md") if "DROP TABLE" in block.text]
+    [empty] = [block.text for block in blocks_of(ROOT / "docs/operations/postgresql.md") if "DROP TABLE" in block.text]
     assert shop.sql(f"{empty} SELECT count(*) {TABLES}") == "0"
 
 

@@ -17,7 +17,7 @@ from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.slow
 
-MANUAL = (Path(__file__).parents[3] / "docs/behaviour/databases.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs/operations/postgresql.md").read_text()
 TABLE = dict(
     re.findall(r"^\| (.+) \| (\d) \|$", MANUAL.partition("### Round trips")[2].partition("\n#")[0], re.MULTILINE)
 )

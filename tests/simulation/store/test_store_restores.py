@@ -1,4 +1,4 @@
-"""The ways to restore a ring's store that docs/behaviour/state-directories.md describes.
+"""The ways to restore a ring's store that docs/operations/backup.md describes.
 
 test_store_rollbacks.py restores snapshots of members that keep their replicas.
 """
