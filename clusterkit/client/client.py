@@ -54,8 +54,8 @@ class ClusterClient:
     - The connected member is the ``sender`` of the client's messages, keeps the ``history``, and reports failed casts.
     - `Topic.subscribers` and `Actors.owner` raise `UsageError`. `Topic.presence` works.
     - ``publish_nowait`` raises `LinkFull` when 16 MiB are waiting, and logs a warning if it has to drop messages.
-    - ``locks.free`` revokes the locks of members and of this client, but not those of other clients. A client cannot
-      admit a voter.
+    - ``locks.free`` revokes the locks of members and of this client, but not the locks of other clients. A client
+      cannot admit a voter.
     - Of the operations on all stores, it has only ``store.export``, which fails if its member stops meanwhile.
     """
 

@@ -225,7 +225,7 @@ class Transfer:
 
         With ``spread``, it gets a host as a new worker does: the one with the fewest workers per core, counting all
         tasks. That raises `ConfigError` if its agent is of 0.5.0 or earlier. A Transfer of such a release makes
-        ``clusterkit workers restart --spread`` fail, and while one runs beside newer ones, a worker may keep its host.
+        ``clusterkit workers restart --spread`` fail, and while one runs next to newer ones, a worker may keep its host.
         """
         self._check_available()
         while True:
