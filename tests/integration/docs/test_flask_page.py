@@ -138,7 +138,7 @@ def test_a_generated_migration_leaves_our_tables_alone(postgres, python, tmp_pat
             assert changes(connection, has_filter=True, include_schemas=include_schemas) == {"obsolete"}
 
 
-@pytest.mark.parametrize("page", ["hosting", "deployment", "storage"])
+@pytest.mark.parametrize("page", ["hosting", "deployment", "postgresql"])
 def test_each_recipe_with_postgresql_names_a_schema_and_the_filter(page):
     recipe = (ROOT / f"docs/operations/{page}.md").read_text()
     assert "flask.md#alembic" in recipe
