@@ -53,7 +53,7 @@ def _names() -> Iterator[tuple[str, object]]:
             if name == "TaskBackend" and sys.version_info < (3, 12):
                 continue  # it needs Django 6
             yield f"{package}.{name}", (value := getattr(import_module(package), name))
-            hidden = site.HIDDEN_MEMBERS.get(name, "").split()
+            hidden = site.HIDDEN_MEMBERS.get(name, "").split()  # not UNLISTED_MEMBERS, which only the site hides
             for member in dir(value) if inspect.isclass(value) else ():
                 is_ours = any(member in vars(base) and "clusterkit" in base.__module__ for base in value.__mro__)
                 if is_ours and member not in hidden and (not member.startswith("_") or member in _CALLED):

@@ -1,18 +1,13 @@
-"""Write docs/reference/api.md, the index of all exported names, from their docstrings: ``python -m docs.scripts.make_api_page``."""
+"""Write docs/reference/api.md, the index of all exported names: ``python -m docs.scripts.make_api_page``."""
 
-import ast
-import inspect
-import re
-from importlib import import_module
-
-from docs.scripts.make_site import IN_MODULES, REFERENCE, ROOT, exported, package_of
+from docs.scripts.make_site import REFERENCE, ROOT, exported, package_of
 
 PAGE = ROOT / "docs/reference/api.md"
 INTRODUCTION = """# API reference
 
 This page lists the names that programs use. `help(clusterkit.Node)` or your editor shows the methods and arguments of each.
 To read the same docstrings as a searchable site, run `pip install -e '.[docs]' && python -m docs.scripts.make_site` in a
-checkout and open `build/site/index.html`."""
+checkout and open `build/site/index.html`. There, each heading under "All names" leads to its docstrings."""
 ESSENTIALS = {
     "Node": "A member of a cluster. Each process opens one, and reaches every feature through it.",
     "web.lifespan": "Opens a `Node` in each worker of a FastAPI or Starlette application.",
@@ -38,41 +33,20 @@ ESSENTIALS = {
 """The names that most programs need, and what each is for."""
 
 
-def written_docstring(module: str, name: str) -> str | None:
-    """Return the docstring of a definition or an assignment, without importing its module, which may need a library."""
-    body = ast.parse((ROOT / f"{module.replace('.', '/')}.py").read_text(encoding="utf-8")).body
-    for statement, following in zip(body, [*body[1:], None], strict=True):
-        match statement:
-            case ast.ClassDef(name=found) | ast.FunctionDef(name=found) if found == name:
-                if (docstring := ast.get_docstring(statement)) is not None:  # an overload has none
-                    return docstring
-            case ast.AnnAssign(target=ast.Name(id=found)) | ast.Assign(targets=[ast.Name(id=found)]) if found == name:
-                return ast.literal_eval(following.value) if isinstance(following, ast.Expr) else None
-    return None
-
-
-def row(folder: str, module: str, name: str) -> str:
-    """Return the table row of a name, with the first paragraph of its docstring."""
-    value = None if folder in IN_MODULES else getattr(import_module(package_of(folder)), name)
-    docstring = inspect.getdoc(value) if callable(value) else written_docstring(module, name)
-    summary = (docstring or f"A constant, described in `{module}`.").split("\n\n")[0]
-    summary = re.sub(r"\s+", " ", summary).replace("``", "`").replace("|", r"\|")
-    return f"| `{module.split('.')[2]}.{name}` | {summary} |" if folder == "contrib" else f"| `{name}` | {summary} |"
-
-
 def text() -> str:
     """Return the page."""
     rows = "\n".join(f"| `{name}` | {purpose} |" for name, purpose in ESSENTIALS.items())
     sections = [INTRODUCTION, f"## What most programs need\n\n| from `clusterkit` | |\n|---|---|\n{rows}"]
+    sections.append("## All names\n\nImport them from `clusterkit`, unless a section names another package.")
     for folder, names in exported().items():
+        listed = ", ".join(
+            f"`{module.split('.')[2]}.{name}`" if folder == "contrib" else f"`{name}`" for module, name in names
+        )
         if folder == "errors":
-            listed = ", ".join(f"`{name}`" for _, name in names)
-            sections.append(
-                f"## Errors\n\n[Errors](errors.md) gives the cause and the remedy of each of these:\n\n{listed}."
-            )
-            continue
-        rows = "\n".join(row(folder, module, name) for module, name in names)
-        sections.append(f"## {REFERENCE[folder]}\n\n| from `{package_of(folder)}` | |\n|---|---|\n{rows}")
+            listed = "[Errors](errors.md) lists all classes, with the cause and the remedy of each"
+        elif package_of(folder) != "clusterkit":
+            listed = f"From `{package_of(folder)}`: {listed}"
+        sections.append(f"### {REFERENCE[folder]}\n\n{listed}.")
     return "\n\n".join(sections) + "\n"
 
 

@@ -1,5 +1,6 @@
 """The step of CI that compares the public interface with the previous release's notices a break."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -38,6 +39,16 @@ def test_a_renamed_argument_and_a_changed_default_fail_the_step(clone):
     assert result.returncode == 1
     assert "clusterkit.Node.aclose has lost drain" in result.stdout
     assert "settings has changed the default of call_timeout from 5.0 to 6.0" in result.stdout
+
+
+@pytest.mark.slow
+def test_a_member_that_the_site_hides_is_still_compared(clone):
+    plant(clone / "docs/scripts/make_site.py", "UNLISTED_MEMBERS = {", 'UNLISTED_MEMBERS = {"Node": "aclose",')
+    show_page = "from docs.scripts.make_site import reference; print(reference()['api/node.md'])"
+    assert "!^aclose$" in subprocess.check_output([sys.executable, "-c", show_page], cwd=clone, text=True, timeout=240)
+    interface = json.loads(subprocess.check_output([sys.executable, ".ci/interface.py"], cwd=clone, timeout=240))
+    assert "drain" in interface["clusterkit.Node.aclose"]
+    assert "clusterkit.GossipRing.first_start" in interface
 
 
 def test_a_clone_without_the_history_fails_the_step(tmp_path):

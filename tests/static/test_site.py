@@ -9,7 +9,7 @@ import pytest
 
 import clusterkit
 from docs.scripts import make_api_page
-from docs.scripts.make_site import ROOT, build, files, menu, page, reference
+from docs.scripts.make_site import REFERENCE, RETURNED, ROOT, build, files, menu, page, reference
 
 
 def test_docs_contents_lists_every_page() -> None:
@@ -22,6 +22,7 @@ def test_docs_contents_lists_every_page() -> None:
 
 def test_the_reference_has_everything_that_is_exported() -> None:
     named = set(re.findall(r"^::: clusterkit\.[\w.]+\.(\w+)$", "".join(reference().values()), re.MULTILINE))
+    named |= set(re.findall(r'"heading": "(\w+)"', "".join(reference().values())))
     current = set(clusterkit.__all__) - {"Client"}  # the former name of AdminClient
     assert named >= {*current, "cache_app", "lifespan", "SimCluster", "ChannelLayer", "TaskBackend"}
 
@@ -56,6 +57,12 @@ def test_links_are_rewritten_to_the_paths_of_the_site() -> None:
     assert page(r"| `a \| b` |", "README.md") == "| `a | b` |"
 
 
+def test_guides_and_the_index_link_to_the_docstrings() -> None:
+    assert page("[a](../reference/api.md#jobs-and-cron)", "docs/guides/jobs.md") == "[a](../api/jobs.md)"
+    index = page(make_api_page.text(), "docs/reference/api.md")
+    assert re.findall(r"\(\.\./api/(\w+)\.md\)", index) == list(REFERENCE)
+
+
 def test_the_site_has_no_scripts_that_make_pages() -> None:
     assert not [place for place, _ in files() if place.startswith("scripts/")]
 
@@ -68,3 +75,12 @@ def test_the_site_builds_without_a_broken_link(tmp_path: Path) -> None:
     assert "async with" in node
     assert 'id="clusterkit.node.Node.start"' in node
     assert 'id="clusterkit.node.Node.spawn"' not in node
+    pages = "".join(path.read_text(encoding="utf-8") for path in (tmp_path / "site" / "api").glob("*.html"))
+    members = re.findall(r'<h3 id="clusterkit\.[\w.]+\.(\w+\.\w+)"', pages)
+    assert [name for name in members if name.startswith("GossipRing.")][:2] == ["GossipRing.id", "GossipRing.members"]
+    assert {"Member.state", "Member.meta", "GossipRing.announce", "Client.lock", "Stores.export"} <= set(members)
+    assert {"Supervisor.strategy", "Supervisor.start_child"} <= set(members)
+    assert not {"GossipRing.presence", "GossipRing.first_start", "Jobs.producer", "Node._jobs"} & set(members)
+    for classes in RETURNED.values():
+        for path, names in classes.items():
+            assert {f"{path.rpartition('.')[2]}.{name}" for name in names.split()} <= set(members)
