@@ -1,7 +1,7 @@
 """What is derived from the tables of the benchmark page: its two charts of ratios, and the README's table.
 
 A headline names an operation but no rival. Of all rivals and configurations that were measured for that operation, the one
-that gives clusterkit the lowest ratio is shown. A row of the README names its rival, and has the figures of both.
+that gives clusterkit the lowest ratio is shown. A row of the README names its rival, and quotes both figures and their ratio.
 """
 
 import math
@@ -11,8 +11,8 @@ from html import escape
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.ratios import Cell, ratios_in
-from benchmarks.report import PAGE, ROOT, SECTION, TIMES
+from benchmarks.ratios import WITH_RATIO, Cell, ratios_in
+from benchmarks.report import AGAINST, PAGE, ROOT, SECTION, TABLE, TIMES, cells_of
 
 
 class Headline(NamedTuple):
@@ -24,76 +24,30 @@ class Headline(NamedTuple):
 
 
 class ReadmeRow(NamedTuple):
-    """A row of the README: its words, the table and the label of its figures, and the configuration of each side."""
+    """A row of the README: its words, and the table, row and column that it quotes."""
 
     title: str
     table: str
-    label: str
-    ours: str
+    operation: str
     rival: str
-    our_label: str = ""
-    """The label of clusterkit's figure, if that is in another row of the same table."""
 
 
 README_ROWS = [
+    ReadmeRow("Calls between two nodes, 64 callers", "calls", "calls, 64 callers", "tuned Erlang/OTP"),
+    ReadmeRow("The same, one caller", "calls", "calls, one caller", "tuned Erlang/OTP"),
     ReadmeRow(
-        "A Django site with a cache, rate limits and jobs: requests/s",
+        "Requests to a Django site with jobs, and a `disposable` cache and rate limits",
         "whole-site",
-        "the usual site, against Redis with Celery",
-        "cache and limits `disposable`",
-        "Redis without a disk; Celery, one prefork child",
+        "the usual site",
+        "Redis with Dramatiq",
     ),
     ReadmeRow(
-        "The same site",
-        "whole-site",
-        "the usual site, against Redis with Dramatiq",
-        "cache and limits `disposable`",
-        "Redis without a disk; Dramatiq, one process",
-    ),
-    ReadmeRow(
-        "The same site",
-        "whole-site",
-        "cache and rate limits synced too, against synced Redis with Celery",
-        "everything synced",
-        "Redis with `appendfsync always`; Celery, one prefork child",
-    ),
-    ReadmeRow(
-        "The site under load: time from `enqueue` to start",
-        "whole-site",
-        "time from enqueue to start",
-        "cache and limits `disposable`",
-        "Redis without a disk; Celery, one prefork child",
-    ),
-    ReadmeRow(
-        "Two workers drain a queue of empty jobs: jobs/s",
+        "Empty async jobs, two workers with 64 slots each",
         "job-drain",
-        "SQLite, async, against Celery on Redis",
-        "plain functions, default settings",
-        "Redis without a disk; Celery, solo pool, prefetch 64, no results",
-        our_label="SQLite, plain `def`, default concurrency, against huey on SQLite",
+        "SQLite, async",
+        "tuned Dramatiq on Redis",
     ),
-    ReadmeRow(
-        "The same queue",
-        "job-drain",
-        "SQLite, async, against tuned Dramatiq on Redis",
-        "plain functions, default settings",
-        "Redis without a disk; Dramatiq, one thread, prefetch 1,000, no results",
-        our_label="SQLite, plain `def`, default concurrency, against huey on SQLite",
-    ),
-    ReadmeRow(
-        "Django cache, one caller: gets/s",
-        "back-ends",
-        "Django cache `get`, against django-redis",
-        "`fsync=False`",
-        "Redis on the same machine; django-redis, hiredis",
-    ),
-    ReadmeRow(
-        "One rate limit, four processes: hits/s",
-        "back-ends",
-        "limits `hit`, `fsync=False`: per second",
-        "`fsync=False`",
-        "Redis without a disk; `limits`, hiredis",
-    ),
+    ReadmeRow("Reads of Django's cache, one caller", "back-ends", "Django cache `get`", "django-redis"),
 ]
 CAPABILITIES = {
     "A whole Django site": [Headline("requests", "whole-site", "the usual site")],
@@ -215,7 +169,7 @@ def against_the_fastest(headline: Headline, ratios: Mapping[Cell, float]) -> Bar
     """Return the lowest ratio of an operation. Its rival is named in the row or else in the column."""
     bars = []
     for cell, ratio in ratios.items():
-        operation, _, rival = cell.row.partition(", against ")
+        operation, _, rival = cell.row.partition(AGAINST)
         if (cell.table, operation) == (headline.table, headline.operation) and cell.column.startswith("ratio to "):
             bars.append(Bar(headline.title, rival or cell.column.removeprefix("ratio to "), ratio))
     if not bars:
@@ -233,25 +187,24 @@ def results_in(page: str) -> dict[str, list[Bar]]:
     }
 
 
-def figures_in(section: str, label: str) -> tuple[str, str]:
-    """Return clusterkit's figure and the rival's from one row."""
-    if not (figures := re.search(rf"^\| {re.escape(label)} \| (.+?) \| (.+?) \|", section, re.MULTILINE)):
-        raise ValueError(f"{PAGE} has no row for this entry of README_ROWS in benchmarks/headlines.py: {label}")
-    return figures[1], figures[2]
+def figures_in(section: str, quoted: ReadmeRow) -> tuple[str, str, str]:
+    """Return clusterkit's figure, the rival's and their ratio, from a table with a column for each rival."""
+    for head, *rows in map(cells_of, TABLE.findall(section)):
+        for row in rows:
+            cell = dict(zip(head, row, strict=True)).get(quoted.rival, "")
+            if row[0] == quoted.operation and (both := WITH_RATIO.fullmatch(cell)):
+                return row[1], both[1], both[2]
+    raise ValueError(f"{PAGE} has no figure for this entry of README_ROWS in benchmarks/headlines.py: {quoted}")
 
 
 def readme_with(readme: str, page: str) -> str:
     """Return the README with the page's figures for `README_ROWS` as the table of its section "Speed"."""
-    lines = [
-        "| | clusterkit | rival | clusterkit's configuration | the rival's configuration |",
-        "|---|--:|--:|---|---|",
-    ]
+    lines = ["| per second | clusterkit | rival | its rate | ratio |", "|---|--:|---|--:|--:|"]
     sections = dict(SECTION.findall(page))
     for row in README_ROWS:
         if section := sections[row.table].strip():
-            ours, _ = figures_in(section, row.our_label or row.label)
-            _, theirs = figures_in(section, row.label)
-            lines.append(f"| {row.title} | {ours} | {theirs} | {row.ours} | {row.rival} |")
+            ours, theirs, ratio = figures_in(section, row)
+            lines.append(f"| {row.title} | {ours} | {row.rival} | {theirs} | {ratio} |")
     updated, found = README_TABLE.subn(lambda old: old[1] + "\n".join(lines) + "\n", readme)
     if not found:
         raise ValueError('the README has no table under the heading "## Speed"')

@@ -4,9 +4,10 @@ import math
 import re
 from typing import NamedTuple
 
-from benchmarks.report import NOT_MEASURED, SECTION, TIMES, markdown, ratio
+from benchmarks.report import AGAINST, NOT_MEASURED, SECTION, TABLE, TIMES, cells_of, markdown, ratio
 
 TOLERANCE = 0.15
+WITH_RATIO = re.compile(rf"(.+) \(([\d,.]+{TIMES}|{NOT_MEASURED})\)")  # a cell in the column of a rival
 
 
 class Cell(NamedTuple):
@@ -17,17 +18,23 @@ class Cell(NamedTuple):
     column: str
 
 
+def _number(written: str) -> float:
+    return math.nan if written == NOT_MEASURED else float(written[:-1].replace(",", ""))
+
+
 def ratios_in(text: str) -> dict[Cell, float]:
     """Return the ratios of all tables between markers. If a table occurs twice, the later one counts."""
     found = {}
     for name, section in dict(SECTION.findall(text)).items():
-        for table in re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE):
-            head, _, *rows = ([cell.strip() for cell in line[1:-1].split("|")] for line in table.splitlines())
+        for table in TABLE.findall(section):
+            head, *rows = cells_of(table)
             columns = [f"ratio to {head[at - 1]}" if each == "ratio" else each for at, each in enumerate(head)]
             for row in rows:
                 for column, cell in zip(columns, row, strict=True):
-                    if re.fullmatch(rf"[\d,.]+{TIMES}", cell):
-                        found[Cell(name, row[0], column)] = float(cell[:-1].replace(",", ""))
+                    if both := WITH_RATIO.fullmatch(cell):
+                        found[Cell(name, row[0] + AGAINST + column, "ratio to rival")] = _number(both[2])
+                    elif re.fullmatch(rf"[\d,.]+{TIMES}", cell):
+                        found[Cell(name, row[0], column)] = _number(cell)
                     elif cell == NOT_MEASURED and column.startswith("ratio"):
                         found[Cell(name, row[0], column)] = math.nan
     return found

@@ -44,10 +44,12 @@ from benchmarks import busy
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/evaluation/benchmarks.md"
 SCALE_PAGE = PAGE.with_name("scale.md")
-METHODS_PAGE = ROOT / "docs/contributing/benchmarks.md"
+METHODS_PAGE = ROOT / "docs/contributing/contributing.md"
 TIMES = "\N{MULTIPLICATION SIGN}"
 NOT_MEASURED = "n/a"
 SECTION = re.compile(r"^<!-- (?!end )([\w-]+) -->$(.*?)^<!-- end -->$", re.DOTALL | re.MULTILINE)
+TABLE = re.compile(r"^\|.*(?:\n\|.*)+", re.MULTILINE)
+AGAINST = ", against "
 MACHINE = re.compile(r"^Last measured on .*$", re.MULTILINE)
 
 
@@ -109,6 +111,41 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *rest])
 
 
+def cells_of(table: str) -> list[list[str]]:
+    """Return the head and the rows of a table."""
+    head, _, *rows = ([cell.strip() for cell in line[1:-1].split("|")] for line in table.splitlines())
+    return [head, *rows]
+
+
+def by_rival(table: str) -> str:
+    """Give each rival a column, if rows such as "put, against etcd" repeat a figure of clusterkit.
+
+    Operations that have no rival in common get separate tables. Any other table is returned unchanged.
+    """
+    head, *rows = cells_of(table)
+    if head[3:4] != ["ratio"] or not all(AGAINST in row[0] for row in rows):
+        return table
+    operations: dict[tuple[str, ...], dict[str, str]] = {}
+    for label, ours, theirs, quotient, *further in rows:
+        operation, _, rival = label.partition(AGAINST)
+        operations.setdefault((operation, ours, *further), {})[rival] = f"{theirs} ({quotient})"
+    if len(operations) == len(rows):
+        return table
+    groups: list[dict[tuple[str, ...], dict[str, str]]] = []
+    for own, results in operations.items():
+        related = [group for group in groups if any(results.keys() & other.keys() for other in group.values())]
+        if related:
+            related[0][own] = results
+        else:
+            groups.append({own: results})
+    tables = []
+    for group in groups:
+        rivals = list(dict.fromkeys(rival for results in group.values() for rival in results))
+        body = [[*own[:2], *(results.get(rival, "") for rival in rivals), *own[2:]] for own, results in group.items()]
+        tables.append(markdown([*head[:2], *rivals, *head[4:]], body))
+    return "\n\n".join(tables)
+
+
 def machine() -> str:
     """Describe the day and the machine."""
     system = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, {busy.describe()}"
@@ -122,7 +159,8 @@ def publish(name: str, table: str, options: argparse.Namespace, versions: Sequen
     if getattr(options, "rounds", 1) > 1:
         length = f" of {options.seconds:g} s" if hasattr(options, "seconds") else ""
         method.append(f"medians of {options.rounds} turns{length}")
-    section = f"<!-- {name} -->\n\n{'; '.join(filter(None, method))}:\n\n{table}\n\n<!-- end -->"
+    shown = TABLE.sub(lambda found: by_rival(found[0]), table)
+    section = f"<!-- {name} -->\n\n{'; '.join(filter(None, method))}:\n\n{shown}\n\n<!-- end -->"
     print(f"Measured on {machine()}.", file=sys.stderr)
     print(section, end="\n\n", flush=True)
     if not options.write:

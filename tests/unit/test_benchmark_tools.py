@@ -11,7 +11,7 @@ import pytest
 from benchmarks import __main__ as runner
 from benchmarks import busy, headlines, ratios, report, servers
 from benchmarks.report import TIMES
-from benchmarks.side_by_side import Comparison, Turns, rate, rate_in_batches, rows_of, take_turns
+from benchmarks.side_by_side import Comparison, Turns, rate, rate_in_batches, rows_of, table_of, take_turns
 
 PAGE = "before\n\n<!-- one -->\nold\n<!-- end -->\n\nbetween\n\n<!-- two -->\nkept\n<!-- end -->\n"
 
@@ -110,17 +110,38 @@ def test_the_chart_shows_the_fastest_rival_whether_it_wins_or_loses(monkeypatch)
     assert headlines.results_in(page) == {"Store": [("put", "pipelined Redis", 0.25), ("get", "etcd", 2.34)]}
 
 
-def test_the_readme_shows_both_figures_and_both_configurations(monkeypatch):
-    row = headlines.ReadmeRow("Puts", "store", "put", "SQLite", "etcd, synced")
-    monkeypatch.setattr(headlines, "README_ROWS", [row, row._replace(our_label="put twice")])
-    page = "<!-- store -->\n| put twice | 1 | 2 | 3 |\n| put | 4.50 ms | 6,700 | 8 |\n<!-- end -->\n"
+def test_each_rival_gets_a_column_and_keeps_its_ratio(capsys):
+    rows = [
+        ["put, against etcd", "6", "3", report.ratio(2)],
+        ["lock, against Consul", "1", "n/a", "n/a"],
+        ["put, against Redis", "6", "12", report.ratio(0.5)],
+        ["get, against Redis", "1,200", "1", report.ratio(1200)],
+    ]
+    report.publish("store", table_of("rate", rows), Namespace(write=False))
+    printed = capsys.readouterr().out
+    assert [report.cells_of(table) for table in report.TABLE.findall(printed)] == [
+        [
+            ["rate", "clusterkit", "etcd", "Redis"],
+            ["put", "6", f"3 (2.00{TIMES})", f"12 (0.500{TIMES})"],
+            ["get", "1,200", "", f"1 (1,200{TIMES})"],
+        ],
+        [["rate", "clusterkit", "Consul"], ["lock", "1", "n/a (n/a)"]],
+    ]
+    in_rows = ratios.ratios_in(f"<!-- store -->\n{table_of('rate', rows)}\n<!-- end -->")
+    assert ratios.ratios_in(printed) == pytest.approx(in_rows, nan_ok=True)
+    assert report.by_rival(table_of("rate", rows[:2])) == table_of("rate", rows[:2])
+
+
+def test_the_readme_quotes_both_figures_and_their_ratio(monkeypatch):
+    monkeypatch.setattr(headlines, "README_ROWS", [headlines.ReadmeRow("Puts", "store", "put", "etcd")])
+    rows = [["put twice", "1", "", f"2 (0.5{TIMES})"], ["put", "8,000", f"1,000 (8{TIMES})", f"4,000 (2.1{TIMES})"]]
+    page = f"<!-- store -->\n{report.markdown(['', 'clusterkit', 'Redis', 'etcd'], rows)}\n<!-- end -->\n"
     readme = "| a |\n\n## Speed\n\nWords.\n\n| old |\n|---|\n| 9 |\n\n## Limits\n\n| b |\n"
     assert headlines.readme_with(readme, page).splitlines() == [
         *("| a |", "", "## Speed", "", "Words.", ""),
-        "| | clusterkit | rival | clusterkit's configuration | the rival's configuration |",
-        "|---|--:|--:|---|---|",
-        "| Puts | 4.50 ms | 6,700 | SQLite | etcd, synced |",
-        "| Puts | 1 | 6,700 | SQLite | etcd, synced |",
+        "| per second | clusterkit | rival | its rate | ratio |",
+        "|---|--:|---|--:|--:|",
+        f"| Puts | 8,000 | etcd | 4,000 | 2.1{TIMES} |",
         *("", "## Limits", "", "| b |"),
     ]
     with pytest.raises(ValueError, match="Speed"):

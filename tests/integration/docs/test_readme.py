@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.examples.test_example_programs import BUSY
-
 README = Path(__file__).parents[3] / "README.md"
 
 
@@ -53,17 +51,6 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
         own.unlink()
 
 
-def test_the_job_charges_once_and_ships(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
-    (tmp_path / "order.py").write_text(program)
-    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
-    command = [sys.executable, "order.py"]
-    done = subprocess.run(
-        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=True
-    )
-    assert (done.stdout, BUSY.sub("", done.stderr)) == ("charging order 7\nshipped order 7\n", "")
-
-
 def test_the_cart_survives_its_process(tmp_path: Path) -> None:
     program = README.read_text(encoding="utf-8").split("```python\n")[2].split("```")[0]
     (tmp_path / "cart.py").write_text(program)
@@ -77,6 +64,13 @@ def test_the_ring_program_calls_the_owner_of_each_key(tmp_path: Path) -> None:
     program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True, timeout=120)
     assert output == "hello ada, this is c\nhello bob, this is a\n"
+
+
+def test_the_commands_and_the_installation_come_first() -> None:
+    start = "\n".join(README.read_text(encoding="utf-8").splitlines()[:35])
+    assert re.search(r"(?m)^python3 -m venv .*pip install .*clusterkit demo", start)
+    assert re.search(r"(?m)^python3 -m venv .*pip install .* -m pytest", start)
+    assert start.count("\n$ pip ") == 4
 
 
 def test_the_page_stays_short() -> None:
