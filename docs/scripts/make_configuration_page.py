@@ -23,7 +23,7 @@ from clusterkit.cli.table import load
 
 PAGE = Path(__file__).parents[1] / "reference/settings.md"
 TABLE = re.compile(r"(?<=^<!-- settings -->\n)(.+)", re.MULTILINE | re.DOTALL)
-HEAD = "| argument, variable, option | default | what it sets | when to change it |"
+HEAD = ("setting", "default", "what it sets", "when to change it")
 
 
 @dataclass(frozen=True)
@@ -102,7 +102,7 @@ NODE = (
         "Node(config=)",
         (),
         "`Config()`",
-        "the settings of `Config`, below. Each has a [variable](../operations/configuration.md#variables-for-config) like these",
+        "the settings of `Config`, below. Each has a [variable](#variables-for-config) like these",
         "see there",
         ("CLUSTERKIT_CALL_TIMEOUT", "CLUSTERKIT_EXPECTED_MACHINES", "CLUSTERKIT_TIMERS_PROBE_INTERVAL"),
     ),
@@ -200,10 +200,10 @@ WHEN = {
     "timers": "the nodes are in several regions",
     "auto_remove_after": "killed nodes come back under another name, as web workers do; set it on all nodes",
     "expected_machines": "several machines keep their data in state directories; set it on all nodes",
-    "leave_on_close": "machines keep their data in state directories, and [return after they stop](../operations/deployment.md#machines-that-will-return)",
+    "leave_on_close": "machines keep their data in state directories, and [return after they stop](../guides/stopping.md#machines-that-will-return)",
     "discovery": "machines share a PostgreSQL database, and have no fixed addresses",
     "lock_lease": "a stopped or cut-off holder should lose its [locks](../guides/locks.md) sooner, or less easily; set it on all nodes",
-    "voters": "members on several machines use locks; set it on all nodes",
+    "voters": "members on several machines use locks without a database; set it on all nodes",
     "etcd": "the same, and you run an etcd anyway",
     "etcd_user": "the [etcd](../guides/locks.md#keep-locks-in-etcd) has authentication enabled",
     "etcd_password": "with `etcd_user`",
@@ -211,11 +211,24 @@ WHEN = {
     "etcd_cert": "the etcd runs with `--client-cert-auth`",
     "zone": "several hosts fail together, or one machine has several addresses",
     "etcd_key": "with `etcd_cert`",
-    "drain_timeout": "handlers take longer to finish; let systemd or Kubernetes wait longer than this",
-    "job_drain_timeout": "[jobs](../guides/jobs.md#stopping-a-worker) take longer to finish; let systemd or Kubernetes wait longer than this",
+    "drain_timeout": "handlers take longer to finish; let systemd or Kubernetes [wait long enough](../guides/stopping.md#process-managers)",
+    "job_drain_timeout": "[jobs](../guides/jobs.md#stopping-a-worker) take longer to finish; let systemd or Kubernetes [wait long enough](../guides/stopping.md#process-managers)",
     "tracebacks": "other members must not see your code",
     "watchdog": "shorter stalls matter, or no thread may run",
 }
+GROUPS = {
+    "Calls and queues": "call_timeout mailbox message_limit value_limit outbox_messages outbox_size tracebacks watchdog",
+    "Members and replicas": "timers auto_remove_after expected_machines discovery zone",
+    "Stopping": "drain_timeout job_drain_timeout leave_on_close",
+    "Locks": "lock_lease voters etcd etcd_user etcd_password etcd_ca etcd_cert etcd_key",
+    "Connections": "connect_timeout handshake_timeout proof_timeout unproven_limit proof_rate proof_burst link_limit"
+    " session_limit client_linger redial_first redial_most down_after ping_after cut_after write_stall record_timeout",
+}
+"""The fields of `Config`, by the heading of their table."""
+OF_TIMERS = (
+    "These fields of `Timers` tune the [failure detector](../guides/membership.md#how-a-dead-member-is-found). Change them"
+    " together, because they bound each other. A second default is that of `Timers.wan()`."
+)
 
 
 # -- the parts of a row
@@ -255,6 +268,13 @@ def _row(*cells: str) -> str:
     return "|" + "|".join(f" {text} " if (text := " ".join(each.split())) else " " for each in cells) + "|"
 
 
+def _section(title: str, head: tuple[str, ...], introduction: str = "") -> Iterator[str]:
+    yield from ("", f"### {title}", "")
+    if introduction:
+        yield from (introduction, "")
+    yield from (_row(*head), "|---" * len(head) + "|")
+
+
 def _codes(names: tuple[str, ...]) -> str:
     return ", ".join(f"`{each}`" for each in names)
 
@@ -271,8 +291,8 @@ def _variable(option: click.Parameter) -> tuple[str, ...]:
 
 
 def rows() -> Iterator[str]:
-    """Write the rows of the table."""
-    yield from ("", HEAD, "|---|---|---|---|", "| **The node and its ring**; options of `clusterkit start` | | | |")
+    """Write the headings and the rows of the tables."""
+    yield from _section("The node and its ring", HEAD, "The options are those of `clusterkit start`.")
     options = {str(each.name): each for each in load("start").params if not getattr(each, "hidden", False)}
     _check(options, ["auto_remove_after", *(name for each in NODE for name in each.options)])
     _check(signature_of(Node).parameters, re.findall(r"Node\((\w+)", " ".join(setting.code for setting in NODE)))
@@ -282,14 +302,15 @@ def rows() -> Iterator[str]:
         code = tuple(filter(None, each.code.split(", ")))
         default = each.default or quantity(own[0].default, "Seconds")
         yield _row(_codes((*code, *variables, *map(_typed, own))), default, each.sets, each.when)
-    yield "| **`Config`: calls, queues, connections** | | | |"
-    yield from _fields(Config(), Config(), WHEN, options)
-    yield (
-        "| **`Timers`: the [failure detector](../guides/membership.md#how-a-dead-member-is-found)** | `Timers()`; `Timers.wan()` |"
-        " | change them together: they bound each other |"
-    )
-    yield from _fields(Timers(), Timers.wan(), dict.fromkeys(meanings(Timers), ""), {})
-    yield "| **Commands that ask a node** | | | |"
+    cells = dict(_fields(Config(), Config(), options))
+    _check(cells, list(WHEN))
+    _check(cells, " ".join(GROUPS.values()).split())
+    for title, names in GROUPS.items():
+        yield from _section(title, ("field of `Config`", *HEAD[1:]))
+        yield from (_row(*cells[name], WHEN[name]) for name in names.split())
+    yield from _section("Timers", HEAD[:3], OF_TIMERS)
+    yield from (_row(*row) for _, row in _fields(Timers(), Timers.wan(), {}))
+    yield from _section("Commands that ask a node", HEAD[:3])
     for option in cli.params:
         if isinstance(option, click.Option) and _variable(option) and not str(option.name).startswith("tls"):
             sets, _, default = (option.help or "").partition("  [default: ")
@@ -301,24 +322,24 @@ def rows() -> Iterator[str]:
                 _codes((*_variable(option), _typed(option))),
                 default.rstrip("]") or "none",
                 sets.rstrip("."),
-                "",
             )
-    yield "| **Single commands** | | | |"
+    yield from _section("Single commands", HEAD[:3])
     for option in load("status").params:
         if isinstance(option, click.Option) and _variable(option) and not option.hidden:
             sets, _, default = (option.help or "").partition(".  [default: ")
-            yield _row(_codes((*_variable(option), f"status {_typed(option)}")), default.rstrip("]"), sets, "")
-    yield from (_row(_codes(names), *cells, "") for names, *cells in OF_THE_SCHEDULER)
+            yield _row(_codes((*_variable(option), f"status {_typed(option)}")), default.rstrip("]"), sets)
+    yield from (_row(_codes(names), *cells) for names, *cells in OF_THE_SCHEDULER)
 
 
-def _fields(of: Any, wide: Any, when: Mapping[str, str], options: Mapping[str, click.Parameter]) -> Iterator[str]:
+def _fields(of: Any, wide: Any, options: Mapping[str, click.Parameter]) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield the name of each field, with the cells for its names, its default and its meaning."""
     sets = meanings(type(of))
-    _check([each.name for each in fields(of)], list(when))
+    _check([each.name for each in fields(of)], list(sets))
     for name, text in sets.items():
         default, other = (quantity(getattr(each, name), text) for each in (of, wide))
         option = (_typed(options[name]),) if name in options else ()
         default = default if default == other else f"{default}; {other}"
-        yield _row(_codes((name, *option)), default, text.replace("``", "`").rstrip("."), when[name])
+        yield name, (_codes((name, *option)), default, text.replace("``", "`").rstrip("."))
 
 
 def _check(there: Any, described: list[str]) -> None:

@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 HUNG = 1800.0  # seconds: the first run has no caches, and other tests run beside it
 CASES = (ROOT / "tests" / "static" / "typing_cases.py").read_text()
 TOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
-TYPED = ("README", "local-store", "actors", "actors-by-key", "types", "deployment")
+TYPED = ("README", "actors", "actors-by-key", "types", "deployment")
 IGNORES = re.compile(r"# type: ignore\[[a-z-]+\]  # pyright: ignore  ")
 SEVEN = {
     "wrong argument type",
@@ -45,6 +45,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("typing")
     (folder / "unmarked_cases.py").write_text(IGNORES.sub("", CASES))
     blocks = [block for page in PAGES if page.stem in TYPED for block in blocks_of(page) if block.kind == "python"]
+    blocks += [block for block in blocks_of(ROOT / "docs/guides/store.md") if "LocalStore(" in block.text]
     for number, block in enumerate(blocks):
         (folder / f"block_{number}.py").write_text(block.text)
     return folder

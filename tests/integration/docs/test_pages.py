@@ -117,9 +117,9 @@ with TestClient(app) as client:
 
 
 GUIDES = [
-    *("local-store", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
+    *("stopping", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
-    *("configuration", "backup", "sync", "topics", "store", "jobs", "recipes", "celery"),
+    *("settings", "backup", "sync", "topics", "store", "jobs", "recipes", "celery"),
 ]
 
 
