@@ -334,7 +334,7 @@ def rows() -> Iterator[str]:
 def _fields(of: Any, wide: Any, options: Mapping[str, click.Parameter]) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield the name of each field, with the cells for its names, its default and its meaning."""
     sets = meanings(type(of))
-    _check([each.name for each in fields(of)], list(sets))
+    _check([field.name for field in fields(of)], list(sets))
     for name, text in sets.items():
         default, other = (quantity(getattr(each, name), text) for each in (of, wide))
         option = (_typed(options[name]),) if name in options else ()
