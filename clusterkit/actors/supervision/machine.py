@@ -62,8 +62,6 @@ from clusterkit.core.backoff import Backoff
 from clusterkit.core.rng import Rng
 from clusterkit.errors import ConfigError
 
-"""The reasons after which a transient child is not restarted."""
-
 
 class ChildState(Enum):
     """The state of a child."""
