@@ -1,21 +1,22 @@
 """The results of the methods of `CacheGroup`."""
 
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple
+from typing import Generic, Literal, NamedTuple
 
 from clusterkit.core.identity import NodeId
+from clusterkit.values.typed import V
 
 Source = Literal["hit", "peer", "load"]
 
 
-class Fetched(NamedTuple):
+class Fetched(NamedTuple, Generic[V]):
     """A value, and where it came from: "hit" (this node), "peer" (another node), or "load" (the source)."""
 
-    value: Any
+    value: V
     source: Source
 
 
-class Found(dict[str, Any]):
+class Found(dict[str, V]):
     """The values found by `CacheGroup.get_many`. ``failed`` has the errors of the other keys, such as `UnknownKey`."""
 
     def __init__(self) -> None:

@@ -80,7 +80,7 @@ class CacheServer(GenServer):
         if invalidations is not None:
             self._propagation.apply(unpack_invalidations(invalidations))
         entry = self._store.find(key, at)
-        if entry is not None:
+        if entry is not None and (not entry.is_unchecked or self._handover.check(key, entry)):
             return HIT, entry.kind, entry.body, entry.left(at), self._store.is_hot(entry, served + 1, at)
         if not self._loads.has_loader:
             return _ABSENT
@@ -114,7 +114,7 @@ class CacheServer(GenServer):
         self.served += len(keys)
         for key in keys:
             entry = self._store.find(key, at)
-            if entry is None or size + len(entry.body) > limit:  # a large value is sent alone
+            if entry is None or entry.is_unchecked or size + len(entry.body) > limit:  # left to `get`
                 values += _NOT_HELD
             else:
                 size += len(entry.body)

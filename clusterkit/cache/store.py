@@ -104,6 +104,7 @@ class CacheEntry:
         "body",
         "is_bytes",
         "is_missing",
+        "is_unchecked",
         "kind",
         "rate",
         "reload_failed",
@@ -115,6 +116,7 @@ class CacheEntry:
         self.kind = kind  # a `ValueKind` as a plain int, for messages
         self.is_bytes = kind == _BYTES
         self.is_missing = kind == _MISSING
+        self.is_unchecked = False  # it was handed over, perhaps by a program with other classes
         self.body = body
         self.until = until
         self.reload_failed = False

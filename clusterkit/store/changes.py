@@ -9,10 +9,11 @@ gets only the latest value of each key.
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Generic, Protocol, TypeAlias, TypeVar
 
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Record, Table, TableChange, version_of
+from clusterkit.values.typed import V
 
 MAX_CHANGES = 1_000  # changes that may wait for a reader before it gets only the latest for each key
 MAX_WAITING = 16 << 20  # bytes of their values
@@ -20,11 +21,11 @@ _KNOWN = Record(b"", 0)  # a placeholder for the reader's record of a key, so th
 
 
 @dataclass(frozen=True, slots=True)
-class KeyPut:
+class KeyPut(Generic[V]):
     """A key has this value, because it was just written or because it existed when the watch began."""
 
     key: str
-    value: Any
+    value: V
     version: str
 
 

@@ -3,6 +3,7 @@
 from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ConfigError
 from clusterkit.store.protocol.placement import MAX_COPIES
+from clusterkit.values.typed import ValueType, value_type_of
 
 MAX_NAME = 64  # bytes
 
@@ -13,3 +14,14 @@ def check_store(name: str, copies: int) -> None:
         raise ConfigError(f"invalid name of a store {quoted(name)}: it must have 1 to {MAX_NAME} bytes")
     if isinstance(copies, bool) or not isinstance(copies, int) or not 1 <= copies <= MAX_COPIES:
         raise ConfigError(f"copies is {copies!r:.80}: it must be a number from 1 to {MAX_COPIES}")
+
+
+def check_store_type(annotation: object, merge: object) -> ValueType | None:
+    """Validate and compile the ``type=`` of a store."""
+    kind = value_type_of(annotation)
+    if kind is not None and merge is not None:
+        raise ConfigError("a store cannot have both type= and merge=, because an export merges without the type")
+    if kind is not None and kind.holds_secret:
+        problem = "holds a pydantic secret, which an update without type= would replace with asterisks"
+        raise ConfigError(f"the type {annotation!r:.80} {problem}: use str or bytes")
+    return kind

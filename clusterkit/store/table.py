@@ -13,14 +13,15 @@ Rules:
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice, takewhile
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.errors import Conflict
 from clusterkit.store.counters import add
-from clusterkit.store.limits import pack, unpack
+from clusterkit.store.limits import pack_updated, unpack
 from clusterkit.store.protocol.fencing import stale_token
+from clusterkit.values.typed import V
 
 MAX_EXPIRED = 1_000  # values that expire in one batch; the rest follow in the next
 
@@ -48,14 +49,14 @@ class TableChange(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class Item(Generic[V]):
     """A value with its metadata.
 
     A missing key has the value None and ``exists=False``. A `put` with that item's version writes only if the key is
     still missing.
     """
 
-    value: Any
+    value: V
     version: str
     """Changes with every write. It is opaque: compare it, or pass it to `put` or `delete`."""
 
@@ -64,7 +65,7 @@ class Item:
 
     exists: bool = True
 
-    siblings: tuple[Any, ...] = ()
+    siblings: tuple[V, ...] = ()
     """Conflicting values from another side of a network split, until the next write. Only in a ring's store."""
 
 
@@ -86,7 +87,7 @@ class Batch:
 
     >>> table = Table()
     >>> batch = table.begin(now=0.0)
-    >>> batch.put("ada", pack(1), None, None)
+    >>> batch.put("ada", pack_updated(1), None, None)
     '1'
     >>> table.get("ada") is None
     True
@@ -131,7 +132,7 @@ class Batch:
         record = self.get(key)
         value = function(unpack(record.packed, key) if record else None)
         expires = record.expires if record else None
-        self._put(key, pack(value), expires if ttl is None else self.now + ttl)
+        self._put(key, pack_updated(value), expires if ttl is None else self.now + ttl)
         return value
 
     def increment(self, key: str, amount: float, ttl: float | None) -> Any:

@@ -48,7 +48,7 @@ class MessagePublisher:
         self._trusted_until = 0.0
         self._deadlines = Deadlines(self._loop, PendingAnswers.expire)
         self._wall_time = environment().wall_time
-        self._max_value = self.kernel.config.message_limit - HEAD
+        self.max_value = self.kernel.config.message_limit - HEAD
         self._thread = 0  # the thread in which the loop runs; 0 if that must be checked again
         self._is_closed = False
         forks.give_up_in_children(self)
@@ -112,11 +112,9 @@ class MessagePublisher:
         self.check_open()
         if exclude is not None:
             self.subscriptions.check_own(exclude)
-        packed = encode(value, "value", UNTYPED.result, maximum=self._max_value)
-        if len(packed) > self._max_value:
-            raise MessageTooLarge(
-                f"the value has {len(packed):,} bytes when packed; the maximum is {self._max_value:,}"
-            )
+        packed = encode(value, "value", UNTYPED.result, maximum=self.max_value)
+        if len(packed) > self.max_value:
+            raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {self.max_value:,}")
         self.counters["published"] += 1
         nodes = self.interest.nodes(topic)
         if unknown := self.peers.unknown:

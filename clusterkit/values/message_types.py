@@ -22,6 +22,7 @@ type parameters (``Page[int]``), because nothing on the wire says what the param
 
 from collections.abc import Callable, Mapping
 from dataclasses import make_dataclass
+from itertools import accumulate
 from typing import Any, TypeVar, get_type_hints, overload
 
 from clusterkit.clocks.dotted import DottedVersionVectorSet
@@ -33,7 +34,7 @@ from clusterkit.introspection.libraries import is_init_var
 from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Codec, all_parts
 from clusterkit.values.field_checks import Check, Mismatch, shown, summary
-from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.loaded_classes import home_of, is_unimported
 from clusterkit.values.records import MESSAGE_MARK, DataclassRecord
 from clusterkit.values.references import NODE_ID_NAME, STORING, ReferenceCodec
 
@@ -79,12 +80,24 @@ def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
     return mark if cls is None else mark(cls)
 
 
+class UnknownMessage(Mismatch):
+    """No marked class has this ``name``."""
+
+    def __init__(self, name: str) -> None:
+        advice = "is its module imported, and its class marked with @message?"
+        super().__init__(f"unknown message type {shown(name)}; {advice}")
+        self._name = name
+
+    def may_be_unimported(self) -> bool:
+        """Return whether the name has no module, or one that exists and has not been imported."""
+        *modules, _ = accumulate(self._name.split("."), lambda package, part: f"{package}.{part}")
+        return not modules or any(map(is_unimported, modules))
+
+
 def find_type(name: str) -> "MessageType":
     """Return the marked class of this name; raises `Mismatch`."""
     if name not in _types:
-        raise Mismatch(
-            f"unknown message type {shown(name)}; is its module imported, and its class marked with @message?"
-        )
+        raise UnknownMessage(name)
     return _types[name]
 
 
@@ -115,7 +128,7 @@ def type_of_class(cls: type) -> "MessageType | None":
 class MessageType:
     """Converts the objects of one marked class to and from their fields."""
 
-    __slots__ = ("_checks", "_fields", "cls", "form", "home", "name", "typed")
+    __slots__ = ("_checks", "_fields", "all_codecs", "cls", "form", "home", "name", "typed")
 
     def __init__(self, cls: type[Any], name: str | None) -> None:
         _check_class(cls)
@@ -125,6 +138,7 @@ class MessageType:
         self.name = _check_name(self.home if name is None else name, self.home)
         self._fields = DataclassRecord(cls)
         self._checks: dict[str, Check] | None = None
+        self.all_codecs: dict[str, Codec] = {}  # of all fields; complete once `codecs` has been read
         self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
 
     def stand_for(self, cls: type[Any]) -> None:
@@ -163,6 +177,7 @@ class MessageType:
             raise TypeError(f"{self.home}.{name}: {error}") from error
         if typed or any(part.packs or type(part) is ReferenceCodec for part in all_parts(compiled.codec)):
             self.typed[name] = compiled.codec
+        self.all_codecs[name] = compiled.codec
         return check
 
     def _ready_checks(self) -> dict[str, Check]:

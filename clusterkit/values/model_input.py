@@ -86,6 +86,16 @@ def _is_decoder(part: Any) -> bool:
     return part is types.Json or isinstance(part, (types.Json, types.EncodedStr, types.EncodedBytes))
 
 
+def input_names(kind: Any) -> dict[str, str]:
+    """Return the attribute of a model or a dataclass for each key that its JSON may have."""
+    names = {name: name for name in getattr(kind, "__dataclass_fields__", ())}
+    for name, field in (getattr(kind, "__pydantic_fields__", {}) | getattr(kind, "model_computed_fields", {})).items():
+        alias = getattr(field, "validation_alias", field.alias)
+        for choice in (name, *getattr(alias, "choices", [alias or name])):
+            names[choice if isinstance(choice, str) else choice.path[0]] = name
+    return names
+
+
 def prepares_input(model: Any) -> bool:
     """Return whether a model's own code sees its input before its fields do."""
     decorators = model.__pydantic_decorators__

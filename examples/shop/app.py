@@ -13,6 +13,7 @@ import logging
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from secrets import token_urlsafe  # noqa: TID251
 from typing import Annotated, Any, Literal, get_args
@@ -29,6 +30,14 @@ MAX_LINES = 500
 INITIAL_STOCK = 100
 
 logger = logging.getLogger("shop")
+
+
+@dataclass
+class Stock:
+    """How many items of a product are left, and the ids of its sales."""
+
+    left: int = INITIAL_STOCK
+    sales: list[str] = field(default_factory=list)
 
 
 class Cart(GenServer):
@@ -60,27 +69,27 @@ class Cart(GenServer):
         # again, and the stock recognizes the sale by its id.
         sale = f"{self.key}/{line['number']}"
 
-        def sell(stock: dict[str, Any] | None) -> dict[str, Any]:
-            stock = stock or {"left": INITIAL_STOCK, "sales": []}
-            if sale in stock["sales"] or not stock["left"]:
+        def sell(stock: Stock | None) -> Stock:
+            stock = stock or Stock()
+            if sale in stock.sales or not stock.left:
                 return stock
-            return {"left": stock["left"] - 1, "sales": [*stock["sales"], sale]}
+            return Stock(stock.left - 1, [*stock.sales, sale])
 
-        return sale in (await self.node.store("stock").update(line["product"], sell))["sales"]
+        return sale in (await self.node.store("stock", type=Stock).update(line["product"], sell)).sales
 
 
-def stock_topic(node: Node) -> Topic:
+def stock_topic(node: Node) -> Topic[dict[str, int]]:
     """Return the topic of this worker's browsers. A new browser gets its last message first."""
-    return node.topic(f"stock:{node.id.name}", history=1)
+    return node.topic(f"stock:{node.id.name}", history=1, type=dict[str, int])
 
 
 async def publish_stock(node: Node) -> None:
     left = dict.fromkeys(get_args(Product), INITIAL_STOCK)
     synced = False
-    async with node.store("stock").watch() as changes:
+    async with node.store("stock", type=Stock).watch() as changes:
         async for change in changes:
             if isinstance(change, KeyPut):
-                left[change.key] = change.value["left"]
+                left[change.key] = change.value.left
             if synced := synced or isinstance(change, Synced):
                 await stock_topic(node).publish(dict(left))
 
@@ -126,7 +135,7 @@ class Line(BaseModel):
 
 
 async def customer_of(request: Request, session: Annotated[str, Cookie(max_length=100)] = "") -> str:
-    name: str | None = await request.state.node.store("sessions").get(session) if session else None
+    name: str | None = await request.state.node.store("sessions", type=str).get(session) if session else None
     if name is None:
         raise HTTPException(401, "log in first")
     return name
@@ -150,7 +159,7 @@ async def page() -> FileResponse:
 async def log_in(request: Request, response: Response, login: Login) -> None:
     """Start a session. A real shop would check a password here."""
     session = token_urlsafe()
-    await request.state.node.store("sessions").put(session, login.name, ttl=SESSION_TTL)
+    await request.state.node.store("sessions", type=str).put(session, login.name, ttl=SESSION_TTL)
     response.set_cookie("session", session, max_age=SESSION_TTL, httponly=True, samesite="strict")
 
 

@@ -9,15 +9,18 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar, assert_type
+from typing import Any, Generic, Literal, TypeVar, assert_type
 
 from clusterkit import (
     ActorInfo,
+    CacheGroup,
     Child,
+    ClusterClient,
     Config,
     Down,
     From,
     GenServer,
+    KeyPut,
     Mailbox,
     Node,
     NoReply,
@@ -25,9 +28,13 @@ from clusterkit import (
     Replies,
     Services,
     Stop,
+    Store,
     Supervisor,
     TimerFired,
     Timers,
+    Topic,
+    TopicMessage,
+    TypedStore,
     alarm,
     call,
     cast,
@@ -365,3 +372,59 @@ def celery_tasks() -> None:
     assert_type(async_task.delay(7).get(), int)
     bound_task.delay_on_commit("7")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument type
     plain_task.s(7)  # type: ignore[attr-defined]  # pyright: ignore  # there is no canvas
+
+
+@dataclass
+class Bid:
+    cents: int
+
+
+async def typed_stores(node: Node, client: ClusterClient) -> None:
+    bids = node.store("bids", type=Bid)
+    assert_type(bids.with_(retry=1), TypedStore[Bid])
+    assert_type(await bids.get("a"), Bid | None)
+    assert_type(await bids.get("a", Bid(0)), Bid)
+    assert_type(await bids.get_many(["a"]), dict[str, Bid])
+    assert_type(await bids.update("a", lambda bid: bid or Bid(0), ttl=5), Bid)
+    assert_type((await bids.item("a")).value, Bid | None)
+    assert_type(await anext(bids.items()), tuple[str, Bid])
+    async for change in bids.watch():
+        if isinstance(change, KeyPut):
+            assert_type(change.value, Bid)
+    assert_type(await client.store("bids", type=list[Bid]).get("a"), list[Bid] | None)
+    await bids.put("a", 7)  # type: ignore[arg-type]  # pyright: ignore  # wrong value in a store
+    await node.store("bids", type=list[Bid]).put("a", Bid(7))  # type: ignore[arg-type]  # pyright: ignore  # no list
+    assert_type(await node.store("bids", type=Bid | str).get("a"), Bid | str | None)
+    await node.store("bids", type=Literal["open"]).put("a", "open")
+
+
+async def typed_topics_and_caches(node: Node, client: ClusterClient) -> None:
+    async with node.topic("bids", type=Bid).subscribe() as messages:
+        assert_type(await anext(messages.values()), Bid)
+        async for received in messages:
+            if isinstance(received, TopicMessage):
+                assert_type(received.value, Bid)
+    await client.topic("bids", type=Bid).publish(7)  # type: ignore[arg-type]  # pyright: ignore  # wrong publication
+    cache = CacheGroup(node, "bids", None, owns=False, type=list[Bid])
+    assert_type(await cache.get("a"), list[Bid])
+    assert_type((await cache.fetch("a")).value, list[Bid])
+    assert_type((await cache.get_many(["a"]))["a"], list[Bid])
+
+
+def typed_blocking_code(node: sync.Node) -> None:
+    bids, topic = node.store("bids", type=Bid), node.topic("bids", type=Bid)
+    assert_type(bids.get("a"), Bid | None)
+    assert_type(bids.update("a", lambda bid: bid or Bid(0)), Bid)
+    assert_type(next(topic.subscribe().values()), Bid)
+    bids.put("a", 7)  # type: ignore[arg-type]  # pyright: ignore  # wrong blocking put
+    topic.publish(7)  # type: ignore[arg-type]  # pyright: ignore  # wrong blocking publication
+    assert_type(node.store("bids").get("a"), Any)
+    node.store("bids").put("a", 7)
+
+
+async def values_without_a_type(node: Node, store: Store, topic: Topic) -> None:
+    assert_type(await node.store("bids").get("a"), Any)
+    assert_type((await store.item("a")).value, Any)
+    assert_type(await anext(node.topic("bids").subscribe().values()), Any)
+    assert_type(await CacheGroup(node, "bids", None, owns=False).get("a"), Any)
+    await topic.publish(7)

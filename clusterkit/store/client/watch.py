@@ -4,15 +4,16 @@ import asyncio
 import marshal
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
-from typing import Protocol, Self
+from typing import Generic, Protocol, Self
 
 from clusterkit.errors import NoQuorum, UsageError
 from clusterkit.runtime import uninterrupted
-from clusterkit.store.changes import KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.client.backlog import SYNCED, WatchBacklog
 from clusterkit.store.client.pages import KeyScope, KeyUpdate, Page, Scope
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.values.payload_checks import SCALARS, is_plain
+from clusterkit.values.typed import V
 
 
 class Source(Protocol):
@@ -111,7 +112,7 @@ def deliver(update: KeyUpdate, watchers: Sequence[Watcher]) -> None:
         watcher.wake()
 
 
-class RingWatch:
+class RingWatch(Generic[V]):
     """Yields a `KeyPut` for each existing key, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
 
     A slow reader misses intermediate values, but never the latest value of a key. If changes were missed, the watch
@@ -146,7 +147,7 @@ class RingWatch:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> StoreEvent:
+    async def __anext__(self) -> KeyPut[V] | KeyDeleted | Synced | Resynced:
         if self._source is None:
             raise UsageError("a watch begins with `async with store.watch() as changes:`")
         source = self._source

@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
@@ -15,8 +16,11 @@ from clusterkit import (
     NoQuorum,
     StaleToken,
     Synced,
+    UnsupportedPayload,
+    ValueUnreadable,
     call,
 )
+from tests.support.bids import BID, SAMPLES, Bid
 from tests.support.carts import Cart
 
 pytestmark = pytest.mark.essential
@@ -160,3 +164,45 @@ async def test_state_alarms_and_jobs_survive_a_restart(storage):
     assert not await nodes[0].once("job", lambda: asyncio.sleep(0))
     async with nodes[0].store("rung").watch() as changes, asyncio.timeout(120):
         assert await anext(change.key async for change in changes if change != Synced()) == "egg"
+
+
+async def test_typed_values_are_read_in_every_way_and_wrong_writes_change_nothing(storage):
+    one, two, _ = await storage.start(3)
+    writer, bids = one.store("bids", type=Bid), two.store("bids", type=Bid)
+    await writer.put("new", BID)
+    await one.store("bids").put("old", BID.model_dump(mode="json"))
+    for write in (
+        writer.put("new", "text"),
+        writer.put_many({"other": BID, "new": None}),
+        writer.update("new", lambda bid: bid.model_copy(update={"amount": -1})),
+        writer.increment("other"),
+    ):
+        with pytest.raises(UnsupportedPayload):
+            await write
+    assert (
+        await bids.get_many(["new", "old"]) == {key: bid async for key, bid in bids.items()} == {"new": BID, "old": BID}
+    )
+    assert await bids.get("old") == (await bids.item("old")).value == await bids.update("old", lambda bid: bid) == BID
+    with pytest.raises(Conflict) as refused:
+        await bids.put("new", BID, version="")
+    assert refused.value.current.value == BID
+    async with bids.watch("late") as typed, two.store("bids").watch("late") as untyped:
+        assert await anext(typed) == await anext(untyped) == Synced()
+        await writer.put("late", BID)
+        assert (await anext(untyped)).value["amount"] == "1.10"
+        assert (await anext(typed)).value == BID
+    assert await one.store("bids", type=int).increment("number") == 1
+    with pytest.raises(ValueUnreadable):
+        await bids.get("number")
+
+
+async def test_typed_values_of_the_kept_sample_are_read_and_survive_a_backup(storage, make_storage, tmp_path):
+    [first], [second] = await storage.start(), await make_storage("sqlite").start(group="copy")
+    await first.store.import_(Path(__file__).with_name("samples") / "typed_values_1.ckb")
+    await first.store.export(tmp_path / "backup.ckb")
+    await second.store.import_(tmp_path / "backup.ckb")
+    for node in (first, second):
+        for key, (kind, value) in SAMPLES.items():
+            assert await node.store("typed", type=kind).get(key) == value
+        with pytest.raises(ValueUnreadable):  # it still has its class
+            await node.store("typed", type=dict).get("model")

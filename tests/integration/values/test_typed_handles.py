@@ -1,0 +1,157 @@
+"""``type=`` in members, clients and blocking code, and what readers without the classes see."""
+
+import asyncio
+import json
+import sys
+from contextlib import aclosing
+from dataclasses import dataclass
+
+import httpx
+import pytest
+from pydantic import BaseModel, Field, SecretStr
+
+from clusterkit import (
+    CacheGroup,
+    ConfigError,
+    Lagged,
+    LoadFailed,
+    LocalStore,
+    Node,
+    UnsupportedPayload,
+    cache_app,
+    connect,
+    message,
+    sync,
+    web,
+)
+from clusterkit.dashboard.connection import NodeConnection
+from tests.integration.support.web_servers import isolate_group
+from tests.simulation.admin.test_dashboard import tab_on
+from tests.support.bids import BID, LINE, Bid, Line
+from tests.support.nodes import QUICK
+
+
+class Profile(BaseModel):
+    full_name: str = Field(alias="fullName")
+    internal: str = Field("hidden", exclude=True)
+    token: SecretStr = SecretStr("hidden")
+
+
+@message
+@dataclass
+class Balance:
+    cents: int
+
+    def __post_init__(self):
+        if self.cents < 0:
+            raise ValueError("overdrawn")
+
+
+@pytest.fixture
+def settings(tmp_path, monkeypatch):
+    isolate_group(tmp_path, monkeypatch)
+    return {"database": f"sqlite:///{tmp_path}/shop.db", "config": QUICK}
+
+
+@pytest.fixture
+async def node(settings):
+    async with Node("shop", **settings) as opened:
+        yield opened
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("is_client", [False, True])
+async def test_a_bad_message_costs_only_the_subscribers_of_that_type_one_lagged(node, is_client):
+    async with connect("shop") as client:
+        cluster = client if is_client else node
+        bids = cluster.topic("bids", history=1, type=Bid)
+        await bids.publish(BID)
+        async with bids.subscribe() as typed, cluster.topic("b*").subscribe() as untyped:
+            with pytest.raises(UnsupportedPayload):
+                await bids.publish("refused")
+            with pytest.raises(UnsupportedPayload):
+                bids.publish_nowait("refused")
+            await cluster.topic("bids").publish("text")
+            bids.publish_nowait(BID)
+            assert [(await anext(typed)).value, await anext(typed), (await anext(typed)).value] == [BID, Lagged(1), BID]
+            assert [(await anext(untyped)).value, (await anext(untyped)).value["amount"]] == ["text", "1.10"]
+
+
+def test_blocking_members_and_clients_have_types(settings):
+    with sync.Node("shop", **settings) as member, sync.connect("shop") as client:
+        for cluster in (member, client):
+            bids, topic = cluster.store("bids", type=Bid), cluster.topic("bids", type=Bid)
+            bids.put("a", BID)
+            with pytest.raises(UnsupportedPayload):
+                bids.increment("b")
+            assert cluster.store("bids").get("a")["amount"] == "1.10"
+            assert bids.get("a") == bids.get("a", stale=True) == bids.with_(retry=1).update("a", lambda bid: bid) == BID
+            with topic.subscribe() as messages:
+                topic.publish(BID)
+                assert next(messages.values()) == BID
+            with pytest.raises(ConfigError, match="merge"):
+                cluster.store("bids", type=Bid, merge="map")
+
+
+async def test_a_merge_rule_a_secret_and_a_wrong_loader_are_refused(node):
+    with pytest.raises(ConfigError, match="merge"):
+        node.store("bids", type=Bid, merge="map")
+    with pytest.raises(ConfigError, match="secret"):
+        node.store("profiles", type=Profile)
+    cache = CacheGroup(node, "bids", str.encode, type=Bid)
+    with pytest.raises(LoadFailed, match="type="):
+        await cache.get("a")
+    assert cache.stats.entries == 0
+
+
+async def test_an_update_of_a_local_store_keeps_the_readable_value(tmp_path):
+    def overdraw(balance):
+        balance.cents = -1
+        return balance
+
+    async with LocalStore(tmp_path / "local.db") as store:
+        await store.put("a", Balance(1))
+        with pytest.raises(UnsupportedPayload, match="overdrawn"):
+            await store.update("a", overdraw)
+        assert await store.get("a") == Balance(1)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "shown"),
+    [
+        (Bid, BID, BID.model_dump(mode="json")),
+        (Line, LINE, {"count": 2, "price": "9.9"}),
+        (list[Profile], [Profile(fullName="x")], [{"fullName": "x", "token": "**********"}]),
+    ],
+)
+async def test_http_and_event_streams_show_the_fields(node, kind, value, shown):
+    app = cache_app(CacheGroup(node, "rows", lambda _: value, type=kind))
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as http:
+        assert (await http.get("http://127.0.0.1/api?key=a")).json() == shown
+    topic = node.topic("rows", type=kind)
+    async with aclosing(web.event_stream(topic.subscribe(), heartbeat=None)) as events:
+        await anext(events)
+        await topic.publish(value)
+        assert json.loads((await anext(events)).partition("data: ")[2]) == shown
+
+
+async def test_the_dashboard_shows_the_fields(node):
+    await node.store("bids", type=Bid).put("a", BID)
+    async with tab_on(NodeConnection(node)) as tab:
+        shown = str(await tab.view("value", store="bids", key="a"))
+    assert "amount" in shown
+    assert "1.10" in shown
+
+
+async def test_what_the_command_line_shows_can_be_written_back(node):
+    async def command(*words):
+        program = sys.executable, "-m", "clusterkit", "--group", "shop", "-t", "20"
+        process = await asyncio.create_subprocess_exec(*program, *words, stdout=asyncio.subprocess.PIPE)
+        return json.loads((await process.communicate())[0])["data"]
+
+    CacheGroup(node, "bids", lambda _: BID, type=Bid)
+    await node.store("bids", type=Bid).put("a", BID)
+    shown = (await command("store", "get", "bids", "a"))["value"]
+    assert (await command("cache", "get", "bids", "a"))["value"] == shown
+    await command("store", "put", "bids", "b", json.dumps(shown))
+    assert await node.store("bids", type=Bid).get("b") == BID
