@@ -24,11 +24,13 @@ from typing import Any
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import rate, take_turns
-from clusterkit import GenServer, Node, Ref, call, cast, current_job, job
+from clusterkit import CacheGroup, GenServer, Node, Ref, call, cast, current_job, job
 
 TOLERANCE = 0.05
 CALLERS, STEPS, JOBS, CASTS = 64, 20, 200, 200
+SUBSCRIBERS = 50
 VALUE = bytes(100)
+ROW = {"id": 7, "name": "pears", "tags": ["fruit", "green"]}
 
 Load = Callable[[float], Awaitable[float]]
 """Works for about so many seconds, and returns its operations per second."""
@@ -157,6 +159,39 @@ def stored_loads(node: Node) -> dict[str, Load]:
     }
 
 
+async def untyped_loads(stack: AsyncExitStack, here: Node, there: Node) -> dict[str, Load]:
+    """Return the loads of stores, topics and caches without ``type=``."""
+    store, cache = here.store("rows"), CacheGroup(here, "rows", {"row": ROW, "bytes": VALUE}.__getitem__)
+    keys = [*map(str, range(CALLERS))]
+    await store.put_many(dict.fromkeys(keys, ROW))
+
+    async def publications(name: str, readers: list[Node]) -> Load:
+        topic = here.topic(name)
+        subscriptions = [await stack.enter_async_context(node.topic(name).subscribe()) for node in readers]
+
+        async def publish(value: object) -> None:
+            await topic.publish(value)
+            for subscription in subscriptions:
+                await anext(subscription)
+
+        return load_of(publish, repeat(ROW))
+
+    async def read_cache(key: str) -> None:
+        for _ in range(CASTS):
+            await cache.get(key)
+
+    return {
+        "an untyped put": load_of(lambda key: store.put(key, ROW), cycle(keys), CALLERS),
+        "an untyped get": load_of(store.get, cycle(keys), CALLERS),
+        "an untyped get, stale": load_of(partial(store.get, stale=True), cycle(keys)),
+        "an untyped publication": await publications("remote", [there]),
+        "an untyped publication, one local subscriber": await publications("one", [here]),
+        f"an untyped publication, {SUBSCRIBERS} local subscribers": await publications("many", [here] * SUBSCRIBERS),
+        "an untyped cache hit": load_of(read_cache, repeat("row"), size=CASTS),
+        "an untyped cache hit, bytes": load_of(read_cache, repeat("bytes"), size=CASTS),
+    }
+
+
 async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
     here, there = [
         await stack.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=servers.COOKIE)) for name in ("a", "b")
@@ -182,6 +217,7 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
         f"a put in a ring, {CALLERS} callers": load_of(
             lambda key: here.store("values").put(key, bytes(4_000)), cycle(map(str, range(CALLERS))), CALLERS
         ),
+        **await untyped_loads(stack, here, there),
     }
 
 
