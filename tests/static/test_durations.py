@@ -28,6 +28,7 @@ MADE_BY_THE_PACKAGE = {
     "Request",
     "RingChanged",
     "Store",
+    "TypedStore",
     "Timer",
 }
 WITH_SECONDS_FIELDS = {"Child", "Conditions", "Config", "Plan", "Timers"}  # only type checkers see `Seconds` as such
