@@ -41,6 +41,7 @@ def outcome(function, *args):
         text = repr(function(*args))
     except Exception as error:
         text = f"raises {type(error).__name__}: {error}"
+    text = text.replace(", or mark the class with @message if it is your own", "")  # no longer advised for a model
     return re.sub(r" at 0x\w+|<clusterkit[\w.]+Tagged object[^']*", "", text)  # the second is a key in an error's path
 
 
