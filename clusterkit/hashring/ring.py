@@ -325,7 +325,7 @@ class HashRing(Generic[RingNode]):
         return compare_rings(self._circle, other._circle, self.scheme.bits)
 
     def copy(self) -> Self:
-        """Return an independent ring with the same nodes; O(nodes), since tokens are shared until a change.
+        """Return an independent ring with the same nodes; O(1), since nodes and tokens are shared until a change.
 
         >>> ring = HashRing(["a"])
         >>> other = ring.copy()
@@ -340,7 +340,7 @@ class HashRing(Generic[RingNode]):
         return twin
 
     def checksum(self) -> int:
-        """Return 64 bits that are equal for equal ids, weights and token schemes; O(nodes).
+        """Return 64 bits that are equal for equal ids, weights and token schemes; O(N log N) for N nodes.
 
         Two processes compare it to check that they map every key to the same id.
         Addresses are not included.
