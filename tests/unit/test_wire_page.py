@@ -345,7 +345,7 @@ NODES_REPLY = (
     (1, "array of 3 elements"),
     (1, "4, REPLY"),
     (1, "id 1"),
-    (2, "payload: bin of 59 bytes"),
+    (2, "payload: bin of 57 bytes"),
     (1, "array of 1"),
     (1, "map of 4"),
     (12, "'name': 'node-a'"),
