@@ -46,10 +46,10 @@ def commands() -> Iterator[tuple[str, str, click.Command]]:
 
 
 def reference() -> str:
-    """Build the table of commands, with the usage, description and options of each."""
-    rows, under = ["", "| command | what it does | options |", "|---|---|---|"], ""
+    """Build the table of commands, with the usage and the description of each."""
+    rows, under = ["", "| command | what it does |", "|---|---|"], ""
     for section, name, command in commands():
-        rows += [f"| **{section}** | | |"] if section != under else []
+        rows += [f"| **{section}** | |"] if section != under else []
         rows.append(_row(name, command))
         under = section
     return "\n".join([*rows, ""])
@@ -61,14 +61,7 @@ def _row(name: str, command: click.Command) -> str:
         [name, *(param.make_metavar(context) for param in command.params if isinstance(param, click.Argument))]
     )
     does = " ".join(inspect.cleandoc(command.help or "").split("\n\n")[0].split())
-    options = [param for param in command.params if isinstance(param, click.Option) and not param.hidden]
-    listed = ", ".join(f"`{_cell(_option(param, context))}`" for param in options)
-    return f"| `{_cell(typed)}` | {_cell(does)} | {listed} |".replace("|  |", "| |")
-
-
-def _option(option: click.Option, context: click.Context) -> str:
-    name = max(option.opts, key=len)
-    return name if option.is_flag else f"{name} {option.make_metavar(context)}"
+    return f"| `{_cell(typed)}` | {_cell(does)} |"
 
 
 def _cell(text: str) -> str:

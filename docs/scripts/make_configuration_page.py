@@ -228,6 +228,7 @@ GROUPS = {
 OF_TIMERS = (
     "These fields of `Timers` tune the [failure detector](../guides/membership.md#how-a-dead-member-is-found). Change them"
     " together, because they bound each other. A second default is that of `Timers.wan()`."
+    " The [API reference](api.md#settings) explains each field."
 )
 
 
@@ -308,8 +309,8 @@ def rows() -> Iterator[str]:
     for title, names in GROUPS.items():
         yield from _section(title, ("field of `Config`", *HEAD[1:]))
         yield from (_row(*cells[name], WHEN[name]) for name in names.split())
-    yield from _section("Timers", HEAD[:3], OF_TIMERS)
-    yield from (_row(*row) for _, row in _fields(Timers(), Timers.wan(), {}))
+    yield from _section("Timers", HEAD[:2], OF_TIMERS)
+    yield from (_row(*row[:2]) for _, row in _fields(Timers(), Timers.wan(), {}))
     yield from _section("Commands that ask a node", HEAD[:3])
     for option in cli.params:
         if isinstance(option, click.Option) and _variable(option) and not str(option.name).startswith("tls"):
