@@ -34,6 +34,9 @@ PIECE_PREFIX = "\U0010ffffpiece/"
 """Begins the keys of the pieces of large values. SQLite leaves them out of the change log, which they would bloat."""
 READ_ONLY = "it is read-only"
 """Begins the text of `Unavailable` if the server refuses writes, as a former primary does during a failover."""
+EPOCH = """convert_to(
+    date_part('epoch', pg_postmaster_start_time())::text || ' ' || 'clusterkit_meta'::regclass::oid::text, 'UTF8')"""
+"""Changes with each restart or failover of a PostgreSQL server, and when the tables are restored."""
 
 
 class Unavailable(ClusterError):

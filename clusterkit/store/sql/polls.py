@@ -9,10 +9,9 @@ from typing import NamedTuple
 
 from clusterkit.runtime import waking_time
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
-from clusterkit.store.sql.dialect import FIRST_KEPT, NEWEST, Dialect
+from clusterkit.store.sql.dialect import EPOCH, FIRST_KEPT, NEWEST, Dialect
 from clusterkit.store.sql.lane import QueuedOperation
 from clusterkit.store.sql.plan import READ_REGISTER, Plan, Row, Snapshot, keys_to_read
-from clusterkit.store.sql.postgres_functions import EPOCH
 
 # The statements are made of constants. Keys are always parameters.
 # ruff: noqa: S608

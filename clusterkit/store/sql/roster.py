@@ -24,9 +24,8 @@ from clusterkit.gossip.members import State
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, entropy, now, on_beat, wait_for_event
-from clusterkit.store.sql.dialect import Quick, key_range, lasting_part
+from clusterkit.store.sql.dialect import EPOCH, Quick, key_range, lasting_part
 from clusterkit.store.sql.identity import Earlier
-from clusterkit.store.sql.postgres_functions import EPOCH
 from clusterkit.store.sql.records import (
     LIVE,
     MEMBER,
