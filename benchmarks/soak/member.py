@@ -24,7 +24,7 @@ from benchmarks.soak.workload import ErrorLog, Workload, persist
 from clusterkit import Config, Node
 from clusterkit.cache.invalidations import InvalidationLog
 from clusterkit.disk.sqlite import connect
-from clusterkit.gossip.membership import Membership
+from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.testing.child import report
 
 VOTERS = ("a", "b", "c")
@@ -38,8 +38,8 @@ SMALLER_LIMITS = {
     "clusterkit.store.replication.replica_file._MAX_TERMS": 400,
     "clusterkit.store.sql.assumptions._MAX_ROWS": 50,
     "clusterkit.store.updates._MAX_RECENT": 50,
-    "clusterkit.gossip.fanout._SEEN": 100,
-    "clusterkit.gossip.upkeep._KEPT_NAMES": 2,
+    "clusterkit.gossip.protocol.fanout._SEEN": 100,
+    "clusterkit.gossip.protocol.upkeep._KEPT_NAMES": 2,
     "clusterkit.locks.client._MAX_FREE": 50,
     "clusterkit.locks.voter._MIN_FREE": 50,
     "clusterkit.locks.voters._MAX_PROMISED": 50,

@@ -1,6 +1,7 @@
 """Membership of the ring: joining, failure detection and replicated member state (docs/guides/membership.md).
 
-Read `clusterkit.gossip.ring`, `clusterkit.gossip.membership` and `clusterkit.gossip.liveness.detector` first.
+Read `ring`, the public API, first. `protocol`, `liveness` and `replication` are pure, and make the decisions. `driver`,
+`join` and `seeds` connect them to the network, and `groups` is for nodes that have no address of their own.
 """
 
 from typing import TYPE_CHECKING

@@ -23,12 +23,12 @@ from clusterkit.errors import (
     WrongNode,
     WrongRing,
 )
-from clusterkit.gossip import events
-from clusterkit.gossip.chunks import GotPiece, LargeMessages, Piece
-from clusterkit.gossip.events import Effect, Event
 from clusterkit.gossip.members import REPLACED
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import Closed, Hello, RingMessage, pack, unpack
+from clusterkit.gossip.protocol import events
+from clusterkit.gossip.protocol.chunks import GotPiece, LargeMessages, Piece
+from clusterkit.gossip.protocol.events import Effect, Event
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import Closed, Hello, RingMessage, pack, unpack
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.stepper import Stepper

@@ -17,11 +17,9 @@ from clusterkit.core.checks import check_seconds
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError, WrongRing
-from clusterkit.gossip import events
 from clusterkit.gossip.departure import Departure
 from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
 from clusterkit.gossip.driver import Driver
-from clusterkit.gossip.events import Effect
 from clusterkit.gossip.formation import (
     SeedReport,
     count_machines,
@@ -34,8 +32,10 @@ from clusterkit.gossip.formation import (
     stopped_seeds,
 )
 from clusterkit.gossip.members import MemberEvent, MemberLeft, MemberRemoved
-from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.metadata import OwnMetadata
+from clusterkit.gossip.protocol import events
+from clusterkit.gossip.protocol.events import Effect
+from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.replication.frames import Full, Verdict
 from clusterkit.gossip.seeds import REVIEW_AFTER, Origin, SeedDialer
 from clusterkit.gossip.state_directory import StateDirectory

@@ -12,7 +12,7 @@ from typing import Protocol
 from clusterkit.disk.shared_directory import SharedDirectory
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ClusterError, ProtocolError, StateError, WrongRing
-from clusterkit.gossip.messages import FullState, pack, unpack
+from clusterkit.gossip.protocol.messages import FullState, pack, unpack
 from clusterkit.gossip.replication.frames import Full
 from clusterkit.kernel.kernel import new_incarnation
 from clusterkit.runtime import entropy, in_thread, uninterrupted, wall_time

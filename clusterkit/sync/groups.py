@@ -18,7 +18,7 @@ from clusterkit.actors.process import Process
 from clusterkit.client.client import ClusterClient, new_client
 from clusterkit.core.redaction import Hidden, hides_variables
 from clusterkit.errors import ClusterError
-from clusterkit.gossip.detection import STALL_KEY
+from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.declarations import Declarations
 from clusterkit.jobs.running.context import IS_CHILD

@@ -20,7 +20,7 @@ from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Candidates, OneMember
 from clusterkit.core.redaction import Hidden
 from clusterkit.errors import ClusterError, UsageError
-from clusterkit.gossip.detection import STALL_KEY
+from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.producing.queue import JobQueue

@@ -7,8 +7,8 @@ from typing import Any
 import msgpack
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.chunks import GotPiece, Piece
-from clusterkit.gossip.messages import (
+from clusterkit.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,

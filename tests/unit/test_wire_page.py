@@ -23,7 +23,7 @@ from clusterkit.admin.client import Client
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.views import package_version
 from clusterkit.config import Config, Timers
-from clusterkit.gossip.messages import pack
+from clusterkit.gossip.protocol.messages import pack
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.kernel import mailbox, monitors, turns
 from clusterkit.kernel.flow import pushback

@@ -13,13 +13,13 @@ import msgpack
 import pytest
 
 from clusterkit.config import Config, Timers
-from clusterkit.gossip import chunks as pieces
-from clusterkit.gossip import fanout, sync
-from clusterkit.gossip import messages as ring_messages
-from clusterkit.gossip.chunks import Piece
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.members import State as MemberState
-from clusterkit.gossip.messages import FullState, Hello, Update, pack
+from clusterkit.gossip.protocol import chunks as pieces
+from clusterkit.gossip.protocol import fanout, sync
+from clusterkit.gossip.protocol import messages as ring_messages
+from clusterkit.gossip.protocol.chunks import Piece
+from clusterkit.gossip.protocol.messages import FullState, Hello, Update, pack
 from clusterkit.gossip.replication import packing as ring_packing
 from clusterkit.gossip.replication import replica
 from clusterkit.gossip.replication.history import hash64

@@ -26,7 +26,7 @@ from clusterkit import (
 )
 from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.events import Accuse, Effect, Event
-from clusterkit.gossip.messages import FullState, unpack
+from clusterkit.gossip.protocol.messages import FullState, unpack
 from clusterkit.gossip.replication.entry import resolve
 from clusterkit.runtime import environment, now
 from clusterkit.testing.child import report

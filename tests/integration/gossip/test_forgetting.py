@@ -5,8 +5,8 @@ from unittest.mock import patch
 import pytest
 
 from clusterkit import Config
-from clusterkit.gossip import upkeep
-from clusterkit.gossip.membership import Membership
+from clusterkit.gossip.protocol import upkeep
+from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.testing import Processes
 from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import eventually

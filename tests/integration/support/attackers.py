@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from clusterkit import GenServer, Node, call, cast
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.messages import Hello, pack
+from clusterkit.gossip.protocol.messages import Hello, pack
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.runtime import Tasks, now

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
-from clusterkit.gossip.events import (
+from clusterkit.gossip.protocol.events import (
     ConnectFailed,
     Event,
     GoodbyeReceived,
@@ -19,7 +19,7 @@ from clusterkit.gossip.events import (
     SetWeight,
     Tick,
 )
-from clusterkit.gossip.messages import RingMessage
+from clusterkit.gossip.protocol.messages import RingMessage
 from tests.property.gossip.replication.strategies import boots, from_one, messages, names
 from tests.unit.gossip.memberships import Mesh, node_of
 

@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ProtocolError
-from clusterkit.gossip.messages import RingMessage, pack, unpack
+from clusterkit.gossip.protocol.messages import RingMessage, pack, unpack
 from clusterkit.values.payload import encode
 from tests.property.gossip.replication.strategies import U64, messages
 

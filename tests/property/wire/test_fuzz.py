@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AddressError, InvalidChecksum, JoinError, ProtocolError
-from clusterkit.gossip.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
+from clusterkit.gossip.protocol.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception

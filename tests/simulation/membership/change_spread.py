@@ -13,12 +13,12 @@ from itertools import count
 from random import Random
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.events import Event, MessageReceived, Send, SetWeight, Started, Tick
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import FullState, News, RingMessage, Update, pack
+from clusterkit.gossip.protocol.events import Event, MessageReceived, Send, SetWeight, Started, Tick
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import FullState, News, RingMessage, Update, pack
+from clusterkit.gossip.protocol.sync import Peer
 from clusterkit.gossip.replication.entry import Actor
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import Peer
 
 LATENCY = (0.0002, 0.001)  # seconds: the minimum, and the random addition
 _WALL = 1_760_000_000.0

@@ -10,8 +10,20 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.broadcast import Broadcast
-from clusterkit.gossip.events import (
+from clusterkit.gossip.members import (
+    Member,
+    MemberDown,
+    MemberEvent,
+    MemberJoined,
+    MemberLeft,
+    MemberRemoved,
+    MemberSuspect,
+    MemberUp,
+    MemberUpdated,
+    State,
+)
+from clusterkit.gossip.protocol.broadcast import Broadcast
+from clusterkit.gossip.protocol.events import (
     Accepted,
     ConnectFailed,
     DialNow,
@@ -36,20 +48,8 @@ from clusterkit.gossip.events import (
     Stopped,
     Tick,
 )
-from clusterkit.gossip.members import (
-    Member,
-    MemberDown,
-    MemberEvent,
-    MemberJoined,
-    MemberLeft,
-    MemberRemoved,
-    MemberSuspect,
-    MemberUp,
-    MemberUpdated,
-    State,
-)
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import Closed, News, RingMessage
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import Closed, News, RingMessage
 from clusterkit.gossip.replication.frames import Change, Full
 from clusterkit.testing.message_net import REFUSED, Door
 

@@ -5,7 +5,7 @@ As in `membership_scenarios`, each scenario is a function that runs one seed and
 
 from itertools import pairwise
 
-from clusterkit.gossip.events import SetReady
+from clusterkit.gossip.protocol.events import SetReady
 from clusterkit.gossip.replication.frames import Verdict
 from tests.simulation.membership.member_process import Process
 from tests.simulation.membership.membership_scenarios import (

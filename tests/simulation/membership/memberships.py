@@ -23,17 +23,17 @@ from random import Random
 from clusterkit.config import Timers
 from clusterkit.core.identity import NodeId, draw_incarnation
 from clusterkit.errors import UsageError
-from clusterkit.gossip.events import (
+from clusterkit.gossip.members import (
+    Member,
+    State,
+)
+from clusterkit.gossip.protocol.events import (
     Event,
     Insert,
     Remove,
     SetWeight,
 )
-from clusterkit.gossip.members import (
-    Member,
-    State,
-)
-from clusterkit.gossip.messages import Absent, Closed, Got, HelloAck, News, Probe, ProbeAck, Pull, RingMessage
+from clusterkit.gossip.protocol.messages import Absent, Closed, Got, HelloAck, News, Probe, ProbeAck, Pull, RingMessage
 from clusterkit.gossip.replication.entry import Dot, Rank
 from clusterkit.gossip.replication.frames import Change, Full
 from clusterkit.testing.message_net import Delivery, MessageNet

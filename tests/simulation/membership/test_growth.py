@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from clusterkit.gossip.events import Effects
 from clusterkit.gossip.members import Member
-from clusterkit.gossip.messages import HelloAck, News
+from clusterkit.gossip.protocol.events import Effects
+from clusterkit.gossip.protocol.messages import HelloAck, News
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.seeds import SeedDialer
-from clusterkit.gossip.view import MemberView
 from clusterkit.testing import Conditions, SimCluster
 from tests.support.counting import Work
 

@@ -7,8 +7,8 @@ import pytest
 
 from clusterkit import GenServer, Node, call, job
 from clusterkit.errors import NoSuchMethod
+from clusterkit.gossip.protocol.sync import PullSchedule
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.gossip.sync import PullSchedule
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.replication.presence import REPLICA_KEY, ViewRefresh

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit.gossip.driver import Driver
-from clusterkit.gossip.messages import Pull
+from clusterkit.gossip.protocol.messages import Pull
 from clusterkit.testing import SimCluster
 
 

@@ -9,18 +9,19 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from clusterkit.gossip import events, members, reconcile
-from clusterkit.gossip.events import StartAgain
+from clusterkit.gossip import members
 from clusterkit.gossip.liveness import detector
 from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, State
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.reconcile import Reconciler
+from clusterkit.gossip.protocol import events, reconcile
+from clusterkit.gossip.protocol.events import StartAgain
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.reconcile import Reconciler
+from clusterkit.gossip.protocol.sync import AntiEntropy, PullSchedule
 from clusterkit.gossip.replication import state as ring_state
 from clusterkit.gossip.replication.frames import Safeguards
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy, PullSchedule
 from tests.simulation.membership import membership_changes as comings
 from tests.simulation.membership import membership_scenarios as scenarios
 from tests.simulation.membership.membership_changes import COMINGS

@@ -6,10 +6,20 @@ from random import Random
 from typing import Any, TypeVar
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.events import Effect, Event, LinkLost, LinkOpened, MessageReceived, Notify, Send, Started, Tick
 from clusterkit.gossip.members import MemberEvent, State
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import RingMessage, pack, unpack
+from clusterkit.gossip.protocol.events import (
+    Effect,
+    Event,
+    LinkLost,
+    LinkOpened,
+    MessageReceived,
+    Notify,
+    Send,
+    Started,
+    Tick,
+)
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import RingMessage, pack, unpack
 from clusterkit.gossip.replication.frames import Full
 
 E = TypeVar("E", bound=Effect)

@@ -14,10 +14,20 @@ from clusterkit.core.identity import NodeId
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
 from clusterkit.gossip.driver import Driver
-from clusterkit.gossip.events import Effect, Insert, Notify, Remove, Send, SetReady, SetWeight, Started, Stopped
 from clusterkit.gossip.members import MemberUp, State
-from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import FullState, unpack
+from clusterkit.gossip.protocol.events import (
+    Effect,
+    Insert,
+    Notify,
+    Remove,
+    Send,
+    SetReady,
+    SetWeight,
+    Started,
+    Stopped,
+)
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import FullState, unpack
 from clusterkit.gossip.replication.frames import Verdict
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import DeadLetter

@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.chunks import GotPiece, Piece
-from clusterkit.gossip.messages import (
+from clusterkit.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,

@@ -1,16 +1,16 @@
 """Bring links, the failure detector and users in line with the ring, one changed name at a time."""
 
 from clusterkit.core.rng import Rng
-from clusterkit.gossip import messages
-from clusterkit.gossip.detection import Detection
-from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, ReasonChanged, SetVerdict
-from clusterkit.gossip.introductions import Introductions
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.members import Member, State, changes
+from clusterkit.gossip.protocol import messages
+from clusterkit.gossip.protocol.detection import Detection
+from clusterkit.gossip.protocol.events import DialNow, Effects, EndLink, KeepLink, Notify, ReasonChanged, SetVerdict
+from clusterkit.gossip.protocol.introductions import Introductions
+from clusterkit.gossip.protocol.sync import Peers
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.replication.entry import Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import Peers
-from clusterkit.gossip.view import MemberView
 
 
 class Reconciler:

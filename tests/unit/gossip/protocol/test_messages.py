@@ -6,8 +6,8 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ProtocolError
-from clusterkit.gossip.chunks import GotPiece, Piece
-from clusterkit.gossip.messages import (
+from clusterkit.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,

@@ -6,7 +6,8 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
-from clusterkit.gossip.events import (
+from clusterkit.gossip.members import MemberRemoved, State
+from clusterkit.gossip.protocol.events import (
     Accepted,
     ConnectFailed,
     DialNow,
@@ -35,8 +36,7 @@ from clusterkit.gossip.events import (
     Stopped,
     Tick,
 )
-from clusterkit.gossip.members import MemberRemoved, State
-from clusterkit.gossip.messages import (
+from clusterkit.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,

@@ -2,9 +2,9 @@
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.view import MemberView
 
 WALL = 1_700_000_000.0
 UP = Claim(7, 0, Rank.ALIVE, True)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from clusterkit.gossip.events import ConnectFailed, KeepLink, Remove, SetVerdict, SetWeight
 from clusterkit.gossip.members import State
-from clusterkit.gossip.messages import News, Pull
+from clusterkit.gossip.protocol.events import ConnectFailed, KeepLink, Remove, SetVerdict, SetWeight
+from clusterkit.gossip.protocol.messages import News, Pull
 from tests.unit.gossip.memberships import Mesh, node_of, sent
 
 MEMBERS = "abcdefghi"

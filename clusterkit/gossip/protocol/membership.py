@@ -22,21 +22,21 @@ from clusterkit.config import Timers
 from clusterkit.core.identity import NodeId, is_automatic_fence, is_same_start
 from clusterkit.core.rng import Rng
 from clusterkit.errors import UsageError
-from clusterkit.gossip import events, messages
-from clusterkit.gossip.broadcast import Broadcast
-from clusterkit.gossip.detection import Detection
-from clusterkit.gossip.events import Effect, Effects, Event
-from clusterkit.gossip.fanout import DIRECT
 from clusterkit.gossip.liveness import events as liveness
-from clusterkit.gossip.local_member import LeaveAcks, LocalMember
 from clusterkit.gossip.members import Member, MemberRemoved, State
-from clusterkit.gossip.reconcile import Reconciler
+from clusterkit.gossip.protocol import events, messages
+from clusterkit.gossip.protocol.broadcast import Broadcast
+from clusterkit.gossip.protocol.detection import Detection
+from clusterkit.gossip.protocol.events import Effect, Effects, Event
+from clusterkit.gossip.protocol.fanout import DIRECT
+from clusterkit.gossip.protocol.local_member import LeaveAcks, LocalMember
+from clusterkit.gossip.protocol.reconcile import Reconciler
+from clusterkit.gossip.protocol.sync import AntiEntropy, Peer, Peers
+from clusterkit.gossip.protocol.upkeep import CONSENT, Forgetting, Upkeep
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import ChangeOutcome, Full, Verdict
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy, Peer, Peers
-from clusterkit.gossip.upkeep import CONSENT, Forgetting, Upkeep
-from clusterkit.gossip.view import MemberView
 
 
 class Membership:

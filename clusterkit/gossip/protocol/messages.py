@@ -31,8 +31,8 @@ from typing import Any
 
 from clusterkit.core.identity import NodeId, check_name, parse_host_port
 from clusterkit.errors import ConfigError, ProtocolError
-from clusterkit.gossip.chunks import GotPiece, Piece
-from clusterkit.gossip.fanout import TREES
+from clusterkit.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.gossip.protocol.fanout import TREES
 from clusterkit.gossip.replication import packing
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full

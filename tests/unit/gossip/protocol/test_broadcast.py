@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.broadcast import Broadcast
-from clusterkit.gossip.messages import Accusation, Refusal
+from clusterkit.gossip.protocol.broadcast import Broadcast
+from clusterkit.gossip.protocol.messages import Accusation, Refusal
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank
 from clusterkit.gossip.replication.frames import Change
 

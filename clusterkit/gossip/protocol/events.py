@@ -9,7 +9,7 @@ from clusterkit.gossip.liveness.events import LinkOpened as LinkOpened  # noqa: 
 from clusterkit.gossip.liveness.events import SignOfLife as SignOfLife  # noqa: PLC0414 - the failure detector's too
 from clusterkit.gossip.liveness.events import Tick as Tick  # noqa: PLC0414 - the failure detector's too
 from clusterkit.gossip.members import MemberEvent
-from clusterkit.gossip.messages import RingMessage
+from clusterkit.gossip.protocol.messages import RingMessage
 from clusterkit.gossip.replication.frames import Full, Verdict
 
 # -- events
@@ -241,7 +241,7 @@ Effect = (
 class Effects:
     """The effects of one step, in the order in which they are carried out.
 
-    >>> from clusterkit.gossip.messages import Invite
+    >>> from clusterkit.gossip.protocol.messages import Invite
     >>> effects = Effects(linked=["b"])
     >>> effects.add_last(LeaveAcknowledged())
     >>> effects.send("b", Invite())

@@ -3,8 +3,8 @@
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from clusterkit.gossip.fanout import DIRECT, TREES, Fanout
-from clusterkit.gossip.messages import Accusation, News, Refusal
+from clusterkit.gossip.protocol.fanout import DIRECT, TREES, Fanout
+from clusterkit.gossip.protocol.messages import Accusation, News, Refusal
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change
 

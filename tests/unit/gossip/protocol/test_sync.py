@@ -6,11 +6,11 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.messages import Claims, FullState, Pull, RingMessage, Update
+from clusterkit.gossip.protocol.messages import Claims, FullState, Pull, RingMessage, Update
+from clusterkit.gossip.protocol.sync import AntiEntropy, Peer, Peers, PullSchedule
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy, Peer, Peers, PullSchedule
 
 NOW = 100.0
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from clusterkit.gossip.protocol.upkeep import Upkeep
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.upkeep import Upkeep
-from clusterkit.gossip.view import MemberView
 
 NOW = 100.0
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.gossip.chunks import GotPiece, LargeMessages, Piece
+from clusterkit.gossip.protocol.chunks import GotPiece, LargeMessages, Piece
 
 SIZE = 32 << 10
 

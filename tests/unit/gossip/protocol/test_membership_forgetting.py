@@ -3,10 +3,10 @@
 import pytest
 
 from clusterkit.core.identity import draw_incarnation
-from clusterkit.gossip import upkeep
-from clusterkit.gossip.events import Insert, Leave, Remove, SetWeight, StartAgain
 from clusterkit.gossip.members import State
-from clusterkit.gossip.messages import FullState, ProbeAck, pack, unpack
+from clusterkit.gossip.protocol import upkeep
+from clusterkit.gossip.protocol.events import Insert, Leave, Remove, SetWeight, StartAgain
+from clusterkit.gossip.protocol.messages import FullState, ProbeAck, pack, unpack
 from clusterkit.gossip.replication.frames import Verdict
 from tests.unit.gossip.memberships import START, WALL, Mesh, node_of
 

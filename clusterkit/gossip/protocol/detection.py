@@ -8,15 +8,15 @@ from collections.abc import Callable
 
 from clusterkit.config import Timers
 from clusterkit.core.rng import Rng
-from clusterkit.gossip import messages
-from clusterkit.gossip.broadcast import Broadcast
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.health import LARGE_RING
+from clusterkit.gossip.protocol import messages
+from clusterkit.gossip.protocol.broadcast import Broadcast
+from clusterkit.gossip.protocol.sync import AntiEntropy
+from clusterkit.gossip.protocol.view import read_meta
 from clusterkit.gossip.replication.entry import Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy
-from clusterkit.gossip.view import read_meta
 
 STALL_KEY = "clusterkit.stall"
 """In a member's metadata: the seconds for which a suspicion of it lasts at least, because its event loop may stall."""

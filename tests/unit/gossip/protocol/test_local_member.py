@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.local_member import LeaveAcks, LocalMember
+from clusterkit.gossip.protocol.local_member import LeaveAcks, LocalMember
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import Full
 from clusterkit.gossip.replication.state import RingState

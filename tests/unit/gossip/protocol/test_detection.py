@@ -3,13 +3,13 @@
 from random import Random
 
 from clusterkit.config import Timers
-from clusterkit.gossip.broadcast import Broadcast
-from clusterkit.gossip.detection import STALL_KEY, Detection
 from clusterkit.gossip.liveness import events as liveness
-from clusterkit.gossip.messages import Ask, Asked, News, Probe, RingMessage, Urge
+from clusterkit.gossip.protocol.broadcast import Broadcast
+from clusterkit.gossip.protocol.detection import STALL_KEY, Detection
+from clusterkit.gossip.protocol.messages import Ask, Asked, News, Probe, RingMessage, Urge
+from clusterkit.gossip.protocol.sync import AntiEntropy
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy
 from clusterkit.values.payload import encode
 
 TIMERS = Timers(probe_interval=100.0)

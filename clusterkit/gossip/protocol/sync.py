@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from math import inf
 
 from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.messages import Claims, Digests, FullState, Pull, RingMessage, Update
+from clusterkit.gossip.protocol.messages import Claims, Digests, FullState, Pull, RingMessage, Update
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full
 from clusterkit.gossip.replication.state import RingState

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.gossip.members import State
-from clusterkit.gossip.messages import Hello
+from clusterkit.gossip.protocol.messages import Hello
 from tests.unit.gossip.memberships import Mesh
 
 

@@ -8,10 +8,10 @@ former members it remembers.
 from collections.abc import Callable
 
 from clusterkit.core.identity import draw_incarnation
-from clusterkit.gossip.messages import ProbeAck, RingMessage
+from clusterkit.gossip.protocol.messages import ProbeAck, RingMessage
+from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.replication.frames import Change
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.view import MemberView
 
 _EVERY = 5.0  # seconds
 _KEPT_NAMES = 1_000  # the latest removals, which are never forgotten; also the fewest that are forgotten at a time
