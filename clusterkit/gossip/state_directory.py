@@ -1,6 +1,6 @@
 """The state directory of a node: its incarnations and the last state of its ring survive restarts.
 
-The workers of a group may share one: see `clusterkit.gossip.takeover`.
+The workers of a group may share one: see `clusterkit.gossip.groups.takeover`.
 """
 
 import asyncio

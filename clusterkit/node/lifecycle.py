@@ -25,11 +25,11 @@ from clusterkit.actors.table import ActorTable
 from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.gossip.addresses import every_address, is_own_loopback_name
-from clusterkit.gossip.group import Group
+from clusterkit.gossip.groups.addresses import every_address, is_own_loopback_name
+from clusterkit.gossip.groups.group import Group
+from clusterkit.gossip.groups.takeover import Takeover
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.gossip.takeover import Takeover
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted

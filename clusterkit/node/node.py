@@ -26,7 +26,7 @@ from clusterkit.core.redaction import hides_variables
 from clusterkit.core.trackers import detach
 from clusterkit.errors import NameConflict, ServerDown, UsageError
 from clusterkit.gossip.discovery import Seeds
-from clusterkit.gossip.group import Group
+from clusterkit.gossip.groups.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.importing.moved import former_arguments
 from clusterkit.jobs import isolation

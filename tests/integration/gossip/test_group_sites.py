@@ -10,7 +10,7 @@ import pytest
 
 from clusterkit import ConfigError, NoQuorum
 from clusterkit.disk.sites import Program
-from clusterkit.gossip import site_check
+from clusterkit.gossip.groups import site_check
 from tests.integration.support.group_workers import Workers, contents, read_line, wait_until_replicated
 from tests.support.nodes import eventually
 

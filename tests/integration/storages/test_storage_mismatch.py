@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from clusterkit import ConfigError, Node, WrongDatabase
-from clusterkit.gossip import addresses
+from clusterkit.gossip.groups import addresses
 from clusterkit.store.sql import sqlite
 from tests.support.nodes import COOKIE, QUICK
 from tests.support.postgres import database_name

@@ -15,9 +15,9 @@ from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.sites import SiteFile
 from clusterkit.errors import ListenError, StateError
-from clusterkit.gossip.addresses import Addresses
 from clusterkit.gossip.discovery import name_of
 from clusterkit.gossip.formation import shared_address
+from clusterkit.gossip.groups.addresses import Addresses
 from clusterkit.gossip.members import MemberUp
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.events import LinkDown

@@ -20,13 +20,13 @@ from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.shared_directory import SharedDirectory
 from clusterkit.disk.sites import SiteFile
 from clusterkit.errors import ConfigError, ListenError
-from clusterkit.gossip.addresses import FIRST_PORT, LOOPBACK, Addresses
 from clusterkit.gossip.discovery import Seeds, check_seeds
+from clusterkit.gossip.groups.addresses import FIRST_PORT, LOOPBACK, Addresses
+from clusterkit.gossip.groups.site_check import check_site
+from clusterkit.gossip.groups.workers import Workers
 from clusterkit.gossip.join import GroupContacts
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.gossip.site_check import check_site
 from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.gossip.workers import Workers
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import entropy, in_thread, uninterrupted
 from clusterkit.transport.own_address import host_name

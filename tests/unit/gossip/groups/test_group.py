@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AddressError, ConfigError, ListenError
-from clusterkit.gossip.group import FIRST_PORT, Group, node_name, with_port
+from clusterkit.gossip.groups.group import FIRST_PORT, Group, node_name, with_port
 
 
 @pytest.mark.parametrize(
