@@ -9,7 +9,7 @@ from clusterkit.jobs.model.outbox import Row
 # ruff: noqa: S608
 from clusterkit.jobs.transactions.drivers import AFTER_COMMIT
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
+from clusterkit.store.sql.postgres.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
 
 NAME = "database"
 

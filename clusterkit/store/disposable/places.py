@@ -12,7 +12,7 @@ from clusterkit.store.store import Store
 
 if TYPE_CHECKING:
     from clusterkit.store.disposable.postgres_server import Server
-    from clusterkit.store.sql.postgres import PostgresDialect
+    from clusterkit.store.sql.postgres.dialect import PostgresDialect
 
 
 class Places:

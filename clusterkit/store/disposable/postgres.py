@@ -1,4 +1,4 @@
-"""A disposable store in PostgreSQL: its part of the table of `clusterkit.store.sql.disposable_table`.
+"""A disposable store in PostgreSQL: its part of the table of `clusterkit.store.sql.postgres.disposable_table`.
 
 Each operation is one statement. While all connections are in use, reads and additions are collected, and share one.
 Statements that lock several rows do so in the order of their keys, or skip locked rows, so they cannot deadlock.

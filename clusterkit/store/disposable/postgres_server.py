@@ -13,10 +13,10 @@ import asyncpg
 
 from clusterkit.errors import Executed, NoQuorum, StoreError
 from clusterkit.store.sql.dialect import Unavailable
-from clusterkit.store.sql.disposable_table import TABLE_NAME
 from clusterkit.store.sql.lane import retry_delays
-from clusterkit.store.sql.postgres import PostgresDialect
-from clusterkit.store.sql.postgres_connections import Connection, state_of
+from clusterkit.store.sql.postgres.connections import Connection, state_of
+from clusterkit.store.sql.postgres.dialect import PostgresDialect
+from clusterkit.store.sql.postgres.disposable_table import TABLE_NAME
 from clusterkit.store.sql.url import PostgresUrl
 
 TABLE = "{table}"

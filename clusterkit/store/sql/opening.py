@@ -74,7 +74,7 @@ async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, dead
     if isinstance(url, SqliteUrl):
         return await SqliteDialect.open(url.path, deadline - now(), creates=creates)
     try:
-        postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres"))
+        postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres.dialect"))
     except ModuleNotFoundError as error:
         raise ConfigError(f"PostgreSQL needs the extra [postgres]: pip install {error.name}") from error
     opening = postgres.PostgresDialect.open(url, config.connect_timeout, ring, creates=creates)

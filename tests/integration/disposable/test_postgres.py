@@ -9,8 +9,8 @@ import pytest
 
 from clusterkit import NoQuorum, StoreError
 from clusterkit.contrib.limits import AsyncStorage
-from clusterkit.store.sql.postgres_connections import Connection
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.connections import Connection
+from clusterkit.store.sql.postgres.tables import ddl
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name
 

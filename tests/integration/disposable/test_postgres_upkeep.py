@@ -11,9 +11,9 @@ from clusterkit.runtime import waking_time
 from clusterkit.store.detached import DetachedStores
 from clusterkit.store.disposable import postgres as statements
 from clusterkit.store.disposable import sweeps
-from clusterkit.store.sql import postgres_connections
 from clusterkit.store.sql.opening import open_database
-from clusterkit.store.sql.postgres_connections import Connection
+from clusterkit.store.sql.postgres import connections as postgres_connections
+from clusterkit.store.sql.postgres.connections import Connection
 from clusterkit.store.sql.url import parse_url
 from tests.integration.disposable.test_postgres import connected
 from tests.support.distant import Distant

@@ -13,7 +13,7 @@ from clusterkit.jobs.model import backlog
 from clusterkit.jobs.model.records import JobRecord
 from clusterkit.jobs.storage import index
 from clusterkit.runtime import wall_time
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.tables import ddl
 from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name

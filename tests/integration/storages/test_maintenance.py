@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit import Config, ConfigError, Node, StoreError
 from clusterkit.errors import WrongDatabase
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.tables import ddl
 from tests.integration.storages.released_member import CONFIG, RELEASE, Account, Shop, released_member
 from tests.integration.support.store_members import unpack_release
 from tests.support.distant import Distant

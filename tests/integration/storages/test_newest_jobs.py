@@ -18,7 +18,7 @@ from clusterkit.jobs.storage import index, newest
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.runtime import wall_time
 from clusterkit.store.sql.job_tables import TIME_TABLES, has_job_tables
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.tables import ddl
 from tests.integration.support.store_members import release_environment, unpack_release
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name

@@ -11,7 +11,7 @@ import pytest
 from clusterkit import Node, NoQuorum, StoreError
 from clusterkit.store.sql.dialect import NEWEST
 from clusterkit.store.sql.opening import open_database
-from clusterkit.store.sql.postgres_connections import Connections
+from clusterkit.store.sql.postgres.connections import Connections
 from clusterkit.store.sql.url import parse_url
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name, run_postgres
@@ -90,10 +90,10 @@ async def test_an_abandoned_statement_is_cancelled_on_the_server(postgres):
 
 async def test_a_connection_is_reused_unless_it_was_idle_for_long(postgres, monkeypatch):
     async with opened(postgres.new_database()) as database:
-        monkeypatch.setattr("clusterkit.store.sql.postgres_connections._IDLE", 600)
+        monkeypatch.setattr("clusterkit.store.sql.postgres.connections._IDLE", 600)
         first = await database.query(BACKEND)
         assert await database.query(BACKEND) == first
-        monkeypatch.setattr("clusterkit.store.sql.postgres_connections._IDLE", 0.05)
+        monkeypatch.setattr("clusterkit.store.sql.postgres.connections._IDLE", 0.05)
         await asyncio.sleep(0.1)
         assert await database.query(BACKEND) != first
 

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import Node, StoreError
 from clusterkit.store.sql.dialect import Unavailable
-from clusterkit.store.sql.postgres_connections import Connections
+from clusterkit.store.sql.postgres.connections import Connections
 from clusterkit.store.sql.url import parse_url
 from tests.support.nodes import QUICK
 from tests.support.postgres import database_name

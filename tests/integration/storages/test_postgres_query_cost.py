@@ -10,8 +10,8 @@ from clusterkit import Config
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.polls import POLL
-from clusterkit.store.sql.postgres_functions import ADD, COMMIT, COMMIT_ASSUMED
-from clusterkit.store.sql.postgres_tables import translate
+from clusterkit.store.sql.postgres.functions import ADD, COMMIT, COMMIT_ASSUMED
+from clusterkit.store.sql.postgres.tables import translate
 from clusterkit.store.sql.url import parse_url
 from tests.support.postgres import database_name
 

@@ -12,7 +12,7 @@ import pytest
 from clusterkit import Node, StoreError
 from clusterkit.jobs.storage import index
 from clusterkit.store.sql.opening import open_database
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.tables import ddl
 from clusterkit.store.sql.url import parse_url
 from tests.integration.storages import schema_user
 from tests.integration.storages.schema_user import CONFIG, enqueue, newest, use_all, visit

@@ -10,7 +10,7 @@ import pytest
 from clusterkit import Config, Conflict, Node, StaleToken, job
 from clusterkit.keyed.state import cache_lease
 from clusterkit.store.sql import backend, roster
-from clusterkit.store.sql.postgres_sharing import LONE_ADD, SHARE_ADD
+from clusterkit.store.sql.postgres.sharing import LONE_ADD, SHARE_ADD
 from tests.integration.storages.released_member import Account
 from tests.support.distant import Distant
 from tests.support.nodes import eventually

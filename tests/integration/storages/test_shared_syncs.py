@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced, job
-from clusterkit.store.sql import postgres_sharing
 from clusterkit.store.sql.opening import open_database
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres import sharing as postgres_sharing
+from clusterkit.store.sql.postgres.tables import ddl
 from clusterkit.store.sql.url import parse_url
 from tests.integration.storages.released_member import CONFIG, Account, Shop, released_member
 from tests.integration.storages.test_failover import Pair, standby_of
@@ -121,7 +121,7 @@ async def test_a_write_that_meets_a_foreign_lock_is_handed_back(five):
 
 
 async def test_a_writer_that_expected_a_free_lock_shares_again_after_one_commit(five, monkeypatch):
-    monkeypatch.setattr("clusterkit.store.sql.postgres._LONE", 600)
+    monkeypatch.setattr("clusterkit.store.sql.postgres.dialect._LONE", 600)
     await five.stores[2].put("key", 0)
     for plans in (0, 1):
         async with five.line(*five.seated(), five.stores[2].put("key", 1)) as tasks:
@@ -192,7 +192,7 @@ async def test_a_write_that_times_out_in_the_line_is_not_applied_later(postgres,
 @pytest.mark.parametrize("is_lone", [False, True])
 async def test_a_cancelled_write_that_has_left_no_plan_has_not_happened(five, monkeypatch, is_lone):
     """The server ends a statement in the same way at its ``statement_timeout``. The next attempt is refused."""
-    monkeypatch.setattr("clusterkit.store.sql.postgres._LONE", 600 if is_lone else 0)
+    monkeypatch.setattr("clusterkit.store.sql.postgres.dialect._LONE", 600 if is_lone else 0)
     store = five.stores[0]
     for write in (partial(store.put, value=1), partial(store.put, value=1, version=""), store.increment):
         await store.put("seat", 0)

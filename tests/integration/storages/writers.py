@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import asyncpg
 
 from clusterkit import Node
-from clusterkit.store.sql.postgres import _LONE
-from clusterkit.store.sql.postgres_functions import WRITE_LOCK
+from clusterkit.store.sql.postgres.dialect import _LONE
+from clusterkit.store.sql.postgres.functions import WRITE_LOCK
 from tests.support.nodes import QUICK
 from tests.support.postgres import TIMEOUT, database_name
 

@@ -28,7 +28,7 @@ from clusterkit import (
     job,
 )
 from clusterkit.jobs.producing import pending
-from clusterkit.store.sql.postgres_tables import ddl
+from clusterkit.store.sql.postgres.tables import ddl
 from clusterkit.testing import IsolatedJobs
 from tests.integration.transactions.connections import ASYNC, BLOCKING, engine, transaction
 from tests.support import forked

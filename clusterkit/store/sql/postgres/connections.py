@@ -38,8 +38,8 @@ from clusterkit.errors import ClusterError, StoreError
 from clusterkit.introspection.frames import places_of
 from clusterkit.introspection.libraries import cancel_tls_negotiation, local_host_of
 from clusterkit.runtime import Tasks, waking_time
-from clusterkit.store.sql.closed_home import connect_without_home, is_home_closed
 from clusterkit.store.sql.dialect import READ_ONLY, Unavailable
+from clusterkit.store.sql.postgres.closed_home import connect_without_home, is_home_closed
 from clusterkit.store.sql.url import PostgresUrl
 from clusterkit.system.logs import warn_once
 

@@ -16,13 +16,13 @@ import asyncpg
 from clusterkit.errors import ConfigError, StoreError
 from clusterkit.runtime import now
 from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql import postgres_sharing as sharing
 from clusterkit.store.sql.additions import arguments_of
 from clusterkit.store.sql.dialect import LOAD, Attempt, Unavailable
 from clusterkit.store.sql.plan import Plan
-from clusterkit.store.sql.postgres_connections import Connection, Connections, state_of
-from clusterkit.store.sql.postgres_functions import ADD, COMMIT, COMMIT_ASSUMED
-from clusterkit.store.sql.postgres_tables import Tables, Use, translate
+from clusterkit.store.sql.postgres import sharing
+from clusterkit.store.sql.postgres.connections import Connection, Connections, state_of
+from clusterkit.store.sql.postgres.functions import ADD, COMMIT, COMMIT_ASSUMED
+from clusterkit.store.sql.postgres.tables import Tables, Use, translate
 from clusterkit.store.sql.url import PostgresUrl
 
 logger = logging.getLogger("clusterkit.store")
@@ -43,7 +43,7 @@ class _Commit(NamedTuple):
     """The statements for one kind of plan. They have the same parameters."""
 
     plain: str
-    """It needs nothing of `clusterkit.store.sql.postgres_sharing`."""
+    """It needs nothing of `clusterkit.store.sql.postgres.sharing`."""
     shared: str
     lone: str
     convert: Callable[[Any], _Rows]

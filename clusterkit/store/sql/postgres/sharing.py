@@ -1,6 +1,6 @@
 """The routines through which the commits of different processes share a sync in PostgreSQL.
 
-The write lock of `clusterkit.store.sql.postgres_functions` lasts until a commit is durable, so only one transaction
+The write lock of `clusterkit.store.sql.postgres.functions` lasts until a commit is durable, so only one transaction
 at a time can use a sync. Therefore a writer that would have to wait leaves its plan in the unlogged table
 ``clusterkit_waiting``, and is a *follower*. The next writer to get the lock is the *leader*: it applies the waiting
 plans in its own transaction, and stores their answers. All of this is one call of the procedure ``clusterkit_share``.
@@ -32,8 +32,8 @@ For 20 ms after it has found the lock free, a node calls the functions directly,
 same functions as earlier releases do, under the same lock, so their members can run alongside it.
 """
 
-from clusterkit.store.sql.postgres_functions import SETTINGS, WRITE_LOCK
-from clusterkit.store.sql.postgres_parts import Part
+from clusterkit.store.sql.postgres.functions import SETTINGS, WRITE_LOCK
+from clusterkit.store.sql.postgres.parts import Part
 
 # The statements are made of constants and quoted names. Keys and values are always parameters.
 # ruff: noqa: S608
@@ -284,7 +284,7 @@ BEGIN
 END $$;
 """
 
-# Each has the parameters of the statement in `clusterkit.store.sql.postgres_functions` that it stands for.
+# Each has the parameters of the statement in `clusterkit.store.sql.postgres.functions` that it stands for.
 _CHANGES = "$3, $4, $5, $6, $7, $8, $9, $10, $11"
 SHARE_COMMIT = f"CALL {_PROCEDURE}('commit', $1, $2, {_CHANGES}, NULL, NULL, NULL, NULL, NULL, NULL)"
 """Its answer is NULL if the plan is refused."""

@@ -21,18 +21,18 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
-from clusterkit.store.sql import disposable_table as disposable
 from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
 from clusterkit.store.sql.job_tables import QUEUE_TABLES, TIME_TABLES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
-from clusterkit.store.sql.postgres_functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
-from clusterkit.store.sql.postgres_parts import AS_OWNER, Part
-from clusterkit.store.sql.postgres_sharing import CAN_SHARE, HAS_STANDBY, SHARING
+from clusterkit.store.sql.postgres import disposable_table as disposable
+from clusterkit.store.sql.postgres.functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
+from clusterkit.store.sql.postgres.parts import AS_OWNER, Part
+from clusterkit.store.sql.postgres.sharing import CAN_SHARE, HAS_STANDBY, SHARING
 from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
 
 if TYPE_CHECKING:
-    from clusterkit.store.sql.postgres_connections import Connection
+    from clusterkit.store.sql.postgres.connections import Connection
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -146,7 +146,7 @@ class Tables:
         self._may_add = set() if ring is None else {*_OPTIONAL_TABLES, SHARING}  # without those that have failed
         self.can_add = False
         self.can_share = False
-        """Whether commits may use `clusterkit.store.sql.postgres_sharing`."""
+        """Whether commits may use `clusterkit.store.sql.postgres.sharing`."""
         self.has_standby = False
         """Whether commits wait for a synchronous standby, as of the last `check`."""
         self.identity = ""

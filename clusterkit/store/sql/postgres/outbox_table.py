@@ -1,6 +1,6 @@
 """The table in PostgreSQL into which applications insert jobs in their own transactions. It is created on first use."""
 
-from clusterkit.store.sql.postgres_tables import _quote
+from clusterkit.store.sql.postgres.tables import _quote
 
 OUTBOX_TABLE_NAME = "clusterkit_outbox"
 OUTBOX_TABLE = f"""

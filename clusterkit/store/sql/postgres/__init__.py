@@ -1,0 +1,4 @@
+"""What the store needs of PostgreSQL: connections, tables, and the functions that commit.
+
+Read `dialect` and `functions` first. The modules that only define SQL can be imported without asyncpg.
+"""
