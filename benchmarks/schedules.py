@@ -27,7 +27,7 @@ from msgpack import packb
 from benchmarks import report, servers
 from clusterkit import Config, Node, job
 from clusterkit.admin.client import Client
-from clusterkit.admin.health import ask_status
+from clusterkit.admin.status.health import ask_status
 from clusterkit.cli.ask.request import NodeSession, Target
 from clusterkit.jobs.dispatch.mirror import Mirror
 from clusterkit.jobs.dispatch.schedules import Schedules

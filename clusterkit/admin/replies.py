@@ -89,7 +89,7 @@ class RingViews(TypedDict):
 
 
 class ProblemReport(TypedDict):
-    """A `clusterkit.admin.problems.Problem`, which last happened ``ago`` seconds before the reply."""
+    """A `clusterkit.admin.status.problems.Problem`, which last happened ``ago`` seconds before the reply."""
 
     what: str
     why: str

@@ -41,11 +41,11 @@ from clusterkit.admin.keyed import call_key, describe_class, describe_state
 from clusterkit.admin.metrics import Metrics, Sample
 from clusterkit.admin.overview import Overview
 from clusterkit.admin.polling import MAX_WAIT
-from clusterkit.admin.problems import checked_thresholds
 from clusterkit.admin.replies import LockList
 from clusterkit.admin.requests import Others
 from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
-from clusterkit.admin.status import StatusRows, has_django_worker
+from clusterkit.admin.status.problems import checked_thresholds
+from clusterkit.admin.status.report import StatusRows, has_django_worker
 from clusterkit.admin.stores import StoreCommands
 from clusterkit.admin.topics import TopicMessages, describe_topics
 from clusterkit.errors import ClusterError, ConfigError, JoinError, MailboxFull, UnknownNode, UsageError

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 from clusterkit.admin.client import is_unknown_request
-from clusterkit.admin.health import ask_status
 from clusterkit.admin.replies import EventPage, MemberRow, typed_replies
+from clusterkit.admin.status.health import ask_status
 from clusterkit.dashboard.connection import CommandConnection, Fields
 from clusterkit.dashboard.history import SPAN, History
 from clusterkit.dashboard.readings import Reading, Readings
@@ -226,7 +226,7 @@ class Cluster:
 
 
 class _StatusSession:
-    """Implements `clusterkit.admin.health.Session` for one collection of the status."""
+    """Implements `clusterkit.admin.status.health.Session` for one collection of the status."""
 
     def __init__(self, connection: CommandConnection, cluster: Cluster) -> None:
         self.name = connection.name

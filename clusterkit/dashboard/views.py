@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.client import is_unknown_request, suppress_unknown_request
-from clusterkit.admin.health import settled_copies
 from clusterkit.admin.overview import INTERNAL
 from clusterkit.admin.replies import TopicList, read_as
+from clusterkit.admin.status.health import settled_copies
 from clusterkit.config import STUCK_AFTER
 from clusterkit.dashboard.cluster import Cluster, View
 from clusterkit.dashboard.connection import Fields

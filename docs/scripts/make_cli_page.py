@@ -17,7 +17,7 @@ from typing import Any
 
 import click
 
-from clusterkit.admin.health import ask_status
+from clusterkit.admin.status.health import ask_status
 from clusterkit.cli.commands.check import ask_check
 from clusterkit.cli.table import TABLE, load
 from docs.scripts.cli_transcripts import ROOT, Cluster, Prompt, Same

@@ -1,6 +1,6 @@
 """``clusterkit status``: the health of the cluster on one screen.
 
-`clusterkit.admin.health` collects and evaluates the members' reports. "ok" is a statement about all
+`clusterkit.admin.status.health` collects and evaluates the members' reports. "ok" is a statement about all
 members, so it is printed only if all of them responded. Text from members cannot move the cursor.
 """
 
@@ -58,7 +58,7 @@ def status(settings: Settings, /, minutes: float, strict: bool, **given: float |
     thresholds = {name: seconds for name, seconds in given.items() if seconds is not None}
 
     async def request(session: "NodeSession") -> dict[str, Any]:
-        from clusterkit.admin.health import ask_status
+        from clusterkit.admin.status.health import ask_status
 
         return await ask_status(session, minutes * _MINUTE, thresholds, settings.target_options())
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.admin.store_health import describe_losses, describe_replication, with_suspects
+from clusterkit.admin.status.store_health import describe_losses, describe_replication, with_suspects
 from clusterkit.cli.ask.duration import Duration
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import print_answer, short_json, wants_json

@@ -10,14 +10,14 @@ import click
 import pytest
 
 from clusterkit import Client, GenServer, Node, NoSuchMethod, call, cast, connect
-from clusterkit.admin import status
 from clusterkit.admin import views as command_views
-from clusterkit.admin.health import ask_status
-from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.server import CommandServer
-from clusterkit.admin.status import Problem
-from clusterkit.admin.status_rows import MAX_KINDS
-from clusterkit.admin.status_warnings import HeldLocks, UnsavedState
+from clusterkit.admin.status import report as status
+from clusterkit.admin.status.health import ask_status
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.report import Problem
+from clusterkit.admin.status.rows import MAX_KINDS
+from clusterkit.admin.status.warning_rows import HeldLocks, UnsavedState
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.request import NodeSession, Target
 from clusterkit.cli.commands.status import show_status

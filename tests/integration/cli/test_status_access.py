@@ -11,8 +11,8 @@ import pytest
 import trustme
 
 from clusterkit import Node
-from clusterkit.admin import status_access
-from clusterkit.admin.problems import Thresholds
+from clusterkit.admin.status import access_rows as status_access
+from clusterkit.admin.status.problems import Thresholds
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 from tests.conftest import COOKIE, QUICK

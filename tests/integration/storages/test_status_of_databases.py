@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import ConfigError, Node, NoQuorum, StoreError
-from clusterkit.admin import status_access, stores
+from clusterkit.admin import stores
 from clusterkit.admin.client import Client
+from clusterkit.admin.status import access_rows as status_access
 from clusterkit.cli.commands.store import show_status
 from clusterkit.store.sql import backend
 from clusterkit.store.sql import dialect as sql
@@ -32,8 +33,8 @@ ALLOW = {"sqlite": "DROP TRIGGER refuse", "postgresql": "DROP FUNCTION refuse CA
 async def node(database, monkeypatch):
     monkeypatch.setattr(status_access, "_WRITE_WAIT", 30.0)
     monkeypatch.setattr("clusterkit.admin.server._BACKEND_WAIT", 30.0)
-    monkeypatch.setattr("clusterkit.admin.health._MEMBER_TIMEOUT", 30.0)
-    monkeypatch.setattr("clusterkit.admin.health._ALL", 30.0)
+    monkeypatch.setattr("clusterkit.admin.status.health._MEMBER_TIMEOUT", 30.0)
+    monkeypatch.setattr("clusterkit.admin.status.health._ALL", 30.0)
     async with Node("shop", database=database.url, cookie=COOKIE, config=replace(QUICK, watchdog=60.0)) as opened:
         yield opened
 

@@ -6,9 +6,9 @@ import pytest
 
 from clusterkit import GenServer, call, cast
 from clusterkit.admin.keyed import describe_class
-from clusterkit.admin.problems import Thresholds
-from clusterkit.admin.status_rows import MAX_KINDS, Crashes, DeadLetters
-from clusterkit.admin.status_warnings import StuckHandlers
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.rows import MAX_KINDS, Crashes, DeadLetters
+from clusterkit.admin.status.warning_rows import StuckHandlers
 from clusterkit.cli.commands.actors import show_class
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import now

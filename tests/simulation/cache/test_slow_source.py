@@ -6,8 +6,8 @@ import pytest
 
 from clusterkit import CacheGroup, CallTimeout, LoadFailed, UnknownKey, deadline
 from clusterkit.admin.metrics import Metrics
-from clusterkit.admin.problems import Thresholds
-from clusterkit.admin.status_warnings import FailingCaches
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.warning_rows import FailingCaches
 from clusterkit.metrics.collector import to_families
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster

@@ -10,8 +10,8 @@ from decimal import Decimal
 import pytest
 
 from clusterkit import ClusterError, ConfigError, JobCancelled, JobFailed, UnknownJob, current_job, job
-from clusterkit.admin.health import job_problems
 from clusterkit.admin.jobs import answer_jobs, measure_jobs
+from clusterkit.admin.status.health import job_problems
 from clusterkit.cli.commands import jobs as command
 from clusterkit.jobs.model.records import JOB, JobRecord, load
 from clusterkit.runtime import now

@@ -9,8 +9,8 @@ import pytest
 
 from clusterkit import ConfigError, JobFailed, NoQuorum, current_job, job
 from clusterkit.admin.jobs import measure_jobs
-from clusterkit.admin.problems import Thresholds
-from clusterkit.admin.status_warnings import FailingJobs
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.warning_rows import FailingJobs
 from clusterkit.jobs.declaring import declarations
 from clusterkit.jobs.dispatch import schedules
 from clusterkit.jobs.storage.schedule_table import ScheduleTable

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.admin.health import outbox_problems
+from clusterkit.admin.status.health import outbox_problems
 from clusterkit.jobs.model.outbox import OUTBOX
 from clusterkit.jobs.transactions import drainer
 from clusterkit.testing import SimCluster

@@ -6,7 +6,7 @@ import logging
 import pytest
 
 from clusterkit import NoQuorum, StoreConflict
-from clusterkit.admin.store_health import judge_copies
+from clusterkit.admin.status.store_health import judge_copies
 from clusterkit.admin.stores import StoreCommands
 from tests.simulation.store.state_directories import KEYS, machines_in
 

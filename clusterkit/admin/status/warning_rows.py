@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from clusterkit.actors.process import Process
 from clusterkit.admin.caches import counts_of, find_groups
-from clusterkit.admin.problems import Problem, Thresholds, positional
-from clusterkit.admin.status_rows import Row
+from clusterkit.admin.status.problems import Problem, Thresholds, positional
+from clusterkit.admin.status.rows import Row
 from clusterkit.admin.topics import SUBSCRIBER
 from clusterkit.admin.views import find_process
 from clusterkit.core.text import counted, span

@@ -6,8 +6,8 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.admin.health import ask_status, job_problems, judge
-from clusterkit.admin.problems import LATE_ANSWER, REMEDIES
+from clusterkit.admin.status.health import ask_status, job_problems, judge
+from clusterkit.admin.status.problems import LATE_ANSWER, REMEDIES
 from clusterkit.cli.commands.status import show_status
 from clusterkit.errors import CallTimeout, NodeDown, NoSuchMethod
 from clusterkit.runtime import now

@@ -7,8 +7,8 @@ printed only when they have a problem, so members of an earlier release are not 
 import asyncio
 from collections.abc import Iterator
 
-from clusterkit.admin.problems import Problem, Thresholds
-from clusterkit.admin.status_rows import Row
+from clusterkit.admin.status.problems import Problem, Thresholds
+from clusterkit.admin.status.rows import Row
 from clusterkit.admin.views import AdminNode
 from clusterkit.errors import ConfigError
 from clusterkit.locks.session import FAILURES

@@ -8,12 +8,12 @@ import asyncio
 import logging
 import sys
 
-from clusterkit.admin.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
-from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.replies import ProblemReport, RowReport
-from clusterkit.admin.status_access import Certificates, DatabaseMembers, Isolation, LockBackend
-from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters, FailingCalls, Row
-from clusterkit.admin.status_warnings import (
+from clusterkit.admin.status.access_rows import Certificates, DatabaseMembers, Isolation, LockBackend
+from clusterkit.admin.status.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.rows import BlockedLoops, Crashes, DeadLetters, FailingCalls, Row
+from clusterkit.admin.status.warning_rows import (
     FailingCaches,
     FailingJobs,
     HeldLocks,

@@ -1,6 +1,6 @@
 """Collect the reports of all members for ``clusterkit status`` and the dashboard, and merge them row by row.
 
-All members are asked concurrently, via the addressed node, for their rows (see `clusterkit.admin.status`). Members that
+All members are asked concurrently, via the addressed node, for their rows (see `clusterkit.admin.status.report`). Members that
 do not respond in time are listed. Rows added by a later release are printed as they are.
 """
 
@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Literal, Protocol
 
-from clusterkit.admin.problems import LATE_ANSWER, REMEDIES, Thresholds, command_line, positional
 from clusterkit.admin.replies import Call, MemberRow, RowReport, StatusReport
-from clusterkit.admin.store_health import is_late, judge_copies, late_members, with_suspects
+from clusterkit.admin.status.problems import LATE_ANSWER, REMEDIES, Thresholds, command_line, positional
+from clusterkit.admin.status.store_health import is_late, judge_copies, late_members, with_suspects
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import counted, span
 from clusterkit.errors import ConfigError, NoSuchMethod, RemoteError

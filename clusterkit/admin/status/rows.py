@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from clusterkit.admin.client import CLIENT_PREFIX
-from clusterkit.admin.problems import Problem, Thresholds, positional
+from clusterkit.admin.status.problems import Problem, Thresholds, positional
 from clusterkit.admin.views import AdminNode
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.core.text import span
