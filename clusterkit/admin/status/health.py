@@ -1,6 +1,6 @@
 """Collect the reports of all members for ``clusterkit status`` and the dashboard, and merge them row by row.
 
-All members are asked concurrently, via the addressed node, for their rows (see `clusterkit.admin.status.report`). Members that
+All members are asked concurrently, via the addressed node, for their rows (see `report`). Members that
 do not respond in time are listed. Rows added by a later release are printed as they are.
 """
 

@@ -1,6 +1,6 @@
 """A node's report for ``clusterkit status``, with one row for each kind of problem.
 
-To add a row, write a subclass of `Row` in `status_rows` or `status_warnings`, and list it in `ROWS`. The command line
+To add a row, write a subclass of `Row` in `rows` or `warning_rows`, and list it in `ROWS`. The command line
 prints every row that it receives, including rows added by a newer release.
 """
 

@@ -209,10 +209,9 @@ def ddl(schema: str, grant: str, outbox: bool) -> None:
 
     It needs no node and no database. Run the output in one transaction, or put it into a migration.
     """
-    from clusterkit.store.sql.postgres import outbox_table
-    from clusterkit.store.sql.postgres import tables as postgres_tables
+    from clusterkit.store.sql.postgres import outbox_table, tables
 
-    click.echo(postgres_tables.ddl(schema, grant))
+    click.echo(tables.ddl(schema, grant))
     if outbox:
         click.echo(outbox_table.outbox_ddl(schema, grant))
 
