@@ -1,6 +1,6 @@
 """A simulated message network for a hundred nodes or more, without links, sockets or an event loop.
 
-In a cluster of that size, the pure state machines (`clusterkit.gossip.protocol.membership`) decide what happens. Simulating a
+In a cluster of that size, the pure state machines (`clusterkit.gossip.protocol`) decide what happens. Simulating a
 link for each of the thousands of pairs would take minutes and show nothing new. So whole messages travel between
 `MessageHost` objects, each a thin wrapper around one state machine. Virtual time is a heap of deliveries, and the seed
 decides how long each takes::
