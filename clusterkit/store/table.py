@@ -58,7 +58,7 @@ class Item(Generic[V]):
 
     value: V
     version: str
-    """Changes with every write. It is opaque: compare it, or pass it to `put` or `delete`."""
+    """Changes with every write. It is opaque: compare it only for equality, or pass it to `put` or `delete`."""
 
     ttl: float | None = None
     """Seconds until the value expires, or None if it never does."""

@@ -3,6 +3,8 @@
 The timing is a cron expression, or an interval such as ``@every 1h30m``. Options that release 0.3.0 lacks follow it as notes:
 ``0 3 * * * (saved, paused, expires 60.0, +queue=mail)``. To that release, an interval or a note makes the expression
 invalid. So it neither advances nor forgets such a schedule, yet it lists it. A note of a later release has the same effect here.
+
+The record of a schedule cannot gain fields instead, because 0.3.0 would refuse the whole lease that lists it.
 """
 
 import re

@@ -18,7 +18,7 @@ Each value is a list that begins with its format. A value of an unknown format i
 The fields of a job from ``headers`` on are its *extras*. Releases that read only format 1 refuse any further element, so
 the extras that are set are stored as a JSON object in a field that those releases ignore: in ``avoid`` once the job is
 done, and until then in ``result``, after a byte that no packed value begins with. A job that they would misread has
-format 2, which differs in nothing else.
+format 2, which differs in nothing else. A stored job therefore has its format and 24 fields.
 
 A job may *need* features that earlier workers lack. Until it is done, their words follow its stored name after a tab. No
 earlier worker asks for such a name, yet every release can still index, await, cancel and recover the job, and keeps the
