@@ -7,7 +7,7 @@ from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedD
 
 import msgpack
 import pytest
-from pydantic import BaseModel, Field, SecretBytes, SecretStr
+from pydantic import BaseModel, Field, SecretBytes, SecretStr, create_model, model_validator
 
 from clusterkit import ConfigError, MessageTooLarge, UnsupportedPayload, ValueUnreadable
 from clusterkit.store.limits import pack, unpack
@@ -144,3 +144,29 @@ def test_a_move_is_not_followed_beyond_the_limits_of_a_payload():
     assert with_moves(nested([0], 2), codec, is_stored=True) is not None
     assert with_moves(nested([0], 100), codec, is_stored=True) is None
     assert with_moves(nested([0] * (MAX_WIDTH + 1), 1), codec, is_stored=True) is None
+
+
+def row_with(old):
+    kind = create_model("Row", count=(int, 1), old=(type(old), ...))
+    return pack(kind(old=old), kind=value_type_of(kind))
+
+
+@pytest.mark.parametrize("extra", [None, "ignore"])
+@pytest.mark.parametrize("old", [BID.amount, BID.id, BID.state, BID.at.date(), BID, LINE])
+def test_a_model_ignores_an_unknown_field_of_any_type(old, extra):
+    kind = create_model("Row", count=(int, ...), __config__={"extra": extra})
+    assert read(row_with(old), kind) == kind(count=1)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"new": (int, Field(alias="old"))},
+        {"__validators__": {"rename": model_validator(mode="before")(lambda data: {"new": data.get("old", 0)})}},
+    ],
+)
+def test_the_former_name_of_a_field_is_never_ignored(options):
+    kind = create_model("Row", **{"new": (int, 0)} | options)
+    assert read(row_with(7), kind).new == 7
+    with pytest.raises(ValueUnreadable, match="Decimal"):
+        read(row_with(Decimal(7)), kind)
