@@ -5,6 +5,7 @@ import json
 import sys
 from contextlib import aclosing
 from dataclasses import dataclass
+from typing import Generic, TypeVar, get_args
 
 import httpx
 import pytest
@@ -17,6 +18,8 @@ from clusterkit import (
     LoadFailed,
     LocalStore,
     Node,
+    Store,
+    Topic,
     UnsupportedPayload,
     cache_app,
     connect,
@@ -155,3 +158,27 @@ async def test_what_the_command_line_shows_can_be_written_back(node):
     assert (await command("cache", "get", "bids", "a"))["value"] == shown
     await command("store", "put", "bids", "b", json.dumps(shown))
     assert await node.store("bids", type=Bid).get("b") == BID
+
+
+@pytest.mark.parametrize("base", [CacheGroup, Store, Topic])
+def test_a_subclass_can_have_its_own_type_variable(base):
+    T = TypeVar("T")
+
+    class First(Generic[T], base):  # noqa: PYI059 - programs have this order too
+        pass
+
+    class Last(base, Generic[T]):
+        pass
+
+    assert get_args(First[int]) == get_args(Last[int]) == get_args(base[int]) == (int,)
+
+
+async def test_a_subclass_of_a_cache_can_name_its_loader_read(node):
+    class Files(CacheGroup):
+        def __init__(self):
+            super().__init__(node, "files", self._read)
+
+        async def _read(self, key):
+            return key.upper()
+
+    assert await Files().get("a") == "A"
