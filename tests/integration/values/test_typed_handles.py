@@ -5,6 +5,7 @@ import json
 import sys
 from contextlib import aclosing
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Generic, TypeVar, get_args
 
 import httpx
@@ -124,6 +125,7 @@ async def test_an_update_of_a_local_store_keeps_the_readable_value(tmp_path):
     [
         (Bid, BID, BID.model_dump(mode="json")),
         (Line, LINE, {"count": 2, "price": "9.9"}),
+        (dict[str, datetime], {"at": BID.at}, {"at": "2026-01-01T00:00:00+00:00"}),
         (list[Profile], [Profile(fullName="x")], [{"fullName": "x", "token": "**********"}]),
     ],
 )
