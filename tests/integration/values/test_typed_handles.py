@@ -4,8 +4,9 @@ import asyncio
 import json
 import sys
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
+from decimal import Decimal
 from typing import Generic, TypeVar, get_args
 
 import httpx
@@ -184,3 +185,10 @@ async def test_a_subclass_of_a_cache_can_name_its_loader_read(node):
             return key.upper()
 
     assert await Files().get("a") == "A"
+
+
+async def test_an_untyped_update_repairs_a_value_whose_class_has_changed(node):
+    offer, quote = (make_dataclass(name, [("price", Decimal)]) for name in ("Offer", "Quote"))
+    await node.store("lines", type=Line).put("a", LINE)
+    await node.store("lines").update("a", lambda line: {"price": line["price"]})
+    assert await node.store("lines", type=offer | quote).get("a") == offer(LINE.price)
