@@ -288,7 +288,7 @@ class ActorClasses:
         for name, routes in list(self._routes.items()):
             if routes.owners.holders:  # for the casts of the handlers that have just finished
                 # A stand-in also takes the casts of the other actors, which keep coming until those have stopped.
-                await routes.casts.drain(deadline, only_from_keys=routes.owners.stands_in)
+                await routes.casts.drain(deadline, stands_in=routes.owners.stands_in)
             routes.sender.is_closing = True
             if name in self._classes and (holder := self._classes[name].holder) is not None:
                 holder.cancel_late()

@@ -302,7 +302,7 @@ class CastOutbox:
         self._sender = sender
         self._tasks = tasks
         self._open: Counter[str] = Counter()
-        self._from_keys: set[asyncio.Task[Any]] = set()  # the open casts that actors by key have sent
+        self._casts: dict[asyncio.Task[Any], bool] = {}  # the open ones, and whether a stand-in waits for each
         self._progress = asyncio.Event()
         self._is_closed = False
         kernel.links.unsent_checks.append(partial(sender.has_unsent, self._open))
@@ -339,8 +339,7 @@ class CastOutbox:
         self._open[key] += 1
         task = self._tasks.spawn(call, target)
         task.add_done_callback(partial(self._ended, key, handler, target))
-        if (own := OWN_INBOX.get()) is not None and isinstance(own.holder, Activation):
-            self._from_keys.add(task)
+        self._casts[task] = (own := OWN_INBOX.get()) is not None and isinstance(own.holder, Activation)
 
     async def _wait_for_progress(self, deadline: float) -> bool:
         self._progress.clear()
@@ -350,7 +349,7 @@ class CastOutbox:
             return False
 
     def _ended(self, key: str, handler: str, target: str, task: asyncio.Task[Any]) -> None:
-        self._from_keys.discard(task)
+        del self._casts[task]
         self._open[key] -= 1
         if not self._open[key]:
             del self._open[key]
@@ -364,9 +363,10 @@ class CastOutbox:
             fate = code if getattr(error, "executed", "maybe") == "no" else UNCONFIRMED
             kernel.losses.add(kernel.id.name, f"{self._sender.name}.{handler}", fate, text_of(error))
 
-    async def drain(self, deadline: float, *, only_from_keys: bool = False) -> None:
-        """Wait until all casts are handled, or only those that actors by key have sent, or until the deadline."""
-        while (self._from_keys if only_from_keys else self._open) and now() < deadline:
+    async def drain(self, deadline: float, *, stands_in: bool = False) -> None:
+        """Wait until all casts are handled, or until the deadline. A stand-in ignores later casts of plain actors."""
+        self._casts = dict.fromkeys(self._casts, True)
+        while (any(self._casts.values()) if stands_in else self._casts) and now() < deadline:
             await self._wait_for_progress(deadline)
 
     async def aclose(self) -> None:

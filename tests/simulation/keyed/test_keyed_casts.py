@@ -74,6 +74,27 @@ async def test_the_last_casts_of_actors_by_key_can_still_use_a_named_actor():
     assert done == ["billed"] * 10 + ["uploaded"]
 
 
+async def test_a_backlog_of_the_programs_casts_can_still_use_a_named_actor():
+    class Ledger(GenServer):
+        @call
+        async def write(self, number: int):
+            written.append(number)
+
+    class Account(GenServer):
+        @cast
+        async def bill(self, number: int):
+            await asyncio.sleep(0.05)
+            await self.node.ref(Ledger, "ledger").call(Ledger.write, number)
+
+    written = []
+    async with SimCluster(1) as sim:
+        await sim["a"].start(Ledger(), name="ledger")
+        for number in range(80):
+            await sim["a"].actors(Account)["ada"].bill(number)
+        await sim.stop("a")
+    assert written == list(range(80))
+
+
 class Card(GenServer):
     @cast
     async def charge(self, seconds: float):
