@@ -221,7 +221,7 @@ class Ref(Reference, Generic[A_co]):
         it also raises `NoSuchServer`, `ServerDown` and `MailboxFull`. If a remote node refuses the message, a `Refused`
         event is reported on this node. If the cause was a full mailbox, the next cast to that actor also raises
         `MailboxFull`. A stopping actor's cast to itself is logged as lost, and raises nothing. But a task that has
-        had to wait for room in its own actor's mailbox gets `ServerDown`, which does not crash the actor.
+        waited for room in its own actor's mailbox gets `ServerDown`, which ends only that task unless it is awaited.
         """
         kernel, _, casts, address, own_timeout, retry = self._all
         try:
