@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
+from clusterkit.store.protocol.reconfiguration import Reconfiguration
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.testing.ports import hold_port
@@ -222,15 +223,23 @@ async def test_a_sole_member_raises_its_disk_error_to_the_caller(start: Start) -
             await carts.put(KEYS[0], 2)
 
 
-def keys_in(directory: Path) -> int:
+def keys_in(directory: Path, skipped=()) -> int:
     file = ReplicaFile.open(directory, "", "", lambda: 0.0)
     try:
-        return sum(len(replica.entries) for part, replica in file.load().items() if part)
+        return sum(len(replica.entries) for part, replica in file.load().items() if part and part not in skipped)
     finally:
         file.close()
 
 
-async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(start: Start, tmp_path: Path) -> None:
+async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(start, tmp_path, monkeypatch):
+    unsaved, release_guests = set(), Reconfiguration._release_guests
+
+    def release_and_note(self, leader):
+        """A leader does not wait for its own disk. If that is the slowest of the three, the leaver keeps its copy."""
+        if leader.term.leader in leader.voters and not leader.has_config(leader.term.leader):
+            unsaved.add(leader.part)
+        release_guests(self, leader)
+
     a, b, c = await three(start)
     await fill(a, 1)
     await c.aclose()
@@ -243,9 +252,10 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
     d = await start("d", a)
     assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
     await eventually(lambda: all(len(candidates(node)) == 4 for node in (a, b, c, d)))
+    monkeypatch.setattr(Reconfiguration, "_release_guests", release_and_note)
     await c.aclose()
     assert await read(a) == [None, *[1] * (len(KEYS) - 1)]
-    assert keys_in(tmp_path / "c") == 0
+    assert keys_in(tmp_path / "c", skipped=unsaved) == 0
 
 
 async def test_leaving_in_turn_shrinks_the_replica_sets_to_the_last_member(start: Start) -> None:
