@@ -75,7 +75,7 @@ BENCHMARKS = {
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
     "first-writes": Benchmark("scale --first-writes", WHEN_NAMED, 90),
-    "batches": Benchmark("scale 256 --batch 32", WHEN_NAMED, 200),
+    "batches": Benchmark("scale 256 --batch 32 --early-writes", WHEN_NAMED, 200),
     "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_100),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }
