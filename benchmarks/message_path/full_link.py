@@ -19,7 +19,7 @@ from benchmarks.side_by_side import Comparison, compare
 from clusterkit import GenServer, Mailbox, Node, Ref, call, cast
 
 MBIT = 100
-LOADS = {"idle": "on an idle link", "casts": "beside bulk casts", "downloads": "beside downloads"}
+LOADS = {"idle": "on an idle link", "casts": "alongside bulk casts", "downloads": "alongside downloads"}
 SMALL_BUFFERS = ("+zdbbl", "64", "-kernel", "inet_dist_connect_options", "[{sndbuf,65536}]")
 RIVALS = {"Erlang/OTP": ONE_SCHEDULER, "Erlang/OTP with small buffers": (*ONE_SCHEDULER, *SMALL_BUFFERS)}
 PROGRAM = r"""

@@ -23,7 +23,7 @@ BLOCKS_OVERRAN = "did not end within Config.drain_timeout"
 
 @asynccontextmanager
 async def steadily(request, interval=0.1):
-    """Start ``request(number)`` at each interval, without waiting for earlier ones. The outcomes are listed afterwards."""
+    """Start ``request(number)`` at each interval, without waiting for earlier ones, and list the outcomes."""
     requests, outcomes = [], []
 
     async def repeat():

@@ -1,4 +1,4 @@
-"""The failures that the replicated store survives, and those that it does not (docs/operations/state-directories.md)."""
+"""The failures that the replicated store survives or does not survive (docs/operations/state-directories.md)."""
 
 import asyncio
 
