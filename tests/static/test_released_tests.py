@@ -16,12 +16,14 @@ LIMIT = 5
 def test_add(size): assert add(size) == "pear"
 def test_other(): read("samples", "cart.md", "project", "examples/till/run.py")
 """,
-    "tests/integration/shop/test_stock.py": 'def test_stock(): write("own/tasks.py", "running")',
+    "tests/integration/shop/test_stock.py": 'def test_stock(): write("own/tasks.py", "running", ring="till")',
     "tests/integration/shop/project/tasks.py": "RETRIES = 3",
     "examples/till/run.py": "PAUSE = 1",
     "tests/integration/bank/test_pay.py": "def test_pay(): ...",
     "tests/integration/shop/conftest.py": "def pytest_configure(): hook()\ndef cart(): fixture()",
     "tests/integration/shop/samples/first.sql": "stored",
+    "tests/conftest.py": "import tests.support.selection",
+    "tests/support/selection.py": 'NAMED = ["tests/integration/shop/test_cart.py"]',
     "tests/support/outer.py": "from tests.support import inner",
     "tests/support/inner.py": "BOUND = 12",
     "docs/cart.md": "prose\n```python\nprogram()\n```",
