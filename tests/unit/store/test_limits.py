@@ -1,9 +1,11 @@
 """The exact limits on the keys, values and options of a store."""
 
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
+from clusterkit import message
 from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload, UsageError
 from clusterkit.store.limits import (
     MAX_KEY,
@@ -16,6 +18,7 @@ from clusterkit.store.limits import (
     check_watched,
     pack,
     pack_many,
+    pack_updated,
     unpack,
 )
 
@@ -81,3 +84,21 @@ def test_a_watch_has_a_prefix_or_a_key() -> None:
         check_watched("a", "ada")
     with pytest.raises(ConfigError, match="a key has 1 to"):
         check_watched("", "")
+
+
+@message
+@dataclass
+class Stock:
+    left: int
+
+    def __post_init__(self):
+        if self.left < 0:
+            raise ValueError("oversold")
+
+
+def test_the_result_of_an_update_must_be_readable():
+    stock = Stock(0)
+    assert [unpack(pack_updated(value)) for value in (stock, [1])] == [stock, [1]]
+    stock.left -= 1
+    with pytest.raises(UnsupportedPayload, match="oversold"):
+        pack_updated(stock)

@@ -195,3 +195,11 @@ def test_long_names_are_divided_among_batches() -> None:
         found.append((len(batch.changes), len(batch.lost), len(batch.messages)))
         outbox.answered()
     assert found == [(2, 0, 0), (2, 0, 0), (1, 1, 0), (0, 2, 1)]
+
+
+def test_a_message_is_unsent_until_it_is_in_a_batch():
+    outbox = TopicOutbox(1, "b")
+    outbox.put(message("x", 0))
+    assert outbox.has_unsent
+    outbox.next()
+    assert not outbox.has_unsent

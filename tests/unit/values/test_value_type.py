@@ -1,5 +1,6 @@
 """What a ``type=`` accepts, converts and refuses."""
 
+from contextvars import copy_context
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -7,11 +8,13 @@ from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedD
 
 import msgpack
 import pytest
-from pydantic import BaseModel, Field, SecretBytes, SecretStr, create_model, model_validator
+from pydantic import BaseModel, Field, RootModel, SecretBytes, SecretStr, create_model, model_validator
 
 from clusterkit import ConfigError, MessageTooLarge, UnsupportedPayload, ValueUnreadable
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.names import check_store_type
+from clusterkit.values.codecs.objects import UPDATING
+from clusterkit.values.message_types import UnknownMessage
 from clusterkit.values.payload import MAX_WIDTH, TYPED_EXT
 from clusterkit.values.stored import with_moves
 from clusterkit.values.typed import value_type_of
@@ -170,3 +173,46 @@ def test_the_former_name_of_a_field_is_never_ignored(options):
     assert read(row_with(7), kind).new == 7
     with pytest.raises(ValueUnreadable, match="Decimal"):
         read(row_with(Decimal(7)), kind)
+
+
+def read_for_update(packed, kind):
+    context = copy_context()
+    context.run(UPDATING.set, True)
+    return context.run(read, packed, kind)
+
+
+def test_an_update_refuses_to_drop_a_field_of_a_newer_model():
+    with pytest.raises(ValueUnreadable, match="no field 'old'"):
+        read_for_update(row_with(Decimal(7)), create_model("Row", count=(int, ...)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "wrap"),
+    [
+        (Order, lambda order: order),
+        (dict[str, Order], lambda order: {"ada": order}),
+        (RootModel[list[Order]], lambda order: [order]),
+    ],
+)
+def test_an_update_drops_an_unknown_key_of_plain_data_only_if_it_is_none(kind, wrap):
+    empty, filled = (pack(wrap({"paidAt": None, "note": note})) for note in (None, "fragile"))
+    assert read_for_update(empty, kind) == read(filled, kind)
+    with pytest.raises(ValueUnreadable, match="no field 'note'"):
+        read_for_update(filled, kind)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "shown"),
+    [
+        (Order, Order(), {"lines": None, "paidAt": None}),
+        (list[datetime], [BID.at], ["2026-01-01T00:00:00+00:00"]),
+        (Box[bytes], Box(b"raw"), {"content": b"raw"}),
+    ],
+)
+def test_http_gets_plain_data(kind, value, shown):
+    assert value_type_of(kind).for_http(value) == shown
+
+
+@pytest.mark.parametrize(("name", "expected"), [("Row", True), ("tabnanny.Row", True), ("decimal.Row", False)])
+def test_an_unknown_message_may_be_in_a_module_that_is_not_imported_yet(name, expected):
+    assert UnknownMessage(name).may_be_unimported() is expected
