@@ -77,7 +77,7 @@ def test_the_site_builds_without_a_broken_link(tmp_path: Path) -> None:
     assert 'id="clusterkit.node.Node.spawn"' not in node
     pages = "".join(path.read_text(encoding="utf-8") for path in (tmp_path / "site" / "api").glob("*.html"))
     members = re.findall(r'<h3 id="clusterkit\.[\w.]+\.(\w+\.\w+)"', pages)
-    assert [name for name in members if name.startswith("GossipRing.")][:2] == ["GossipRing.id", "GossipRing.members"]
+    assert [name for name in members if name.startswith("GossipRing.")][:2] == ["GossipRing.join", "GossipRing.leave"]
     assert {"Member.state", "Member.meta", "GossipRing.announce", "Client.lock", "Stores.export"} <= set(members)
     assert {"Supervisor.strategy", "Supervisor.start_child"} <= set(members)
     assert not {"GossipRing.presence", "GossipRing.first_start", "Jobs.producer", "Node._jobs"} & set(members)
