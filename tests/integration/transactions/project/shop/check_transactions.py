@@ -111,7 +111,8 @@ class RealTransactions(WithQueue, TransactionTestCase):
             return handle.info().args
 
         node.jobs.enqueue(parent)
-        assert [info.result for info in async_to_sync(self.queue.arun)()] == [["child"], "child"]
+        results = [info.result for info in async_to_sync(self.queue.arun)()]
+        assert sorted(results, key=str) == [["child"], "child"]  # the child has its own pool, and may end first
 
     def test_manual_transactions(self):
         transaction.set_autocommit(False)
