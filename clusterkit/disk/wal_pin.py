@@ -6,6 +6,9 @@ then delete the log, including this process's later writes. We therefore lock th
 belong to one descriptor. Only Linux has such locks. Elsewhere the owner calls `WalPin.renew` before it uses the
 database, which takes SQLite's locks again, and notices if that is too late.
 
+Two processes with different logs would overwrite each other's writes; `clusterkit.disk.mounts` says when that happens.
+Each process therefore also locks one byte, far beyond SQLite's, that stands for its log: see `claim_log`.
+
 The offsets are in https://sqlite.org/fileformat.html ("The Lock-Byte Page") and in SQLite's os_unix.c (UNIX_SHM_DMS).
 """
 
@@ -17,12 +20,16 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from zlib import crc32
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.inherited import id_of
-from clusterkit.system.forks import run_in_children
+from clusterkit.errors import StoreError
+from clusterkit.system.forks import no_fork, run_in_children
 
 _RANGES = {"": (0x40000002, 510), "-shm": (128, 1)}  # the first byte and the length, by the suffix of the file
+_CLAIMS = 1 << 40  # the byte for the log next to the real file; those for other logs follow it
+_FLOCK = struct.Struct("hhqqi4x")  # Linux's struct flock: the kind, whence, the first byte, the length and a process id
 _READ_VERSION = 19  # the offset of the byte in the header that is 2 in WAL mode, and otherwise 1
 
 
@@ -30,7 +37,7 @@ class _Pins:
     """This process's descriptors, by device and inode. Closing one would drop the locks of its other connections."""
 
     def __init__(self) -> None:
-        self.descriptors: dict[tuple[int, int], list[int]] = {}
+        self.descriptors: dict[tuple[int, int], list[int]] = {}  # that of the claim, if any, then those of `_RANGES`
         self.forget()
 
     def forget(self) -> None:
@@ -41,6 +48,7 @@ class _Pins:
         self.guard = threading.Lock()
         self.descriptors = {}
         self.users: Counter[tuple[int, int]] = Counter()
+        self.opening: Counter[tuple[int, int]] = Counter()  # the blocks of `claim_log` that are running
         self.fragile: set[tuple[int, int]] = set()  # the files that have only POSIX locks
         self.lost: set[tuple[int, int]] = set()  # those whose log another process has removed meanwhile
 
@@ -108,8 +116,10 @@ class WalPin:
                 if not _PINS.users[self._file]:
                     del _PINS.users[self._file]
                     descriptors = _PINS.descriptors.pop(self._file, [])
+                    if _PINS.opening[self._file]:
+                        _PINS.descriptors[self._file] = [descriptors.pop(0)]
                 self._file = None
-            for descriptor in descriptors:
+            for descriptor in descriptors[-len(_RANGES) :]:  # the claim lasts until the log is in the database
                 _lock(descriptor, 0, 0, is_held=False)
             try:
                 yield
@@ -118,18 +128,55 @@ class WalPin:
                     os.close(descriptor)
 
 
-def has_foreign_log(path: Path) -> bool:
+@contextmanager
+def claim_log(path: Path, log: bytes | None) -> Iterator[int]:
+    """Lock the byte for a log that `check_mount` has named. Raises `StoreError` if another process uses another log.
+
+    Open the database in the block, which gets a descriptor of it. The claim then lasts until the last pin is released.
+    """
+    own = _CLAIMS if log is None else _CLAIMS + 1 + crc32(log)
+    with no_fork, _PINS.guard:
+        status = path.stat()
+        file = status.st_dev, status.st_ino
+        if not _PINS.descriptors.get(file):
+            _PINS.descriptors[file] = [os.open(path, os.O_RDONLY)]  # it is closed with the last pin
+        descriptor = _PINS.descriptors[file][0]
+        _PINS.opening[file] += 1
+    try:
+        # Lock before looking, or two processes that start together could miss each other.
+        _lock(descriptor, own, 1, is_held=True)
+        if _is_claimed(descriptor, _CLAIMS - 1, own) or _is_claimed(descriptor, own + 1, 2 * _CLAIMS):
+            raise StoreError(
+                f"{path} is in use with another log, because a container has mounted the file without its folder."
+                " Writes would be lost: mount the folder instead of the file, in every container",
+                reason="in use",
+            )
+        yield descriptor
+    finally:
+        with _PINS.guard:
+            _PINS.opening -= Counter([file])
+            if not (_PINS.opening[file] or _PINS.users[file]):
+                _lock(descriptor, own, 1, is_held=False)
+
+
+def has_foreign_log(path: Path, descriptor: int) -> bool:
     """Return whether a database that is not in WAL mode has a log, which SQLite would apply to it all the same.
 
     That happens when a backup has taken the place of a file that was in use. Raises `OSError`.
     """
-    with _PINS.guard, suppress(FileNotFoundError):
-        status = path.stat()
-        if Path(f"{path}-wal").stat().st_size:
-            descriptors = _PINS.descriptors.setdefault((status.st_dev, status.st_ino), [])
-            if not descriptors:
-                descriptors.append(os.open(path, os.O_RDONLY))  # it is closed with the last pin
-            return os.pread(descriptors[0], 1, _READ_VERSION) == b"\1"
+    with suppress(FileNotFoundError):
+        return Path(f"{path}-wal").stat().st_size > 0 and os.pread(descriptor, 1, _READ_VERSION) == b"\1"
+    return False
+
+
+def _is_claimed(descriptor: int, first: int, end: int) -> bool:
+    import fcntl  # noqa: PLC0415 - POSIX only
+
+    with suppress(OSError, AttributeError):  # as in `_lock`
+        if sys.platform == "linux":
+            wanted = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, first, end - first, 0)
+            kind, _, start, *_ = _FLOCK.unpack(fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, wanted))
+            return bool(kind != fcntl.F_UNLCK and start >= _CLAIMS)  # another program may lock the whole file
     return False
 
 
@@ -139,6 +186,6 @@ def _lock(descriptor: int, first: int, length: int, *, is_held: bool) -> bool:
     kind = fcntl.F_RDLCK if is_held else fcntl.F_UNLCK
     with suppress(OSError, AttributeError):  # some sandboxes do not have these locks
         if sys.platform == "linux":
-            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, first, length, 0))
+            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, first, length, 0))
             return True
     return False

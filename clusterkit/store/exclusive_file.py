@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from zlib import crc32
 
+from clusterkit.disk.mounts import check_mount
 from clusterkit.disk.sqlite import FileKind, SqliteFile, Statement, connect, find_fault, sync_commits, transaction
 from clusterkit.errors import ClusterError, StateError, StoreError, UsageError
 from clusterkit.store.wal import Witness, has_lost_commits, witnessed_commits
@@ -151,6 +152,7 @@ def open_database(
     If only its folder exists, the file is created with mode 0600 and with the row that ``first`` inserts.
     """
     path = Path(path).resolve()  # SQLite keeps its other files next to the real one
+    check_mount(path)
     with kind.explained(path):
         _prepare(path, kind, first)
         _check_wal(path, kind)
