@@ -14,9 +14,10 @@ import errno
 import logging
 import os
 import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from clusterkit import runtime
@@ -35,6 +36,7 @@ _FULL_PAUSE = 0.01  # seconds without accepting while the server has no room
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # an address of the name that this machine does not have
 _UNSENT = 128 << 10  # bytes that the system buffers in addition to those in flight
+_NOTSENT_LOWAT = {"linux": 25, "darwin": 0x201}  # by system, because some builds of Python lack the name
 _IDLE = 60  # seconds of silence before the system sends keep-alive probes
 _PORTS_TRIED = 8  # random ports to try until one is free on every address of the name
 
@@ -151,18 +153,24 @@ class TcpStream:
         self._closed = True
 
 
+def _tune(sock: socket.socket, level: int, option: int | None, value: int) -> None:
+    """Set an option that a connection can do without. A sandbox may lack it, and macOS refuses all after a reset."""
+    if option is not None:
+        with suppress(OSError):
+            sock.setsockopt(level, option, value)
+
+
 def _keep_alive(sock: socket.socket) -> None:
     """Let the system send keep-alive probes: firewalls and NATs forget silent connections after some minutes."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    _tune(sock, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     option = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)  # the latter on macOS
-    if option is not None:
-        sock.setsockopt(socket.IPPROTO_TCP, option, _IDLE)
+    _tune(sock, socket.IPPROTO_TCP, option, _IDLE)
 
 
 def _bound_unsent(sock: socket.socket) -> None:
     """Limit the unsent bytes that the system buffers, because a failure detector probe queues behind them."""
-    if (option := getattr(socket, "TCP_NOTSENT_LOWAT", None)) is not None:
-        sock.setsockopt(socket.IPPROTO_TCP, option, _UNSENT)
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", _NOTSENT_LOWAT.get(sys.platform))
+    _tune(sock, socket.IPPROTO_TCP, option, _UNSENT)
 
 
 class TcpListener:
@@ -197,6 +205,8 @@ class TcpListener:
                     return
                 connection, where = sock.accept()
                 connection.setblocking(False)
+                # asyncio does not set this on macOS, where an accepted socket has the protocol 0 instead of TCP.
+                _tune(connection, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._accepted(TcpStream(where[0], connection))
         except BlockingIOError:
             self._exhausted = False  # the queue is empty, so a later shortage is logged again

@@ -18,7 +18,6 @@ FORBID_SKIPS = "CLUSTERKIT_TEST_FORBID_SKIPS"
 ALLOWED_SKIPS = {
     "needs? root": "CI cannot give itself root. Run it as root to include these tests.",
     "this machine has no IPv6": "It depends on the kernel's configuration, and cannot be installed.",
-    "has no TCP_NOTSENT_LOWAT": "conda-forge builds Python without it. The step `quick` uses the machine's Python.",
 }
 """Patterns for the message of a skip, each with the reason why CI accepts it."""
 if sys.version_info < (3, 12):

@@ -1,6 +1,8 @@
 """The HTTP server in the node's event loop: signal handlers, binding and shutdown."""
 
 import asyncio
+import errno
+import os
 import signal
 import socket
 from typing import Any
@@ -75,7 +77,7 @@ async def test_small_answers_are_not_held_back() -> None:
 
 @pytest.mark.parametrize(
     ("host", "reason"),
-    [("192.0.2.1", "cannot assign requested address"), ("no.such.host.invalid", "")],
+    [("192.0.2.1", os.strerror(errno.EADDRNOTAVAIL).lower()), ("no.such.host.invalid", "")],
 )
 async def test_an_address_that_cannot_be_bound_is_a_listen_error(host: str, reason: str) -> None:
     with pytest.raises(ListenError, match=f"cannot serve HTTP on {host}:0: {reason}"):

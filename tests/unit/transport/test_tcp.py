@@ -12,6 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from clusterkit.transport.base import Stream
 from clusterkit.transport.tcp import TcpListener, TcpNetwork, TcpStream
 from tests.certificates import Authority
 from tests.conftest import eventually
+from tests.support.other_system import accept_without_protocol
 
 DEADLINE = 30.0
 EVERY_ADDRESS = "0.0.0.0"  # a port that is free on one loopback address may be in use on another
@@ -168,7 +170,7 @@ async def test_non_local_address_is_skipped_when_another_address_is_local(monkey
 
 async def test_listening_on_a_non_local_address_fails_without_a_leak() -> None:
     before = sockets()
-    with pytest.raises(OSError, match="cannot assign requested address") as caught:
+    with pytest.raises(OSError, match="assign requested address") as caught:
         await TcpNetwork().listen("192.0.2.1", 0, lambda stream: stream.abort())
     assert caught.value.errno == errno.EADDRNOTAVAIL
     assert sockets() == before
@@ -335,7 +337,10 @@ async def test_a_stream_that_is_aborted_at_once_leaves_nothing(faults: list[dict
         await eventually(lambda: sockets() == before)
 
 
-async def test_small_writes_are_not_held_back() -> None:
+@pytest.mark.parametrize("knows_protocol", [True, False])
+async def test_small_writes_are_not_held_back(knows_protocol, monkeypatch) -> None:
+    if not knows_protocol:
+        monkeypatch.setattr(socket.socket, "accept", accept_without_protocol)
     taken: asyncio.Queue[Stream] = asyncio.Queue()
     listener = await TcpNetwork().listen("127.0.0.1", 0, taken.put_nowait)
     near = await TcpStream.dial("127.0.0.1", listener.port)
@@ -436,17 +441,67 @@ async def test_a_stream_that_was_closed_with_much_to_send_may_be_aborted() -> No
     await listener.aclose()
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="this Python has no TCP_NOTSENT_LOWAT")
-async def test_unsent_bytes_in_the_kernel_are_limited_by_notsent_lowat() -> None:
-    accepted: list[Stream] = []
-    listener = await TcpNetwork().listen("127.0.0.1", 0, accepted.append)
-    stream = await TcpStream.dial("127.0.0.1", listener.port)
-    try:
-        assert stream._transport is not None
-        sock = stream._transport.get_extra_info("socket")
-        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 128 << 10
-    finally:
-        stream.abort()
-        await eventually(lambda: accepted)
-        accepted[0].abort()
-        await listener.aclose()
+# -- tuning
+
+NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 0x201 if sys.platform == "darwin" else 25)
+KEEP_IDLE = socket.TCP_KEEPALIVE if sys.platform == "darwin" else socket.TCP_KEEPIDLE
+TUNING = {
+    "unsent bytes": (socket.IPPROTO_TCP, NOTSENT_LOWAT),
+    "keep-alive": (socket.SOL_SOCKET, socket.SO_KEEPALIVE),
+    "idle time": (socket.IPPROTO_TCP, KEEP_IDLE),
+}
+
+
+@contextlib.asynccontextmanager
+async def proven_pair():
+    """Yield the dialled and the accepted end of a connection."""
+    taken = asyncio.Queue()
+    async with (
+        contextlib.aclosing(await TcpNetwork().listen("127.0.0.1", 0, taken.put_nowait)) as listener,
+        contextlib.aclosing(await TcpStream.dial("127.0.0.1", listener.port)) as near,
+        contextlib.aclosing(await asyncio.wait_for(taken.get(), DEADLINE)) as far,
+    ):
+        await far.established()
+        await far.proven()
+        yield near, far
+
+
+def tuning_of(stream):
+    found = {name: stream._socket.getsockopt(*option) for name, option in TUNING.items()}
+    return found | {"keep-alive": bool(found["keep-alive"])}
+
+
+TUNED = {"unsent bytes": 128 << 10, "keep-alive": True, "idle time": 60}
+
+
+@pytest.mark.parametrize("has_name", [True, False])
+async def test_both_ends_limit_their_unsent_bytes_and_keep_alive(has_name, monkeypatch) -> None:
+    if not has_name:
+        monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    async with proven_pair() as ends:
+        assert [tuning_of(end) for end in ends] == [TUNED, TUNED]
+
+
+@pytest.mark.parametrize("refused", TUNING)
+async def test_a_refused_option_costs_neither_the_connection_nor_the_other_options(refused, monkeypatch, faults):
+    def setsockopt(self, level, option, value, plain=socket.socket.setsockopt):
+        if (level, option) == TUNING[refused]:
+            raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+        plain(self, level, option, value)
+
+    monkeypatch.setattr(socket.socket, "setsockopt", setsockopt)
+    before = sockets()
+    async with proven_pair() as (near, far):
+        near.write(b"x")
+        assert await far.read(1) == b"x"
+        for end in (near, far):
+            assert [name for name, value in tuning_of(end).items() if value != TUNED[name]] == [refused]
+    assert sockets() == before
+
+
+async def test_a_connection_that_refuses_every_option_when_it_is_accepted_is_still_reported(monkeypatch, faults):
+    taken = asyncio.Queue()
+    async with contextlib.aclosing(await TcpNetwork().listen("127.0.0.1", 0, taken.put_nowait)) as listener:
+        monkeypatch.setattr(socket.socket, "setsockopt", Mock(side_effect=OSError(errno.EINVAL, "Invalid argument")))
+        socket.create_connection(("127.0.0.1", listener.port)).close()
+        (await asyncio.wait_for(taken.get(), DEADLINE)).abort()
