@@ -8,6 +8,8 @@ Rules:
 
 - A child has two sockets: its channel to the program, and a control socket between the program and the nursery. When the
   program's end of the control socket closes, even through ``kill -9``, the nursery kills the child.
+- macOS shuts down a socket that only an unread message refers to. So the program keeps its copies of the sockets that it
+  sends, until the nursery closes a pipe that was sent with them. That pipe also ends if the nursery dies.
 - When a child has ended, the nursery kills its descendants, and only then reports the exit code. On Linux that includes
   daemons, because orphans are adopted. Elsewhere it is the child's process group.
 - SIGINT, SIGTERM and SIGHUP do nothing to the nursery and its children, because the program decides when they end.
@@ -43,10 +45,12 @@ _REPORT_TIMEOUT = 30.0  # seconds; the fork hook of another library may hang
 
 
 class Child(NamedTuple):
-    """The program's ends of the sockets of one child. The owner closes both."""
+    """The program's ends of the sockets of one child. The owner closes all three members."""
 
     channel: socket.socket
     control: socket.socket
+    sent: ExitStack
+    """The program's copies of the other ends. It closes by itself when the nursery has them."""
 
     async def kill(self) -> int | None:
         """Kill the child unless it has ended, and wait for its descendants to be gone too.
@@ -87,16 +91,24 @@ class Nursery:
 
     def start(self) -> Child:
         """Start a child, without waiting for it. Raises `OSError`."""
-        (channel, their_channel), (control, their_control) = _socket_pair(), _socket_pair()
-        with their_channel, their_control:
+        loop, sent = asyncio.get_running_loop(), ExitStack()
+        with ExitStack() as on_failure:
+            channel, their_channel = map(on_failure.enter_context, _socket_pair())
+            control, their_control = map(on_failure.enter_context, _socket_pair())
+            on_failure.enter_context(sent)
+            for theirs in (their_channel, their_control):
+                keep_from_children(sent.enter_context(theirs))
+            receipt, their_receipt = os.pipe()
+            sent.callback(os.close, receipt)
             try:
-                socket.send_fds(self._requests, [b"+"], [their_channel.fileno(), their_control.fileno()])
-            except OSError:
-                channel.close()
-                control.close()
-                raise
+                socket.send_fds(self._requests, [b"+"], [their_channel.fileno(), their_control.fileno(), their_receipt])
+            finally:
+                os.close(their_receipt)
+            loop.add_reader(receipt, sent.close)
+            sent.callback(loop.remove_reader, receipt)
+            on_failure.pop_all()
         control.setblocking(False)
-        return Child(channel, control)
+        return Child(channel, control, sent)
 
     def close(self) -> None:
         """Let the nursery exit after its last child."""
@@ -274,12 +286,14 @@ class _Server:
     def _take_request(self) -> None:
         descriptors: list[int] = []
         with suppress(ConnectionError):  # the program has closed it without reading the report
-            _, descriptors, *_ = socket.recv_fds(self._requests, 1, 2)
+            _, descriptors, *_ = socket.recv_fds(self._requests, 1, 3)
         if not descriptors:
             self._watched.unregister(self._requests)
             self._requests.close()
             return
-        channel, control = descriptors
+        channel, control, *receipts = descriptors  # a worker that started before an upgrade sends no receipt
+        for receipt in receipts:
+            os.close(receipt)
         try:
             pid = fork() or _run_and_exit(partial(self._become_child, channel, control))
         except OSError:  # out of memory or processes: only this request fails

@@ -10,6 +10,7 @@ import logging
 import pickle
 import signal
 import struct
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from contextvars import Context, copy_context
@@ -39,6 +40,7 @@ from clusterkit.runtime import Tasks, now, until, wall_time
 _SIZE = struct.Struct("!i")  # as `multiprocessing.connection` frames a message
 _EXIT_TIMEOUT = 3.0  # seconds for a child to run its exit functions, and again to disappear when it is killed
 _START_TIMEOUT = 300.0  # seconds for a fresh interpreter to import the program
+_CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGILL, signal.SIGTRAP)
 
 Ask = Callable[..., Awaitable[Any]]
 Note = Callable[[Surroundings], None]
@@ -124,7 +126,8 @@ class Processes:
                 await self._free_locks(process.need)
             return Outcome(_start_again)
         if result is None:
-            return failure(process.start_error or ProcessDied(f"the job's process {_describe(process.code)}"), chance)
+            end = _describe(process.code, is_forked=source is self._forking)
+            return failure(process.start_error or ProcessDied(f"the job's process {end}"), chance)
         if result.is_last or not self._is_in_use(source, process.nursery):
             process.dismiss()
         else:
@@ -255,8 +258,9 @@ class _Process:
                     await self._listen()
         finally:
             self.is_alive = False
-            with suppress(TimeoutError), self._child.control, closing(self._writer or self._child.channel):
-                self.code = await until(now() + _EXIT_TIMEOUT, self._child.kill())
+            child = self._child
+            with suppress(TimeoutError), child.sent, child.control, closing(self._writer or child.channel):
+                self.code = await until(now() + _EXIT_TIMEOUT, child.kill())
             if self._attempt is not None and not self._attempt[-1].done():
                 self._attempt[-1].set_result(None)
 
@@ -325,10 +329,12 @@ async def _answer(ask: Ask, request: StepRequest) -> tuple[Any, PackedError | No
         return None, PackedError.of(error)
 
 
-def _describe(code: int | None) -> str:
+def _describe(code: int | None, *, is_forked: bool) -> str:
     if code is None:
         return "could not be started, or was killed together with its parent"
     if code >= 0:
         return f"exited with code {code}"
     hint = ", as when the machine runs out of memory" if code == -signal.SIGKILL else ""
+    if is_forked and (-code in _CRASHES or sys.platform == "darwin"):  # whose runtime may also abort with SIGKILL
+        hint += '. Some libraries crash after a fork, above all on macOS: @job(process="spawn") avoids the fork'
     return f"was killed by signal {-code} ({signal.strsignal(-code)}){hint}"

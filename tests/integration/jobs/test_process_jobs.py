@@ -1,9 +1,11 @@
 """Jobs with ``process=True``: what works in a child, and that no process outlives its attempt or its worker."""
 
 import asyncio
+import faulthandler
 import logging
 import multiprocessing
 import os
+import resource
 import signal
 import socket
 import subprocess
@@ -14,6 +16,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -154,6 +157,36 @@ async def test_the_pool_survives_the_death_of_its_nursery(node):
     psutil.Process(first).parent().kill()
     await eventually(lambda: not is_running(first), WAIT)
     assert await run(node, own_pid) != first
+
+
+@job(process=True, retries=0)
+def die_forked(number: int) -> None:
+    faulthandler.disable()
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    os.kill(os.getpid(), number)
+
+
+@job(process="spawn", retries=0)
+def die_spawned(number: int) -> None:
+    die_forked(number)
+
+
+@pytest.mark.parametrize(
+    ("function", "system", "number", "has_advice"),
+    [
+        (die_forked, "linux", signal.SIGABRT, True),
+        (die_forked, "linux", signal.SIGSEGV, True),
+        (die_forked, "linux", signal.SIGKILL, False),
+        (die_forked, "darwin", signal.SIGKILL, True),
+        (die_spawned, "darwin", signal.SIGABRT, False),
+    ],
+)
+async def test_a_crash_after_a_fork_names_the_remedy(node, monkeypatch, function, system, number, has_advice):
+    monkeypatch.setattr("clusterkit.jobs.forked.processes.sys", SimpleNamespace(platform=system))
+    node.jobs.work(function)
+    with pytest.raises(JobFailed, match=f"ProcessDied.*signal {int(number)}") as caught:
+        await run(node, function, int(number))
+    assert ('process="spawn"' in str(caught.value)) == has_advice
 
 
 class DeclinedError(Exception):
