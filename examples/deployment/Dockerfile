@@ -1,8 +1,11 @@
 FROM python:3.13-slim
+RUN apt-get update && apt-get install -y --no-install-recommends tini && rm -rf /var/lib/apt/lists/*
 COPY dist/ /dist/
 RUN pip install --no-cache-dir "$(ls /dist/clusterkit-*.whl)[cli]"
 WORKDIR /app
 COPY counter.py ./
 USER 1000
 EXPOSE 7022
+# Process 1 inherits the commands that a job leaves behind. Unlike Python, tini collects them when they exit.
+ENTRYPOINT ["tini", "--"]
 CMD ["clusterkit", "start", "--app", "counter:main"]

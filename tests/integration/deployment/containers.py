@@ -228,7 +228,7 @@ class Platform:
 @asynccontextmanager
 async def run_platform(folder, containers):
     """Provide a platform that can start this number of containers in all. The block runs on the host `OUTSIDE`."""
-    need_namespaces(unshare="util-linux", nsenter="util-linux", setpriv="util-linux", hostname="hostname")
+    need_namespaces(unshare="util-linux", nsenter="util-linux", setpriv="util-linux", hostname="hostname", tini="tini")
     async with Namespaces([OUTSIDE, *(f"host{number}" for number in range(containers))]) as hosts:
         with on_host(hosts, OUTSIDE):
             async with http_client() as client:

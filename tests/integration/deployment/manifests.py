@@ -61,11 +61,12 @@ def instructions(dockerfile):
 def read_image(dockerfile, context):
     steps = instructions(dockerfile)
     copied = [text.split() for kind, text in steps if kind == "COPY"]
+    [init] = [json.loads(text) for kind, text in steps if kind == "ENTRYPOINT"]
     [command] = [json.loads(text) for kind, text in steps if kind == "CMD"]
     return Image(
         files=[context / source for *sources, target in copied if target == "./" for source in sources],
         variables=dict(text.split("=", 1) for kind, text in steps if kind == "ENV"),
-        command=command,
+        command=init + command,
     )
 
 

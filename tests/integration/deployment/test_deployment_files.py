@@ -79,7 +79,8 @@ def variables(text: str) -> dict[str, str]:
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    text = (FILES / "counter.service").read_text().replace("/opt/counter/.venv/bin/clusterkit", sys.executable)
+    """It checks that the program exists. The path of this Python could need quotes, so the shell stands in."""
+    text = (FILES / "counter.service").read_text().replace("/opt/counter/.venv/bin/clusterkit", "/bin/sh")
     (path := tmp_path / "counter.service").write_text(text)
     done = subprocess.run(["systemd-analyze", "verify", path], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
@@ -173,7 +174,7 @@ def image(folder: Path) -> dict[str, str]:
             else:
                 place.mkdir(exist_ok=True)
                 shutil.copy(context / source, place)
-        if kind == "RUN":
+        if kind == "RUN" and step.startswith("pip install"):  # the other one installs Debian's packages
             command = step.replace("/dist/", f"{folder}/dist/").replace(
                 "pip install", f"{pip} install -q --target {installed}"
             )

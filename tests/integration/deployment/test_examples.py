@@ -7,6 +7,7 @@ import sys
 import tomllib
 import zipfile
 
+import psutil
 import pytest
 
 from tests.integration.deployment.containers import run_platform, until
@@ -25,7 +26,7 @@ def test_the_sources_in_the_image_of_the_shop_build_the_package(tmp_path):
                 shutil.copytree(source, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("__pycache__"))
             else:
                 shutil.copy(source, folder)
-    [requirement] = [word for kind, words in steps if kind == "RUN" for word in words if word.startswith("/")]
+    [requirement] = [word for _, words in steps if words[0] == "pip" for word in words if word.startswith("/")]
     path, _, extras = requirement.removesuffix("]").partition("[")
     project = tmp_path / path.strip("/")
     declared = tomllib.loads((project / "pyproject.toml").read_text())["project"]["optional-dependencies"]
@@ -35,6 +36,12 @@ def test_the_sources_in_the_image_of_the_shop_build_the_package(tmp_path):
     [wheel] = tmp_path.glob("clusterkit-*.whl")
     with zipfile.ZipFile(wheel) as archive:
         assert "clusterkit/web/application.py" in archive.namelist()
+
+
+@pytest.mark.parametrize("dockerfile", ["Dockerfile", "shop/Dockerfile"])
+def test_an_image_installs_its_init_process(dockerfile):
+    installs = [text.split() for kind, text in instructions(FILES / dockerfile) if "apt-get install" in text]
+    assert read_image(FILES / dockerfile, FILES).command[0] in installs[0]
 
 
 async def test_the_pods_of_the_counter_become_ready_when_all_have_met(tmp_path):
@@ -50,4 +57,6 @@ async def test_the_pods_of_the_counter_become_ready_when_all_have_met(tmp_path):
 
         await platform.start(workload, "counter-0", "counter-2")
         await platform.until_ready()
+        assert await first.run("sh", "-c", "sleep 0.1 >/dev/null 2>&1 &") == (0, "")  # an orphan, as a job may leave
+        await until(lambda: len(psutil.Process(first.pid).children()) == 1, "process 1 has collected the orphan")
         await platform.stop(workload, "counter-1")
