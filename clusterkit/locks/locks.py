@@ -8,6 +8,7 @@ The layers, from the top::
 """
 
 import asyncio
+import builtins
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -215,7 +216,7 @@ class LockFactory(ABC):
             await lock.finish()
         return True
 
-    async def list(self) -> list[LockInfo]:
+    async def list(self) -> builtins.list[LockInfo]:  # from Python 3.14 on, `list` would mean this method
         """Describe the held locks and the completed jobs, sorted by name. At most 1,000 are listed."""
         registers = (await self.client()).registers
         prefix, found = self.key(""), []

@@ -255,7 +255,7 @@ async def test_the_words_in_an_error_of_the_job_do_not_replace_it(cluster):
     with pytest.raises(RuntimeError, match="report"):
         await cluster["a"].once("job", job)
     with pytest.raises(UsageError, match="thread=False"):
-        await cluster["a"].once("job", asyncio.get_event_loop_policy().get_event_loop)
+        await cluster["a"].once("job", asyncio.get_event_loop)
 
 
 @pytest.mark.parametrize("history", [0, 3])

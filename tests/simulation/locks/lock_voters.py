@@ -44,6 +44,7 @@ class Voters:
         self.chance = random.Random(f"voters:{loop.seed}")
         self.is_faulty = True
         self._channel = Channel(loop, self.chance)  # between voters
+        self._connections: list[sqlite3.Connection] = []  # also those of lost disks
         self._files = {name: self._new_file(name, 0) for name in NAMES}
         self._running: dict[str, MemoryVoter] = {}
         self._meetings: dict[str, asyncio.Task[None]] = {}
@@ -52,6 +53,7 @@ class Voters:
 
     def _new_file(self, name: str, number: int) -> VoterFile:
         db = sqlite3.connect(":memory:", isolation_level=None)
+        self._connections.append(db)
         db.executescript(voter_file.KIND.schema)
         db.execute("INSERT INTO voter VALUES (?, 0, 0, '{}')", (f"{name}{number}",))
         return VoterFile(SqliteFile(Path(name), voter_file.KIND, db))
@@ -138,6 +140,8 @@ class Voters:
     async def aclose(self) -> None:
         for name in list(self._running):
             self._stop(name)
+        for db in self._connections:
+            db.close()
 
 
 logging.getLogger("clusterkit.locks").addFilter(lambda record: "has lost its file" not in record.getMessage())

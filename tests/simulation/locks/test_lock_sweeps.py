@@ -66,9 +66,11 @@ async def play(loop, accesses):
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    for closing in (*proposers, voters):
-        await closing.aclose()
-    return max(file._floor().version for file in voters._files.values())
+    for proposer in proposers:
+        await proposer.aclose()
+    floor = max(file._floor().version for file in voters._files.values())
+    await voters.aclose()
+    return floor
 
 
 def history(seed):
