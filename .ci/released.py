@@ -8,6 +8,7 @@ released.toml names the release and the tests, and gives the reason for each exc
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -84,7 +85,7 @@ def run_tests(release: Path, parts: list[str]) -> bool:
     tests = [test for test in changed if test.startswith(tuple(PLAN["tests"]))]
     print(f"{len(tests)} tests or files of the release have changed", *tests, sep="\n  ", flush=True)
     tests += PLAN["programs"] if "programs" in parts else []
-    cores = str(len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count())
+    cores = str(runpy.run_path(str(ROOT / "tests/support/cores.py"))["usable_cores"]())
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", cores, "-m", "not long", *tests]
     command += [f"--deselect={test}" for test in PLAN["excluded"]]
     environment = os.environ | {"PYTHONPATH": str(release)}

@@ -22,6 +22,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from clusterkit import Config, Node, hooks
+from tests.support.cores import usable_cores
 from tests.support.nodes import COOKIE, QUICK, eventually
 
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
@@ -52,7 +53,7 @@ NodeFactory = Callable[..., Awaitable[Node]]
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
     """Take one worker for each usable core for ``-n auto``. With more, the processes of the tests starve each other."""
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    return usable_cores()
 
 
 def pytest_configure(config: pytest.Config) -> None:
