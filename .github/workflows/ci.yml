@@ -27,19 +27,22 @@ jobs:
           persist-credentials: false
       - name: Let git read the checkout, which belongs to another user
         run: git config --system --add safe.directory '*'
-      - run: .ci/run
-        timeout-minutes: 60
-      - if: env.WITH_RELEASE == 'true'
-        uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - run: .ci/run
+        timeout-minutes: 60
       - if: env.WITH_RELEASE == 'true'
         run: .ci/run release
 
-  macos:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: macos-latest
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [ubuntu-latest, macos-latest]
+        python: ["3.11", "3.x"] # the oldest, and the newest release
+    runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
@@ -47,9 +50,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-      # `.ci/run quick` would fail the tests that are skipped because they need Linux.
-      - name: Run the test command of the README
-        run: |
-          command=$(grep -m1 -E '^python3 -m venv .* -m pytest' README.md)
-          bash -c "$command"
+          python-version: ${{ matrix.python }}
+          check-latest: true
+      # `.ci/run` would fail the tests that are skipped because they need Linux or another program.
+      - run: .ci/readme demo tests
