@@ -37,7 +37,7 @@ class _Pins:
     """This process's descriptors, by device and inode. Closing one would drop the locks of its other connections."""
 
     def __init__(self) -> None:
-        self.descriptors: dict[tuple[int, int], list[int]] = {}  # that of the claim, if any, then those of `_RANGES`
+        self.descriptors: dict[tuple[int, int], list[int]] = {}  # one for a claim, if any, then two for `_RANGES`
         self.forget()
 
     def forget(self) -> None:

@@ -10,13 +10,13 @@ import socket
 import stat
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from clusterkit.core.identity import parse_host_port
+from clusterkit.system.forks import open_descriptors
 from clusterkit.testing.ports import hold_port
 from clusterkit.transport.base import Stream
 from clusterkit.transport.tcp import TcpListener, TcpNetwork, TcpStream
@@ -33,9 +33,9 @@ def sockets() -> int:
     """Count the sockets that are open in this process."""
     gc.collect()
     count = 0
-    for descriptor in Path("/dev/fd").iterdir():
+    for descriptor in open_descriptors():
         with contextlib.suppress(OSError):  # the one by which they are listed
-            count += stat.S_ISSOCK(os.fstat(int(descriptor.name)).st_mode)
+            count += stat.S_ISSOCK(os.fstat(descriptor).st_mode)
     return count
 
 
