@@ -78,8 +78,10 @@ def test_a_node_that_closes_or_fails_leaves_the_claim_to_one_that_opens(path):
     with claim_log(path, b"a"):
         with first.released():
             pass
+        assert is_locked(path)
         with claim_log(path, b"a"):  # an open that fails
             pass
+        assert is_locked(path)
         second = WalPin(path)
     with claim_log(path, b"a"):
         pass
