@@ -6,7 +6,6 @@ their umask. A user who may only read the database gets no access. All functions
 
 import os
 import stat
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,7 +37,7 @@ def share_with_writers(descriptor: int, path: Path, database: Path) -> None:
     if _has_acl(database):
         return
     with suppress(OSError):
-        if sys.platform == "linux" and _has_acl(path):  # inherited from the folder, and may name users who only read
+        if _has_acl(path):  # inherited from the folder, and may name users who only read
             os.removexattr(descriptor, _ACL)
         os.fchmod(descriptor, mode | (mode & 0o444) >> 2 if is_folder else mode)
 
@@ -53,6 +52,6 @@ def share_log(database: Path) -> None:
 
 
 def _has_acl(path: Path) -> bool:
-    with suppress(OSError, AttributeError):  # some builds of Python lack this function
-        return sys.platform == "linux" and _ACL in os.listxattr(path)
+    with suppress(OSError, AttributeError):  # only Linux has this function
+        return _ACL in os.listxattr(path)
     return False

@@ -1,12 +1,14 @@
 """An idle actor is small, whatever it has handled before."""
 
 import gc
+import sys
 import tracemalloc
 
 from clusterkit import GenServer, call
 from tests.conftest import NodeFactory
 
 COUNT = 1_000
+LIMIT = (3 << 10) + (256 if sys.version_info >= (3, 14) else 0)  # bytes; the same objects are larger there
 
 
 class Page(GenServer):
@@ -31,7 +33,7 @@ async def test_an_idle_actor_takes_at_most_3_kib(start_node: NodeFactory) -> Non
     tables = 400
     assert (
         sum(line.size for line in lines if line.count >= COUNT // 2 and "weakref" not in str(line)) / COUNT + tables
-        <= 3 << 10
+        <= LIMIT
     )
 
 

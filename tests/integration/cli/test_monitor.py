@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import re
+import shlex
 import signal
 import socket
 import sys
@@ -143,7 +144,7 @@ async def test_monitor_follows_another_member_with_the_d_option(tmp_path: Path, 
 
 
 async def test_monitor_exits_when_its_output_pipe_closes(tmp_path: Path, local: LocalCluster) -> None:
-    command = f"{sys.executable} -m clusterkit -p {port(local)} monitor | head -1"
+    command = f"{shlex.quote(sys.executable)} -m clusterkit -p {port(local)} monitor | head -1"
     env, pipe = environment(tmp_path, cookie_of(local)), asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_shell(command, env=env, stdout=pipe, stderr=pipe)
     out, err = await asyncio.wait_for(process.communicate(), TIMEOUT)

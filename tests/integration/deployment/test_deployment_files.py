@@ -156,14 +156,18 @@ def image(folder: Path) -> dict[str, str]:
     """Do the steps of the Dockerfile below a folder; return what its packages need in the environment."""
     context, installed = folder / "context", folder / "installed"
     shutil.copytree(FILES, context)
-    pip = f"{sys.executable} -m pip"
+    pip = f"{shlex.quote(sys.executable)} -m pip"
     offline = KEPT | {
         "PIP_NO_INDEX": "1",
         "PIP_NO_BUILD_ISOLATION": "0",
         "PIP_NO_DEPS": "1",
     }  # "0": pip reads "no isolation"
     subprocess.run(
-        shlex.split(f"{pip} wheel -q --wheel-dir dist {ROOT}"), cwd=context, env=offline, check=True, timeout=120
+        shlex.split(f"{pip} wheel -q --wheel-dir dist {shlex.quote(str(ROOT))}"),
+        cwd=context,
+        env=offline,
+        check=True,
+        timeout=120,
     )
     for kind, step in steps():
         if kind == "COPY":

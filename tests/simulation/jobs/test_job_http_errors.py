@@ -33,7 +33,9 @@ def of_urllib():
     headers = Message()
     for name, value in HEADERS.items():
         headers[name] = value
-    return HTTPError("https://api.invalid/", 429, "Too Many Requests", headers, None)
+    error = HTTPError("https://api.invalid/", 429, "Too Many Requests", headers, None)
+    error.close()  # from Python 3.14 on, it warns otherwise
+    return error
 
 
 def headers_of(error):
