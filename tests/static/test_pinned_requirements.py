@@ -10,6 +10,10 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parents[2]
 LINES = (ROOT / "tests" / "requirements.txt").read_text().splitlines()
 LOCKED = [Requirement(line) for line in LINES if not line.lstrip().startswith("#")]
+PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
+SYSTEMS = ["linux", "darwin"]
+WITHOUT_WHEEL = {("3.11", "darwin"): {"gevent", "zope-event", "zope-interface"}}
+"""What is left out because pip would have to compile it, with the packages that only it needs."""
 
 
 def asked() -> list[Requirement]:
@@ -22,10 +26,10 @@ def asked() -> list[Requirement]:
     return [each for each in map(Requirement, lines) if each.name != project["name"]]
 
 
-@pytest.mark.parametrize("system", ["linux", "darwin"])
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14", "3.15"])
+@pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.parametrize("python", PYTHONS)
 def test_each_tool_has_one_version_within_its_range(python: str, system: str) -> None:
-    here = {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": system}
+    here = environment_of(python, system)
     locked = {
         each.name: [str(one.specifier) for one in LOCKED if one.name == each.name and applies(one, here)]
         for each in [*LOCKED, *asked()]
@@ -33,7 +37,26 @@ def test_each_tool_has_one_version_within_its_range(python: str, system: str) ->
     }
     assert {name: versions for name, versions in locked.items() if len(versions) != 1} == {}
     for each in asked():
-        assert each.specifier.contains(locked[each.name][0].removeprefix("==")), each
+        if applies(each, here):
+            assert each.specifier.contains(locked[each.name][0].removeprefix("==")), each
+
+
+@pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.parametrize("python", PYTHONS)
+def test_a_tool_is_left_out_only_where_it_has_no_wheel(python: str, system: str) -> None:
+    here, in_ci = environment_of(python, system), environment_of("3.11", "linux")
+    expected = WITHOUT_WHEEL.get((python, system), set())
+    assert names(LOCKED, in_ci) - names(LOCKED, here) == expected
+    tools = {each.name for each in asked()}
+    assert tools - names(asked(), here) == tools & expected
+
+
+def environment_of(python: str, system: str) -> dict[str, str]:
+    return {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": system}
+
+
+def names(requirements: list[Requirement], environment: dict[str, str]) -> set[str]:
+    return {each.name for each in requirements if applies(each, environment)}
 
 
 def applies(requirement: Requirement, environment: dict[str, str]) -> bool:
