@@ -21,7 +21,6 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, closing
-from importlib import import_module
 from itertools import islice, product
 from math import inf
 from typing import Any
@@ -179,7 +178,7 @@ def main() -> None:
                 folder = os.environ["CLUSTERKIT_LOCAL_DIR"] = stack.enter_context(tempfile.TemporaryDirectory())
                 url = f"sqlite:///{folder}/jobs.db" if storage == "SQLite" else ""
                 if storage == "PostgreSQL":
-                    postgres = import_module("tests.support.postgres").run_postgres(durable=True)
+                    postgres = servers.postgres(durable=True)
                     url = stack.enter_context(postgres).new_database()
                 rows.append(asyncio.run(measure(storage, url, jobs)))
     report.publish("job-backlog", report.markdown(["", *COLUMNS.values()], rows), options)

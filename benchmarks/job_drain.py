@@ -19,7 +19,6 @@ import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
@@ -275,10 +274,7 @@ def main() -> None:
     else:
         needed = "huey", "dramatiq", "celery", "arq", "pgqueuer", "uvloop", "redis-server", "redis", "hiredis"
         name, measure, rivals = "job-drain", compare, servers.require(*needed)
-    postgres = import_module("tests.support.postgres")
-    if not postgres.which("initdb"):
-        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-    with postgres.run_postgres(durable=True) as server:
+    with servers.postgres(durable=True) as server:
         versions = [f"SQLite {sqlite3.sqlite_version}", f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"]
         table = asyncio.run(measure(server, options.rounds, options.jobs))
     report.publish(name, table, options, [*versions, *rivals])

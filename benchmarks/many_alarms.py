@@ -13,12 +13,11 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack
-from importlib import import_module
 from typing import Any
 
 import psutil
 
-from benchmarks import report
+from benchmarks import report, servers
 from clusterkit import Config, GenServer, Node, alarm, call
 from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
 from clusterkit.keyed.state.storage import ALARMS, STATES
@@ -127,7 +126,7 @@ def main() -> None:
                 folder = os.environ["CLUSTERKIT_LOCAL_DIR"] = stack.enter_context(tempfile.TemporaryDirectory())
                 settings = {"database": f"sqlite:///{folder}/shop.db"}
                 if storage == "PostgreSQL":
-                    postgres = import_module("tests.support.postgres").run_postgres()
+                    postgres = servers.postgres()
                     settings = {"database": stack.enter_context(postgres).new_database()}
                 elif storage == "ring":
                     settings = {"state_dir": f"{folder}/state"}

@@ -17,7 +17,6 @@ import zipfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
-from importlib import import_module
 from itertools import count, cycle, repeat
 from pathlib import Path
 from typing import Any
@@ -270,10 +269,7 @@ def main() -> None:
     parser.add_argument("--processor", action="store_true", help="compare the processor time of the nodes")
     parser.add_argument("--only", default="", metavar="TEXT", help="measure the rows whose labels contain this")
     options = parser.parse_args()
-    postgres = import_module("tests.support.postgres")
-    if not postgres.which("initdb"):
-        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-    with checkout(options.revision) as tree, postgres.run_postgres(durable=True) as server:
+    with checkout(options.revision) as tree, servers.postgres(durable=True) as server:
         parts = (rows_of(storage, [report.ROOT, tree], server, options) for storage in ("", "SQLite", "PostgreSQL"))
         rows = [row for part in parts for row in asyncio.run(part)]
     print(report.markdown(["time per operation", "this tree", options.revision, "ratio"], rows))

@@ -16,7 +16,6 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from importlib import import_module
 from statistics import median
 from typing import Any
 from unittest.mock import patch
@@ -145,7 +144,7 @@ def main() -> None:
                 folder = os.environ["CLUSTERKIT_LOCAL_DIR"] = stack.enter_context(tempfile.TemporaryDirectory())
                 url = f"sqlite:///{folder}/jobs.db"
                 if storage == "PostgreSQL":
-                    url = stack.enter_context(import_module("tests.support.postgres").run_postgres()).new_database()
+                    url = stack.enter_context(servers.postgres()).new_database()
                 rows.append(asyncio.run(measure(storage, url, schedules)))
     report.publish("schedules", report.markdown(["", *COLUMNS.values(), "extra memory"], rows), options)
 

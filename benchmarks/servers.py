@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -178,6 +178,15 @@ async def redis_client() -> AsyncIterator[Any]:
     """Run a Redis server that keeps nothing on disk, and yield a client."""
     async with redis() as server, library("redis.asyncio").Redis(host="127.0.0.1", port=server.port) as client:
         yield client
+
+
+def postgres(*, durable: bool = False) -> AbstractContextManager[Any]:
+    """Run the tests' PostgreSQL server, which syncs every commit if ``durable``. Exit if it is not installed."""
+    helper = importlib.import_module("tests.support.postgres")
+    if not helper.which("initdb"):  # the helper would import pytest, to skip a test
+        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
+    server: AbstractContextManager[Any] = helper.run_postgres(durable=durable)
+    return server
 
 
 @asynccontextmanager

@@ -21,12 +21,10 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from benchmarks import report
-from benchmarks.servers import COOKIE
+from benchmarks import report, servers
 from benchmarks.soak import verdict, workload
 from benchmarks.soak.verdict import MEASURES, Report
 from benchmarks.soak.workload import persist
@@ -116,7 +114,7 @@ class Soak:
             await self._ask("remove", [name])
 
     async def _ask(self, *request: Any) -> Any:
-        async with Client(*parse_host_port(self._addresses["a"]), cookie=COOKIE) as admin:
+        async with Client(*parse_host_port(self._addresses["a"]), cookie=servers.COOKIE) as admin:
             return await admin.call(*request)
 
     async def keep_sampling(self, deadline: float) -> None:
@@ -136,7 +134,7 @@ class Soak:
         """Return how many increments were acknowledged, and how many of them are lost."""
         acknowledged = [(facts["counter"], facts["number"]) for facts in self.reports("counter")]
         final = {}
-        async with connect(self._addresses["a"], cookie=COOKIE) as client:
+        async with connect(self._addresses["a"], cookie=servers.COOKIE) as client:
             for key in range(workload.COUNTERS):
                 final[f"counter:{key}"] = await client.store("soak").get(f"counter:{key}", default=0)
                 final[f"actor {key}"] = await client.actors(workload.Counter)[str(key)].add() - 1
@@ -234,7 +232,7 @@ def main() -> None:
         folder.mkdir(parents=True, exist_ok=True)
         database = f"sqlite:///{folder.resolve()}/soak.db" if options.storage == "SQLite" else ""
         if options.storage == "PostgreSQL":
-            database = stack.enter_context(import_module("tests.support.postgres").run_postgres()).new_database()
+            database = stack.enter_context(servers.postgres()).new_database()
         results, passed = asyncio.run(run(options, folder, database))
     report.publish(TABLES[options.storage], results, options)
     sys.exit(0 if passed else 1)

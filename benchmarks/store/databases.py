@@ -8,11 +8,9 @@ one pipeline or statement. asyncpg's pool has a connection for each caller, and 
 import asyncio
 import os
 import sqlite3
-import sys
 import tempfile
 from contextlib import AsyncExitStack
 from functools import partial
-from importlib import import_module
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Comparison, compare
@@ -52,10 +50,7 @@ async def measure(postgres_url: str, rounds: int, seconds: float) -> str:
 def main() -> None:
     options = report.parser(__doc__, rounds=31, seconds=0.1).parse_args()
     rivals = servers.require("redis-server", "redis", "hiredis", "asyncpg")
-    postgres = import_module("tests.support.postgres")
-    if not postgres.which("initdb"):
-        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-    with postgres.run_postgres(durable=True) as server:
+    with servers.postgres(durable=True) as server:
         databases = [f"SQLite {sqlite3.sqlite_version}", f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"]
         table = asyncio.run(measure(server.new_database(), options.rounds, options.seconds))
     report.publish("databases", table, options, databases + rivals)

@@ -7,7 +7,6 @@ node's background reads at random moments. Each figure is the mean time of an op
 import asyncio
 import os
 import random
-import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -101,10 +100,7 @@ async def measure(new_database: Callable[[int, str], str], port: int, distance: 
 def main() -> None:
     options = report.parser(__doc__, rounds=30).parse_args()
     driver = servers.require("asyncpg")
-    postgres = import_module("tests.support.postgres")
-    if not postgres.which("initdb"):
-        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-    with postgres.run_postgres() as server:
+    with servers.postgres() as server:
         version = f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"
         columns = [asyncio.run(measure(server.new_database, server.port, one, options.rounds)) for one in DISTANCES]
     rows = [["the time of a `put`", *(report.figure(times["`put`"] * 1000, "ms") for times in columns)]]

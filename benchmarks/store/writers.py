@@ -13,7 +13,6 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from importlib import import_module
 from itertools import cycle
 
 from benchmarks import report, servers
@@ -88,10 +87,7 @@ async def measure(url: str, rounds: int, seconds: float) -> str:
 def main() -> None:
     options = report.parser(__doc__, rounds=11, seconds=0.5).parse_args()
     driver = servers.require("asyncpg")
-    postgres = import_module("tests.support.postgres")
-    if not postgres.which("initdb"):
-        sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-    with postgres.run_postgres(durable=True) as server:
+    with servers.postgres(durable=True) as server:
         version = f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"
         url = server.new_database(options="?sslmode=disable")
         server.stop()

@@ -10,13 +10,11 @@
 import asyncio
 import os
 import sqlite3
-import sys
 import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -147,10 +145,7 @@ def main() -> None:
         if options.against:
             trees[f"clusterkit {options.against}"] = stack.enter_context(revisions.checkout(options.against))
         if "distant" in options.only:
-            postgres = import_module("tests.support.postgres")
-            if not postgres.which("initdb"):
-                sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
-            server = stack.enter_context(postgres.run_postgres(durable=True))
+            server = stack.enter_context(servers.postgres(durable=True))
             versions.append(f"PostgreSQL {server.sql('SHOW server_version').split()[0]}")
         versions.append(f"a sync of the disk takes {report.figure(1_000 * sync_time(), 'ms')}")
         table = asyncio.run(measure(options.only, trees, server, options.rounds, options.seconds))
