@@ -49,8 +49,7 @@ class Child(NamedTuple):
 
     channel: socket.socket
     control: socket.socket
-    sent: ExitStack
-    """The program's copies of the other ends. It closes by itself when the nursery has them."""
+    sent: ExitStack  # the program's copies of the other ends; it closes by itself when the nursery has them
 
     async def kill(self) -> int | None:
         """Kill the child unless it has ended, and wait for its descendants to be gone too.
@@ -100,10 +99,8 @@ class Nursery:
                 keep_from_children(sent.enter_context(theirs))
             receipt, their_receipt = os.pipe()
             sent.callback(os.close, receipt)
-            try:
+            with os.fdopen(their_receipt, "wb"):  # only the message keeps this end open afterwards
                 socket.send_fds(self._requests, [b"+"], [their_channel.fileno(), their_control.fileno(), their_receipt])
-            finally:
-                os.close(their_receipt)
             loop.add_reader(receipt, sent.close)
             sent.callback(loop.remove_reader, receipt)
             on_failure.pop_all()

@@ -12,7 +12,7 @@ import signal
 import struct
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from contextvars import Context, copy_context
 from typing import Any, NamedTuple, cast
 
@@ -40,7 +40,8 @@ from clusterkit.runtime import Tasks, now, until, wall_time
 _SIZE = struct.Struct("!i")  # as `multiprocessing.connection` frames a message
 _EXIT_TIMEOUT = 3.0  # seconds for a child to run its exit functions, and again to disappear when it is killed
 _START_TIMEOUT = 300.0  # seconds for a fresh interpreter to import the program
-_CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGILL, signal.SIGTRAP)
+_MAX_STARTING = 8  # children of one kind that the nursery has yet to confirm; each takes three more descriptors
+_CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGTRAP)
 
 Ask = Callable[..., Awaitable[Any]]
 Note = Callable[[Surroundings], None]
@@ -78,6 +79,7 @@ class Processes:
         self._forking = Forking(self._program, lambda: _version(self._forked), self._nurseries, self._choosing)
         self._spawning = Spawning(lambda: _version(self._spawned), self._nurseries)
         self._idle: dict[Forking | Spawning, list[_Process]] = {self._forking: [], self._spawning: []}
+        self._starting = {source: asyncio.Semaphore(_MAX_STARTING) for source in self._idle}
 
     def add(self, kinds: list[JobType]) -> None:
         """Prepare for the jobs of one call of ``work``, while the program is waiting for that call."""
@@ -112,7 +114,10 @@ class Processes:
         record, job, chance = invocation.record, invocation.job, invocation.chance
         source = self._spawning if record.name in self._spawned else self._forking
         try:
-            process = await self._take(source, record.name)
+            await self._starting[source].acquire()
+            with ExitStack() as turn:
+                turn.callback(self._starting[source].release)
+                process = await self._take(source, record.name, turn)
         except (OSError, RuntimeError, ClusterError) as error:  # such as a refusal to fork, or the interpreter's exit
             return failure(error, chance)
         has_fallback = source is self._forking and self._forking.fallback not in (None, process.nursery)
@@ -149,7 +154,7 @@ class Processes:
     def _is_in_use(self, source: Forking | Spawning, nursery: Nursery) -> bool:
         return nursery in (source.nursery, self._forking.fallback)
 
-    async def _take(self, source: Forking | Spawning, name: str) -> "_Process":
+    async def _take(self, source: Forking | Spawning, name: str, turn: ExitStack) -> "_Process":
         nursery, idle, start = await source.wait(), self._idle[source], None
         if source is self._forking:
             nursery = self._forking.nursery_for(self._forked[name], nursery)
@@ -171,6 +176,7 @@ class Processes:
         except ConnectionError:  # the nursery was killed
             source.discard(nursery)
             child = (nursery := await source.wait()).start()
+        child.sent.push(turn.pop_all())  # the turn lasts until the nursery has the sockets
         return _Process(child, nursery, start, self._handlers, self._tasks)
 
     async def aclose(self) -> None:

@@ -22,6 +22,8 @@ import psutil
 import pytest
 
 from clusterkit import ConfigError, JobFailed, Node, current_job, hooks, job
+from clusterkit.jobs.forked.nursery import Nursery
+from clusterkit.system.forks import open_descriptors
 from tests.certificates import Authority
 from tests.conftest import COOKIE, QUICK, eventually
 
@@ -187,6 +189,26 @@ async def test_a_crash_after_a_fork_names_the_remedy(node, monkeypatch, function
     with pytest.raises(JobFailed, match=f"ProcessDied.*signal {int(number)}") as caught:
         await run(node, function, int(number))
     assert ('process="spawn"' in str(caught.value)) == has_advice
+
+
+async def test_a_burst_takes_few_more_descriptors_than_its_children_keep(node, monkeypatch):
+    burst, counts = 40, []
+
+    def start(self, plain=Nursery.start):
+        child = plain(self)
+        counts.append(len(open_descriptors()))
+        return child
+
+    @job(process=True, retries=0)
+    def stay() -> None:
+        time.sleep(300)
+
+    monkeypatch.setattr(Nursery, "start", start)
+    handles = [await node.jobs.enqueue(stay) for _ in range(burst)]
+    node.jobs.work(stay, concurrency=burst)
+    await eventually(lambda: len(counts) == burst, WAIT)
+    assert max(counts) - counts[0] < 3 * burst  # two for each child; five if all wait for the nursery together
+    await asyncio.gather(*(handle.cancel() for handle in handles))
 
 
 class DeclinedError(Exception):
