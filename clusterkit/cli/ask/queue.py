@@ -162,7 +162,7 @@ def _ask_database(settings: Settings, request: QueueRequest) -> Any:
         hint = database_hint(str(error)) or "use -t SECONDS to wait longer"
         raise Failure(ExitCode.TIMEOUT, "timeout", str(error), hint) from error
     except ClusterError as error:
-        if isinstance(error, StoreError) and not is_open:
+        if isinstance(error, StoreError) and not is_open and error.reason != "in use":
             is_of_project = settings.project is not None and settings.origins.get("database") != "--database"
             hint = _PROJECT_DATABASE if is_of_project else _SAME_DATABASE
             raise Failure(ExitCode.UNREACHABLE, "database", str(error), hint) from error

@@ -98,6 +98,15 @@ def test_a_second_log_is_refused_until_the_first_is_gone_and_nothing_is_lost(sta
     assert start(second).order() == 3
 
 
+def test_the_command_line_gives_the_remedy_and_does_not_blame_the_url(start, volume):
+    assert start("shop.db").greeting == "open"
+    command = [sys.executable, "-m", "clusterkit", "jobs", "--database", "sqlite:///shop.db", "pause", "mail"]
+    done = subprocess.run(command, cwd=volume, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode
+    assert "mount the folder" in done.stdout
+    assert "URL" not in done.stdout
+
+
 def test_containers_with_the_folder_share_the_database_with_the_host(start):
     services = [start("."), start("."), start(None)]
     assert [service.order() for service in services] == [1, 2, 3]
