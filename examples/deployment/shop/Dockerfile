@@ -11,6 +11,7 @@ USER 1000
 ENV WEB_CONCURRENCY=2
 EXPOSE 8000
 # Process 1 inherits the commands that a job leaves behind. Unlike Python, tini collects them when they exit.
-ENTRYPOINT ["tini", "--"]
+# A single uvicorn worker reports an orderly stop with the status 143, which -e turns into 0.
+ENTRYPOINT ["tini", "-e", "143", "--"]
 # A graceful stop can outlast the 10 s that Docker waits. Run it with --stop-timeout 40, as compose.yaml does.
 CMD ["uvicorn", "app:app", "--host=0.0.0.0", "--timeout-graceful-shutdown=10", "--timeout-worker-healthcheck=60"]
