@@ -33,6 +33,8 @@ os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved C
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
     if not _variable.startswith("CLUSTERKIT_TEST_"):
         del os.environ[_variable]
+for _variable in ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"):  # from a hook; tests have repositories of their own
+    os.environ.pop(_variable, None)
 
 # Background jobs of a shell script ignore SIGINT, and their children inherit that. Tests need to send it to programs.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
