@@ -33,8 +33,6 @@ os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved C
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
     if not _variable.startswith("CLUSTERKIT_TEST_"):
         del os.environ[_variable]
-for _variable in ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"):  # from a hook; tests have repositories of their own
-    os.environ.pop(_variable, None)
 
 # Background jobs of a shell script ignore SIGINT, and their children inherit that. Tests need to send it to programs.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -56,6 +54,12 @@ NodeFactory = Callable[..., Awaitable[Node]]
 def pytest_xdist_auto_num_workers() -> int:
     """Take one worker for each usable core for ``-n auto``. With more, the processes of the tests starve each other."""
     return usable_cores()
+
+
+def pytest_sessionstart() -> None:
+    """Forget the repository that a git hook has named, because some tests create their own."""
+    for variable in ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"):
+        os.environ.pop(variable, None)
 
 
 def pytest_configure(config: pytest.Config) -> None:

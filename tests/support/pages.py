@@ -21,7 +21,6 @@ from types import ModuleType
 from typing import Any
 
 from clusterkit import Node
-from clusterkit.locks import Fence
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "examples" / "README.md", ROOT / "docs" / "contents.md"]
@@ -109,8 +108,6 @@ def run(blocks: list[Block]) -> None:
             raise AssertionError(f"{block}: {type(error).__name__}: {error}") from error
         finally:
             del sys.modules[module.__name__]
-    for fence in (value for value in names.values() if isinstance(value, Fence)):
-        fence.close()  # a program keeps it until it exits
 
 
 def _run(block: Block, names: dict[str, Any]) -> None:

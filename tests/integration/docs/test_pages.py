@@ -6,6 +6,7 @@ import shlex
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partialmethod
 from pathlib import Path
 
 import click
@@ -14,6 +15,7 @@ import pytest
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.main import cli
+from clusterkit.locks import Fence
 from clusterkit.sync.shared import SharedNode
 from tests.certificates import Authority
 from tests.conftest import COOKIE
@@ -59,14 +61,15 @@ INSTALLED = set(re.findall(r"^([\w-]+)==", (ROOT / "tests" / "requirements.txt")
 
 @pytest.fixture
 def _closing_shared_nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Close the module-level nodes and back ends of a page, which would keep their group's node open until exit."""
-    created, init = [], SharedNode.__init__
+    """Close the module-level nodes, back ends and fences of a page, which would stay open until exit."""
+    created = []
 
-    def remember(self, *arguments, **settings):
+    def remember(self, init, *arguments, **settings):
         init(self, *arguments, **settings)
         created.append(self)
 
-    monkeypatch.setattr(SharedNode, "__init__", remember)
+    for cls in (SharedNode, Fence):
+        monkeypatch.setattr(cls, "__init__", partialmethod(remember, cls.__init__))
     yield
     for shared in created:
         shared.close()
