@@ -8,8 +8,8 @@ Rules:
 
 - A child has two sockets: its channel to the program, and a control socket between the program and the nursery. When the
   program's end of the control socket closes, even through ``kill -9``, the nursery kills the child.
-- macOS shuts down a socket that only an unread message refers to. So the program keeps its copies of the sockets that it
-  sends, until the nursery closes a pipe that was sent with them. That pipe also ends if the nursery dies.
+- macOS shuts down a socket that only an unread message refers to. So the program keeps its copies of the sockets
+  that it sends, until the nursery closes a pipe that was sent with them. That pipe also ends if the nursery dies.
 - When a child has ended, the nursery kills its descendants, and only then reports the exit code. On Linux that includes
   daemons, because orphans are adopted. Elsewhere it is the child's process group.
 - SIGINT, SIGTERM and SIGHUP do nothing to the nursery and its children, because the program decides when they end.
