@@ -14,7 +14,7 @@ Rules:
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any, Protocol, TypeVar, cast, get_origin, get_type_hints
 
@@ -258,7 +258,8 @@ class Operations:
 
     @_operation("store.status")
     async def _status(self, _timeout: float, copies: int, prefix: str) -> bytes:
-        return encode(await self._backend.status(_scope(copies, prefix)), "status", STATUS)
+        status = await self._backend.status(_scope(copies, prefix))
+        return encode(replace(status, may_fail=None), "status", STATUS)  # clients before 0.8 refuse a value there
 
     @_operation("store.export")
     async def _export(self, _timeout: float, export: int | None) -> list[Any]:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from clusterkit.admin.status.problems import Problem, Thresholds
 from clusterkit.admin.status.rows import Row
 from clusterkit.admin.views import AdminNode
+from clusterkit.core.text import counted
 from clusterkit.errors import ConfigError
 from clusterkit.locks.session import FAILURES
 from clusterkit.runtime import Tasks, wall_time
@@ -108,7 +109,13 @@ class LockBackend(Row):
         has_majority = total - len(missing) > total // 2
         effect = "locks still work" if has_majority else "cannot take locks"
         what = f"{effect}: {total - len(missing)} of {total} voters vote"
-        return [Problem(f"{what}, not {voter}", why, harmless=has_majority, remedy=_VOTERS) for voter, why in missing]
+        found = [Problem(f"{what}, not {voter}", why, harmless=has_majority, remedy=_VOTERS) for voter, why in missing]
+        copies = self._config.copies
+        needed = copies - 1 + copies % 2  # an even number survives no more than the odd number below it
+        if total < needed:
+            what, why = "locks survive fewer failures than the store", f"{counted(total, 'voter')}, and copies={copies}"
+            found.append(Problem(what, why, harmless=True, remedy=f"list {needed} machines in Config.voters"))
+        return found
 
     async def _of_etcd(self, timeout: float) -> list[Problem]:
         if self._etcd_check is None or self._etcd_check.done():  # it outlives the report, to try every endpoint

@@ -83,8 +83,21 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
             text += f"; start {', '.join(sorted(waiting_for))}, or see `clusterkit store recover`"
         return "fail", text
     if data["can_stop"]:
-        return "ok", "any one member may be stopped"
+        return _describe_margin(data)
     if not (missing := data["under_replicated"]) and not data["moving"]:
         return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
     partitions = f"{missing or data['moving']} of {counted(data['partitions'], 'partition')}"
     return "warn", f"not safe to stop a member: {partitions} {'under-replicated' if missing else 'still moving'}"
+
+
+def _describe_margin(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn"], str]:
+    """Compare the failures that a working store would survive with those that `Config.copies` asks for."""
+    text, may_fail, goal = "any one member may be stopped", data.get("may_fail"), data.get("should_survive")
+    if not goal or may_fail is None:
+        return "ok", text
+    text += f"; {counted(may_fail, 'machine')} or {'zone' if may_fail == 1 else 'zones'} may fail now"
+    if missing := data["under_replicated"]:
+        return "warn", f"{text}, with {counted(missing, 'partition')} under-replicated"
+    if may_fail < goal:
+        return "warn", f"{text}, but Config.copies asks for {goal}: add machines, or spread the members evenly"
+    return "ok", text

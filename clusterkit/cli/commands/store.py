@@ -255,7 +255,7 @@ def show_status(data: Mapping[str, Any]) -> str:
         lines = [f"at least {lines[0]}; a longer --timeout counts more"]
     lines += filter(None, (describe_losses(data), describe_replication(data)[1]))
     survives = data.get("survives_machine_loss")  # release 0.1 does not report it
-    if data["partitions"] and not data["unavailable"] and survives is not None:
+    if data["partitions"] and not data["unavailable"] and survives is not None and (data.get("may_fail") or 0) < 2:
         lines.append(
             "the store would survive the loss of any one machine"
             if survives

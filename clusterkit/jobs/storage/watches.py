@@ -5,12 +5,15 @@ their handles, so waiting for 10,000 results takes 40 watches. A job with an id 
 
 In a ring, a watch costs several requests to every member, and a read costs one request. So in a large ring a node first reads
 the job again at growing intervals, and opens the watch only when its readers have spent about as much as that costs.
+
+A watch also needs a quorum of every partition, and a read only of one. So readers keep reading while their watch is behind.
 """
 
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 from clusterkit.core.backoff import Backoff
@@ -30,6 +33,7 @@ _LINGER = 2.0  # seconds for which an unused watch stays, since a producer usual
 _RETRY = 0.5  # seconds
 _CHEAP = 16  # members, up to which a watch is opened immediately
 _FIRST_POLL, _LAST_POLL = 0.005, 0.5  # seconds
+_FIRST_READ, _LAST_READ = 1.0, 10.0  # seconds between the reads of a job whose watch is behind
 
 
 class JobIds:
@@ -118,9 +122,13 @@ class JobWatches:
         try:
             if group.is_synced:
                 waiter.changed.set()  # for a change before it has joined the group
+            pauses = Backoff(_FIRST_READ, _LAST_READ, factor=1.5)
             while True:
+                pause = inf if group.is_synced else pauses.next()
                 if record is not None and record.expires and record.state == WAITING:  # there may be no dispatcher
-                    await wait_for_event(waiter.changed, max(record.expires - wall_time(), _RETRY))
+                    pause = min(pause, max(record.expires - wall_time(), _RETRY))
+                if pause < inf:
+                    await wait_for_event(waiter.changed, pause)
                 else:
                     await waiter.changed.wait()
                 waiter.changed.clear()

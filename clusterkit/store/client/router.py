@@ -8,13 +8,14 @@ from functools import partial
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum
-from clusterkit.runtime import Tasks, now, rng, until
+from clusterkit.runtime import Tasks, now, rng, until, wait_for_event
 from clusterkit.store.client.batcher import LATE, NOBODY, Batcher, OnOutcomes, Recipient
 from clusterkit.store.client.repeats import Doubt, in_doubt, repeat
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome
 from clusterkit.store.protocol.placement import CATALOG
 
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
+_REST = 3.0  # seconds between two searches for a partition without a quorum, unless the members change
 _HOPS = 3  # redirections from member to member before one of them must campaign itself
 
 
@@ -23,7 +24,11 @@ class StoreRouter:
 
     ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name, ...)`` starts operations on
     that member. ``waiting_for(part)`` names the members without which a partition cannot be used, and
-    ``remedy(part)`` says what to do if they will not come back.
+    ``remedy(part)`` says what to do if they will not come back. ``lacks_quorum(part)`` says whether too few of its
+    replicas can be reached.
+
+    A search starts elections. So when one has failed for lack of a quorum, the partition *rests*: further searches fail
+    at once. A rest ends when the members change, or after a while, because the replicas may have moved unnoticed.
     """
 
     def __init__(
@@ -34,7 +39,8 @@ class StoreRouter:
         claim: Callable[[str, list[int], bool], Awaitable[list[str]]],
         work: Callable[[str, Sequence[KeyOperation], float, OnOutcomes], object],
         waiting_for: Callable[[int], tuple[str, ...]],
-        remedy: Callable[[int], str] = lambda _: "",
+        remedy: Callable[[int], str],
+        lacks_quorum: Callable[[int], bool],
     ) -> None:
         self._me = me
         self._tasks = tasks
@@ -43,6 +49,9 @@ class StoreRouter:
         self._work = work
         self._waiting_for = waiting_for
         self._remedy = remedy
+        self._lacks_quorum = lacks_quorum
+        self._rests: dict[int, float] = {}  # when the rest of each partition ends
+        self._members_changed = asyncio.Event()  # replaced by a new one whenever it is set
         self._leaders: dict[int, str] = {}
         self._unasked: list[int] = []
         self._finding: dict[int, asyncio.Future[None]] = {}
@@ -137,12 +146,24 @@ class StoreRouter:
         if searches := [self._search(part) for part in parts]:
             await asyncio.wait(searches)
 
+    async def wait_for_rests(self, parts: Iterable[int]) -> None:
+        """Return when none of these partitions rests any more."""
+        end = max((self._rests.get(part, 0.0) for part in parts), default=0.0)
+        if end > now():
+            await wait_for_event(self._members_changed, end - now())
+
+    def end_rests(self) -> None:
+        """Allow searches for all partitions again, because the members have changed."""
+        self._rests.clear()
+        self._members_changed.set()
+        self._members_changed = asyncio.Event()
+
     def _search(self, part: int) -> "asyncio.Future[None]":
         """Return a future for a leader search. Searches that start together share their messages."""
         if (done := self._finding.get(part)) is None:
             done = self._finding[part] = asyncio.get_running_loop().create_future()
             self.forget(part)
-            if self._is_closed:
+            if self._is_closed or now() < self._rests.get(part, 0.0):
                 self._found(part, "")
             elif part == CATALOG:  # never together with partitions that may be waiting for it
                 self._tasks.spawn(self._ask(self._me, [part], 0), "catalog")
@@ -160,11 +181,14 @@ class StoreRouter:
         """Ask a member, and then the members that it names."""
         leaders = [""] * len(parts)
         following: defaultdict[str, list[int]] = defaultdict(list)
+        members_changed = self._members_changed
         try:
             with suppress(ClusterError):
                 leaders = await self._claim(name, parts, hop >= _HOPS)
         finally:
             for part, leader in zip(parts, leaders, strict=True):
+                if not leader and not members_changed.is_set() and self._lacks_quorum(part):
+                    self._rests[part] = now() + _REST
                 if leader in ("", name) or hop > 2 * _HOPS:
                     self._found(part, name if leader == name else "")
                 else:

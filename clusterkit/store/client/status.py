@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from clusterkit.store.protocol.catalog import Loss
 from clusterkit.store.protocol.entries import ReplicaSets
-from clusterkit.store.protocol.placement import View
+from clusterkit.store.protocol.placement import MAX_COPIES, View
 from clusterkit.store.protocol.quorum import voters_of
 
 
@@ -42,6 +42,9 @@ class StoreStatus:
 
     refused: tuple[str, ...] = field(default=(), compare=False)
     """The members that cannot use the store, because they bring another one without its quorum."""
+
+    may_fail: int | None = field(default=None, compare=False)
+    """How many machines, or zones, may fail together now. None with a database, for a client, and before first use."""
 
 
 class Holding(NamedTuple):
@@ -96,6 +99,8 @@ def status_of(health: Mapping[int, PartitionHealth | None], view: View, copies: 
     """Summarize some partitions. ``copies`` has the number of voters that each should have."""
     working = {part: partition for part, partition in health.items() if partition is not None}
     unavailable = len(health) - len(working)
+    spare = [view.zones_to_spare(voters, one.current) for one in working.values() for voters in one.sets]
+    may_fail = 0 if unavailable else min(spare, default=MAX_COPIES // 2)
     return StoreStatus(
         keys=sum(partition.keys for partition in working.values()),
         partitions=len(health),
@@ -109,7 +114,8 @@ def status_of(health: Mapping[int, PartitionHealth | None], view: View, copies: 
         ),
         unavailable=unavailable,
         can_stop=not unavailable and all(_can_miss_one(*partition[1:]) for partition in working.values()),
-        survives_machine_loss=not unavailable and all(view.survives_zone_loss(*p[1:]) for p in working.values()),
+        survives_machine_loss=may_fail > 0,
+        may_fail=may_fail,
     )
 
 

@@ -54,6 +54,10 @@ class Context:
 
     def copies(self, part: int) -> int:
         """Return how many voters a partition should have."""
+        return self.view.raised(self.least_copies(part))
+
+    def least_copies(self, part: int) -> int:
+        """Return `copies` without `Config.copies`, which other members may not share. Safety may rely only on this."""
         return catalog_copies(self.replicas.get(CATALOG)) if part == CATALOG else copies_of(part)
 
     def wanted(self, part: int, sets: ReplicaSets) -> tuple[str, ...]:

@@ -205,7 +205,7 @@ class Elections:
         if any(map(view.is_given_up, lost)):
             return True
         is_disk_silent = any(view.peers[replica].is_durable for replica in silent)
-        return not (is_disk_silent or view.may_hide_quorum(silent, context.copies(candidate.part)))
+        return not (is_disk_silent or view.may_hide_quorum(silent, context.least_copies(candidate.part)))
 
     def _has_stayed(self, candidate: Candidate, tally: Tally) -> bool:
         """Return whether the survivors have not been stopped. Otherwise the others may have continued without them."""

@@ -120,6 +120,11 @@ class Locator:
         own = [replica.status] if (replica := member.replicas.get(part)) is not None else []
         return Tally({}, [*own, *records_of(member.catalog, part)]).sets
 
+    def lacks_quorum(self, part: int) -> bool:
+        """Return whether a partition waits for replicas that cannot be reached, as far as this member knows."""
+        view, sets = self._member.view, self.config(part)
+        return bool(sets) and not has_all_survivors(sets, view.reachable(voters_of(sets)), view.is_lost)
+
     async def _seeds(self, parts: Sequence[int]) -> dict[int, Seed]:
         """Return what the catalog knows. Its leader is asked about the partitions in which this member has no term."""
         member = self._member

@@ -12,6 +12,7 @@ False if it has no replicas. ``clusterkit.replica`` is a map:
 ``dir``       in a group: a key that is the same for the workers that share a state directory
 ``waits``     while another worker holds that directory: the replica id in it, or an empty string, and that worker's name
 ``zone``      `Config.zone`, if that is set
+``copies``    `Config.copies`, if that is more than three
 ``store``     the store that it knows: identity, ring id, and a stamp with the catalog's voters at that time
 ``given up``  digests of the replicas that an operator has given up through this member
 ``checks``    True if the member exchanges marks and publishes the following fields. Earlier releases do not
@@ -48,6 +49,7 @@ from clusterkit.store.protocol.lineage import Run
 from clusterkit.store.protocol.placement import (
     PARTITIONS,
     SMALL_RING,
+    USUAL_COPIES,
     Peer,
     View,
     birth_of,
@@ -179,6 +181,8 @@ class StorePresence:
             "checks": True,
         }
         fields["zone"] = self._kernel.config.zone
+        if self._kernel.config.copies > USUAL_COPIES:
+            fields["copies"] = self._kernel.config.copies
         if (shared := self._ring.state_directory.shared) is not None:
             fields |= {"dir": shared.key, "waits": self.is_waiting and [shared.note.replica, shared.note.holder]}
         return {name: value for name, value in fields.items() if value}
@@ -294,7 +298,7 @@ class StorePresence:
                 replica, holder = entry["waits"]
                 last = self._ring.last_removed(holder)
                 absent = Peer(holder, replica, holder, peer.zone, last, is_reachable=False, is_durable=True)
-                claims.append((2 if peer.is_reachable else 0, absent))
+                claims.append((2 if peer.is_reachable else 0, absent._replace(copies=peer.copies)))
         best: dict[str, tuple[int, Peer]] = {}
         for rank, peer in claims:
             if peer.replica not in best or rank > best[peer.replica][0]:
@@ -307,7 +311,8 @@ class StorePresence:
         is_eligible = not (self.is_spare or self.is_leaving)
         peer = Peer(me.name, self.replica, me.name, zone, me.incarnation, True, is_eligible, self.is_durable)
         may_return = self.is_leaving and self.is_durable
-        return peer._replace(is_waiting=self.is_waiting, may_return=may_return, is_empty=self.is_empty)
+        copies = self._kernel.config.copies
+        return peer._replace(is_waiting=self.is_waiting, may_return=may_return, is_empty=self.is_empty, copies=copies)
 
     def _peer(self, member: Member) -> Peer:
         """Return the peer of another member. Most of them are the same as in the last view."""
@@ -338,6 +343,7 @@ class StorePresence:
             is_waiting="waits" in entry,
             may_return="returns" in entry,
             is_empty="empty" in entry,
+            copies=entry.get("copies", USUAL_COPIES),
         )
 
     def _is_linked(self, member: Member) -> bool:

@@ -116,6 +116,7 @@ class Readers:
                 method = Views.page  # earlier releases have only this
                 await until(deadline, self._service.router.find(missing))
                 await until(deadline, asyncio.sleep(backoff.next()))
+                await until(deadline, self._service.router.wait_for_rests(missing))
         except TimeoutError:
             store = scope.prefix.partition("\0")[0]
             raise self._no_quorum(f"store {store!r}" if store else "the stores", missing) from None
@@ -231,6 +232,7 @@ class Readers:
             unavailable=max(status.unavailable + unrecorded, own.unavailable),
             can_stop=status.can_stop and (own.can_stop or is_upgrading) and confirmed is not None,
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
+            may_fail=min(status.may_fail or 0, own.may_fail or 0) if catalog else None,
             waiting_for=self._waiting_for([*filter(self._lacks_voters, leaderless)]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
             refused=member.presence.admission.screening.refused,

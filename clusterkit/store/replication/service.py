@@ -12,6 +12,7 @@ from clusterkit.runtime import Tasks
 from clusterkit.store.client.batcher import OnOutcomes
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.entries import from_fields
+from clusterkit.store.protocol.events import ViewChanged
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.messages import Append
@@ -49,8 +50,16 @@ class RingService:
         self._tasks = Tasks(f"store/{self._name}")
         self.member = member = StoreMember(node, disk, self._tasks)
         self.router = router = StoreRouter(
-            self._name, self._tasks, self._limit, self._claim_at, self._work_at, self._waiting_for, self._remedy
+            self._name,
+            self._tasks,
+            self._limit,
+            self._claim_at,
+            self._work_at,
+            self._waiting_for,
+            self._remedy,
+            self._lacks_quorum,
         )
+        member.on(ViewChanged, lambda _: router.end_rests())
         self.arrivals = Arrivals(node, member, self._tasks)
         self.locator = Locator(node, member, router, self.arrivals, self._tasks)
         self.registrar = Registrar(member, node.ring)
@@ -89,6 +98,9 @@ class RingService:
 
     def _waiting_for(self, part: int) -> tuple[str, ...]:
         return self.locator.waiting_for(part)
+
+    def _lacks_quorum(self, part: int) -> bool:
+        return self.locator.lacks_quorum(part)
 
     # -- for other members
 
