@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from benchmarks.servers import COOKIE, START_TIMEOUT, process, read_line
-from clusterkit import Node
+from clusterkit import Config, Node
 from clusterkit.runtime import memory
 
 
@@ -22,11 +22,11 @@ async def member(name: str, seed: str, folder: str | None = None) -> None:
 
 @asynccontextmanager
 async def cluster(
-    folder: Path | None, members: int = 3
+    folder: Path | None, members: int = 3, copies: int = 3
 ) -> AsyncIterator[tuple[Node, list[asyncio.subprocess.Process]]]:
     """Run a ring, with its replicas in ``folder`` or in memory. Yield this process's member and the other processes."""
     async with AsyncExitStack() as stack:
-        node = Node("m0@127.0.0.1:0", cookie=COOKIE, state_dir=folder and folder / "m0")
+        node = Node("m0@127.0.0.1:0", cookie=COOKIE, state_dir=folder and folder / "m0", config=Config(copies=copies))
         await stack.enter_async_context(node)
         await node.ring.join("benchmark")
         others = [await another(stack, node, folder, f"m{number}") for number in range(1, members)]

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from clusterkit.admin.status.problems import Problem, Thresholds
 from clusterkit.admin.status.rows import Row
 from clusterkit.admin.views import AdminNode
-from clusterkit.core.text import counted
 from clusterkit.errors import ConfigError
 from clusterkit.locks.session import FAILURES
 from clusterkit.runtime import Tasks, wall_time
@@ -113,8 +112,8 @@ class LockBackend(Row):
         copies = self._config.copies
         needed = copies - 1 + copies % 2  # an even number survives no more than the odd number below it
         if total < needed:
-            what, why = "locks survive fewer failures than the store", f"{counted(total, 'voter')}, and copies={copies}"
-            found.append(Problem(what, why, harmless=True, remedy=f"list {needed} machines in Config.voters"))
+            why = f"Config.voters has {total} names, and copies={copies} takes {needed}"
+            found.append(Problem("locks survive fewer failures than the store", why, harmless=True))
         return found
 
     async def _of_etcd(self, timeout: float) -> list[Problem]:

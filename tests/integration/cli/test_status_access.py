@@ -47,6 +47,22 @@ async def test_missing_voters_warn_and_then_fail(tmp_path):
         assert "Config.voters" in row(report, "lock backend")["remedy"]
 
 
+@pytest.mark.parametrize(("copies", "state"), [(4, None), (5, "warn")])
+async def test_three_voters_are_too_few_for_five_copies(copies, state, tmp_path):
+    config, nodes = replace(QUICK, voters=["a", "b", "c"], copies=copies), []
+    async with AsyncExitStack() as stack:
+        for name in "abc":
+            node = Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=config, state_dir=tmp_path / name)
+            await stack.enter_async_context(node)
+            await node.ring.join("test", [other.id.address for other in nodes])
+            nodes.append(node)
+        async with nodes[0].lock("report"):  # so all voters are there
+            report = await report_with(nodes[0], state)
+        assert report["well"]
+        if state:
+            assert "copies=5 takes 5" in row(report, "lock backend")["problems"][0]["why"]
+
+
 @pytest.mark.slow
 async def test_an_etcd_that_is_stopped_or_full_fails_before_any_lock_is_taken(start_node, tmp_path):
     async with run_members(tmp_path) as [etcd]:

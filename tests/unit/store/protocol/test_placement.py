@@ -1,6 +1,10 @@
 """What a view says about replicas, and where it proposes to put them."""
 
+from itertools import combinations
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from clusterkit.store.protocol.placement import (
     CATALOG,
@@ -13,7 +17,7 @@ from clusterkit.store.protocol.placement import (
     placeholder,
     ring_key_of,
 )
-from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, D, X, Y
+from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, D, E, X, Y
 
 
 def peer(replica, **fields):
@@ -76,8 +80,35 @@ def test_a_replica_belongs_to_the_member_that_has_it_open():
 def test_replicas_go_to_different_zones_first():
     peers = [peer(A, zone="1"), peer(B, zone="1"), peer(C, zone="2"), peer(D, zone="3")]
     assert view(*peers).wanted(PART, 3, ()) == (A, C, D)
-    assert view(*peers).survives_zone_loss(((A, C, D),), (A, C, D))
-    assert not view(*peers).survives_zone_loss(((A, B, C),), (A, B, C))
+    assert view(*peers).zones_to_spare((A, C, D), (A, C, D)) == 1
+    assert view(*peers).zones_to_spare((A, B, C), (A, B, C)) == 0
+
+
+@given(st.lists(st.tuples(st.sampled_from("1234567"), st.booleans()), min_size=1, max_size=7))
+def test_the_zones_to_spare_are_the_most_that_can_fail_in_every_combination(members):
+    zones = {f"m{number}/d": zone for number, (zone, _) in enumerate(members)}
+    current = {voter for voter, (_, is_current) in zip(zones, members, strict=True) if is_current}
+
+    def survives(count):
+        left = ({voter for voter in current if zones[voter] not in lost} for lost in combinations("1234567", count))
+        return all(2 * len(voters) > len(zones) for voters in left)
+
+    seen = view(*(peer(voter, zone=zone) for voter, zone in zones.items()))
+    assert seen.zones_to_spare(list(zones), current) == sum(map(survives, range(1, 8)))
+
+
+def test_the_highest_copies_of_the_members_that_hold_replicas_count():
+    assert view(peer(A), peer(B, copies=5, is_reachable=False), peer(X, copies=7)).copies == 5
+    assert view(peer(X), peer(Y, copies=7)).copies == 7
+
+
+def test_the_setting_raises_only_stores_with_three_copies_or_more():
+    assert [*map(view(peer(A, copies=5)).raised, range(1, 8))] == [1, 2, 5, 5, 5, 6, 7]
+
+
+def test_a_new_partition_keeps_places_for_as_many_stopped_disks_as_the_setting_asks_for():
+    seen = view(*(peer(replica, copies=5) for replica in (A, B, C)))
+    assert seen.with_stopped(PART, (A, B, C), (A, B, C, D, E)) == (A, B, C, D, E)
 
 
 def test_down_voter_keeps_its_replica_but_down_members_get_no_new_replicas():
