@@ -111,6 +111,7 @@ class JoinedRing:
         self._is_preset = False  # the environment chose this ring, not a call of the program
         self._refusal = ""  # why the last join left this node outside a ring
         self._entered_at = 0.0
+        self._was_removed = False  # `is_removed` was true when the last run ended, and nothing has cleared it since
 
     @property
     def id(self) -> str:
@@ -128,6 +129,13 @@ class JoinedRing:
         if self._joining:
             return "is joining its ring"
         return "was removed from its ring" if self.driver is not None and self.membership is None else ""
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node has lost its place in a ring, and has neither left nor completed a join since."""
+        if self.driver is not None and self.driver.membership.settled:
+            return self.membership is None
+        return self._was_removed
 
     @property
     def has_former_ring(self) -> bool:
@@ -258,6 +266,7 @@ class JoinedRing:
                 await self._until_accepted(ring_id, timeout, alone=alone or not self._seeds, wait=wait)
                 self.settles_at = now() + min(now() - began, _MAX_SETTLE)
                 await self._after_join([*self._accepted, *(node.name for node in self._live_nodes())])
+            self._was_removed = False  # the program has accepted a ring of one, if no member has answered
 
     async def _after_join(self, members: Iterable[str]) -> None:
         """Let the node's services ask the first of these members that is connected."""
@@ -436,6 +445,7 @@ class JoinedRing:
         async with self._changing:
             self._is_preset, self._refusal = False, ""
             if self.driver is None:
+                self._was_removed = False
                 return
             try:
                 await self.departure.inform_members()
@@ -456,6 +466,7 @@ class JoinedRing:
         self._set_ring("")
         await self._kernel.links.part_all(Reason.LEAVE, now() + timeout)
         await self._end_run(save=False)
+        self._was_removed = False
         await self._state_directory.clear()
 
     async def aclose(self, *, leave: bool, deadline: float) -> None:
@@ -484,6 +495,7 @@ class JoinedRing:
             await wait_for_event(self._left, deadline - now())
 
     async def _end_run(self, *, save: bool) -> None:
+        self._was_removed = self.is_removed
         driver, self.driver = self.driver, None
         self._kernel.inbound.ring = None
         if driver is not None:
