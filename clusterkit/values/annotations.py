@@ -44,7 +44,7 @@ from clusterkit.values.codecs.containers import (
 from clusterkit.values.codecs.objects import DataclassCodec, MessageCodec, ModelCodec, registered_codec
 from clusterkit.values.codecs.singles import EnumCodec, PlainCodec, value_codec
 from clusterkit.values.field_checks import CONTAINER_CHECKS, Check, MakeCheck, class_check, literal_check, union_check
-from clusterkit.values.hints import class_hints, is_alias, is_named_tuple, is_typed_dict, written_annotations
+from clusterkit.values.hints import V, class_hints, is_alias, is_named_tuple, is_typed_dict, written_annotations
 from clusterkit.values.records import MESSAGE_MARK, DataclassRecord, ModelRecord, is_buildable, is_model
 from clusterkit.values.references import Reference, ReferenceCodec
 
@@ -137,7 +137,7 @@ class _Compiler:
 
     def _compile(self, annotation: Any) -> Compiled:
         if isinstance(annotation, TypeVar):
-            return Compiled(annotation, self._variable(annotation))
+            return Compiled(Any if annotation is V else annotation, self._variable(annotation))
         if isinstance(annotation, NewType):
             return self.compile(annotation.__supertype__)
         origin, args = get_origin(annotation), get_args(annotation)

@@ -8,7 +8,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from types import FunctionType
-from typing import Any, NotRequired, Required, get_args, get_origin, get_type_hints
+from typing import Any, NotRequired, Required, TypeVar, get_args, get_origin, get_type_hints
+
+V = TypeVar("V")  # the value in the library's generic classes, such as `Item`; it is checked like `Any`
 
 
 def walk(hint: Any, inside: Callable[[Any], Iterable[Any]]) -> Iterator[Any]:
