@@ -6,6 +6,7 @@ always sent in pieces, because the announcement of the pieces shows whether the 
 """
 
 from collections.abc import Callable, Sized
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 import msgpack
@@ -15,6 +16,8 @@ from clusterkit.errors import UnsupportedPayload
 MAX_WIDTH = 65_536
 MAX_ITEMS = 10_000_000
 _WRAPPER = 2  # the elements of the array inside an extension, which do not count
+REFUSES_WIDE: ContextVar[bool] = ContextVar("clusterkit_refuses_wide", default=False)
+"""Whether the value being packed cannot be wide. Codecs then leave a wide container unconverted, to be refused."""
 
 S = TypeVar("S", bound=Sized)
 

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Sized
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from itertools import chain
@@ -23,6 +23,7 @@ from clusterkit.values.codecs.base import (
 )
 from clusterkit.values.codecs.singles import PlainCodec
 from clusterkit.values.field_checks import Mismatch, first_fit, summary
+from clusterkit.values.wide import MAX_WIDTH, REFUSES_WIDE
 
 _SEQUENCES = (list, tuple)
 _STR_ONLY = frozenset({str})
@@ -37,7 +38,7 @@ class ListCodec(Codec):
     def pack(self, value: Any) -> Any:
         """Pack each element. A numpy array becomes a list first."""
         value = _listed(value)
-        if not isinstance(value, _SEQUENCES) or SCALARS.issuperset(map(type, value)):
+        if not isinstance(value, _SEQUENCES) or SCALARS.issuperset(map(type, value)) or _is_too_wide(value):
             return value
         return [convert_at(index, self.codec_at(index).pack, item) for index, item in enumerate(value)]
 
@@ -81,6 +82,10 @@ class ListCodec(Codec):
 
     def _json_shape(self, depth: int, *, is_lax: bool) -> JsonShape:
         return ["list", self.parts[0].json_shape(depth, is_lax=is_lax)]
+
+
+def _is_too_wide(container: Sized) -> bool:
+    return len(container) > MAX_WIDTH and REFUSES_WIDE.get()
 
 
 def _listed(value: Any) -> Any:
@@ -177,7 +182,7 @@ class SetCodec(Codec):
         if not isinstance(value, AbstractSet):
             return value
         tag = "frozenset" if isinstance(value, frozenset) else "set"
-        if type(self.parts[0]) is PlainCodec and SCALARS.issuperset(map(type, value)):
+        if _is_too_wide(value) or (type(self.parts[0]) is PlainCodec and SCALARS.issuperset(map(type, value))):
             return Tagged(tag, list(value))
         return Tagged(tag, [convert_at(item, self.parts[0].pack, item) for item in value])
 
@@ -238,7 +243,8 @@ class DictCodec(Codec):
         """Pack keys and values."""
         if not isinstance(value, Mapping):
             return value
-        if _STR_ONLY.issuperset(map(type, value)) and SCALARS.issuperset(map(type, value.values())):
+        is_flat = _STR_ONLY.issuperset(map(type, value)) and SCALARS.issuperset(map(type, value.values()))
+        if is_flat or _is_too_wide(value):
             return value if isinstance(value, dict) else dict(value)
         key_codec, value_codec = self.parts
         keys = [convert_at(key, key_codec.pack, key) for key in value]
