@@ -1,0 +1,171 @@
+"""The warnings about a ``type=`` whose values may be read as another class than was written."""
+
+from collections import namedtuple
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import Enum, IntEnum, IntFlag, StrEnum
+from typing import TYPE_CHECKING, Annotated, ClassVar, Literal, NamedTuple, TypedDict
+
+import pytest
+from pydantic import create_model
+
+from clusterkit import CacheGroup, message, register_type
+from clusterkit.store.limits import pack, unpack
+from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.testing import SimCluster
+from clusterkit.values.typed import value_type_of
+
+if TYPE_CHECKING:
+    from http import HTTPStatus
+
+Success, Failure = IntEnum("Success", "PAID SENT"), IntEnum("Failure", {"DECLINED": 2, "LOST": 3})
+Rights = IntFlag("Rights", "READ WRITE")
+
+
+def row(name, *types):
+    return NamedTuple(name, [(f"field{index}", kind) for index, kind in enumerate(types)])
+
+
+Deposit, Withdrawal = row("Deposit", str, int), row("Withdrawal", str, int)
+
+
+@dataclass
+class Entry:
+    events: dict[str, list[Deposit | Withdrawal | None]]
+
+
+@dataclass
+class Order:
+    class Status(StrEnum):
+        PAID = "paid"
+
+    status: "Status"
+
+
+class Reply(NamedTuple):
+    status: "HTTPStatus"
+
+
+class Page(TypedDict):
+    status: "HTTPStatus"
+
+
+@dataclass
+class Resolved:
+    class Status(StrEnum):
+        PAID = "paid"
+
+    usual: ClassVar["HTTPStatus"]
+    status: "Resolved.Status"
+    parent: "Resolved | None"
+
+
+@message
+@dataclass
+class Marked:
+    class Status(StrEnum):
+        PAID = "paid"
+
+    status: "Status"
+
+
+@dataclass
+class Registered:
+    status: "HTTPStatus"
+    event: Deposit | Withdrawal
+
+
+register_type(Registered, pack=repr, unpack=str)
+
+
+@pytest.mark.parametrize(
+    ("first", "value"),
+    [
+        (Deposit, Withdrawal("ada", 5)),
+        (row("Wider", str | None, float), Withdrawal("ada", 5)),
+        (namedtuple("Longer", "a b c", defaults=[0]), Withdrawal("ada", 5)),  # noqa: PYI024
+        (row("Fee", Decimal, tuple[int, int]), row("Refund", Decimal, tuple[int, int])(Decimal(1), (2, 3))),
+        (row("Opened", Literal["opened"]), row("Closed", Literal["closed"])("closed")),
+        (Success, Failure.DECLINED),
+        (Rights, Failure.DECLINED),
+        (Success, Rights.READ),
+    ],
+)
+def test_a_union_that_confuses_two_classes_has_a_warning_with_both(first, value):
+    kind = value_type_of(first | type(value))
+    [warning] = kind.warnings
+    assert all(word in warning for word in (first.__name__, type(value).__name__, "dataclasses"))
+
+
+@pytest.mark.parametrize(
+    ("first", "value"),
+    [
+        (Deposit, row("Place", str, str)("Oslo", "Storgata")),
+        (Deposit, row("Longer", str, int, int)("ada", 1, 2)),
+        (Deposit, row("Shorter", str)("ada")),
+        (Deposit, row("Switch", str, bool)("light", True)),
+        (row("Move", tuple[int, int]), row("Rename", tuple[str, str])(("old", "new"))),
+        (Success, IntEnum("Other", {"LATE": 9}).LATE),
+        (Enum("Red", "DARK"), Enum("Blue", "NAVY").NAVY),
+    ],
+)
+def test_a_union_that_tells_its_classes_apart_has_no_warning(first, value):
+    kind = value_type_of(first | type(value))
+    assert (type(unpack(pack(value, kind=kind), kind=kind)), kind.warnings) == (type(value), [])
+
+
+@pytest.mark.parametrize(
+    "kind", [Entry, list[Entry], create_model("Log", event=Deposit | Withdrawal), Annotated[Deposit | Withdrawal, []]]
+)
+def test_a_union_is_found_anywhere_in_a_type(kind):
+    assert "Withdrawal can be read as Deposit" in value_type_of(kind).warnings[0]
+
+
+@pytest.mark.parametrize("kind", [Order, Reply, Page])
+def test_an_unresolved_field_has_a_warning(kind):
+    [warning] = value_type_of(list[kind]).warnings
+    assert all(word in warning for word in (kind.__name__, "status", "TYPE_CHECKING"))
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        Resolved,
+        Marked,
+        Registered,
+        StrEnum("Shipping", "PENDING SENT") | StrEnum("Payment", "PENDING PAID"),
+        Literal[Success.PAID, Failure.LOST],
+        Literal[Success.PAID] | Literal[Success.SENT],  # noqa: PYI030
+    ],
+)
+def test_a_right_type_has_no_warning(kind):
+    assert value_type_of(kind).warnings == []
+
+
+def test_a_class_may_be_defined_between_the_declaration_and_the_first_write(monkeypatch):
+    @dataclass
+    class Early:
+        price: "Late"  # noqa: F821
+
+    kind = value_type_of(Early)
+    monkeypatch.setitem(globals(), "Late", Decimal)
+    assert unpack(pack(Early(Decimal(2)), kind=kind), kind=kind) == Early(Decimal(2))
+
+
+@pytest.mark.simulation(seed=1)
+@pytest.mark.parametrize(
+    "declare",
+    [
+        lambda node, name, kind: node.store(name, type=kind),
+        lambda node, name, kind: node.topic(name, type=kind),
+        lambda node, name, kind: CacheGroup(node, name, str, type=kind),
+    ],
+    ids=["store", "topic", "cache"],
+)
+async def test_each_warning_is_logged_once_at_the_declaration(declare, caplog):
+    PROCESS_WARNINGS.reset()
+    async with SimCluster(1) as sim:
+        declare(sim["a"], "first", Entry | Order)
+        declare(sim["a"], "second", list[Entry])
+        warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+        assert sorted(("Withdrawal" in text, "Order" in text) for text in warnings) == [(False, True), (True, False)]
