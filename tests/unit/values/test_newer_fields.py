@@ -1,0 +1,121 @@
+"""What a model does with a field that it lacks: keep the value safe, convert the field, or drop one that is unused."""
+
+import math
+from contextvars import copy_context
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import count
+from typing import Any
+
+import pytest
+from pydantic import BaseModel, Field, PrivateAttr, create_model, model_validator
+
+from clusterkit import ValueUnreadable, message, register_type
+from clusterkit.store.limits import pack, unpack
+from clusterkit.values.codecs.objects import UPDATING
+from clusterkit.values.typed import value_type_of
+
+TICKS = count()
+
+
+class Money:
+    """A class without ``==``. Each object has another hash."""
+
+    def __init__(self, cents):
+        self.cents = cents
+        self._hash = next(TICKS) ** 2 // 3
+
+    def __hash__(self):
+        return self._hash
+
+
+register_type(Money, pack=lambda money: money.cents, unpack=Money)
+
+
+@message
+@dataclass
+class Price:
+    money: Money
+
+
+class Address(BaseModel):
+    city: str
+    _loaded_at: int = PrivateAttr(default_factory=TICKS.__next__)
+
+
+def model(prepare=None, extra=None, **fields):
+    validators = {"prepare": model_validator(mode="before")(prepare)} if prepare else {}
+    config = {"arbitrary_types_allowed": True, "extra": extra}
+    return create_model("Row", __config__=config, __validators__=validators, **fields)
+
+
+def read(value, kind, *, is_update):
+    packed = pack(value, kind=value_type_of(type(value)))
+    context = copy_context()
+    context.run(UPDATING.set, is_update)
+    return context.run(unpack, packed, kind=value_type_of(kind))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (float, math.nan),
+        (Money, Money(5)),
+        (Price, Price(Money(5))),
+        (Address, Address(city="Oslo")),
+        *((set[Money], {Money(cents) for cents in range(size)}) for size in range(2, 30, 3)),
+    ],
+)
+def test_an_update_does_not_drop_a_field_beside_a_value_that_never_equals_its_copy(annotation, value):
+    newer = model(part=annotation, coupon=str)(part=value, coupon="SPRING")
+    with pytest.raises(ValueUnreadable, match="coupon"):
+        read(newer, model(part=annotation), is_update=True)
+
+
+@pytest.mark.parametrize("builds_per_tick", [1, 2, 3, 4])
+@pytest.mark.parametrize("start", range(4))
+def test_an_update_does_not_drop_a_field_whenever_the_clock_of_a_timestamp_ticks(builds_per_tick, start):
+    builds = count(start)
+    older = model(lambda data: data | {"changed_at": next(builds) // builds_per_tick}, changed_at=int)
+    with pytest.raises(ValueUnreadable, match="coupon"):
+        read(model(changed_at=int, coupon=str)(changed_at=0, coupon="SPRING"), older, is_update=True)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "convert"),
+    [
+        (Money, lambda old: Money(old or 0)),
+        (Price, lambda old: Price(Money(old or 0))),
+        (dict[str, Any], lambda old: {"cents": old, "at": next(TICKS)}),
+        (list[int], lambda old: [1, 2] if old else [2, 1]),
+        (list[int], lambda old: [next(TICKS)] if old else []),
+        (int, lambda old: 7 if old else next(TICKS)),
+    ],
+    ids=["no equality", "message", "beside a timestamp", "order", "random result", "random default"],
+)
+def test_an_update_accepts_a_field_that_a_validator_converts(annotation, convert):
+    newer = model(lambda data: {"new": convert(data.get("old"))}, new=annotation)
+    assert read(model(old=int)(old=150), newer, is_update=True).model_fields_set == {"new"}
+
+
+@pytest.mark.parametrize("is_update", [False, True])
+def test_a_strict_model_drops_an_unknown_field_only_if_it_was_never_set(is_update):
+    newer, older = model(id=int, phone=(str | None, None)), model(extra="forbid", id=int)
+    assert read(newer(id=1), older, is_update=is_update) == older(id=1)
+    for phone in None, "123":
+        with pytest.raises(ValueUnreadable, match="phone"):
+            read(newer(id=1, phone=phone), older, is_update=is_update)
+
+
+def test_a_strict_model_reads_but_does_not_update_a_value_with_an_unknown_default():
+    value, older = model(id=int, fee=(Decimal, Decimal(2)))(id=1), model(extra="forbid", id=int)
+    assert read(value, older, is_update=False) == older(id=1)
+    with pytest.raises(ValueUnreadable, match="fee"):
+        read(value, older, is_update=True)
+
+
+def test_a_strict_model_still_gets_an_unset_field_through_an_alias_or_a_validator():
+    value = model(old=(int, 3))()
+    aliased = model(extra="forbid", new=(int, Field(alias="old")))
+    converting = model(lambda data: {"new": data["old"]}, extra="forbid", new=int)
+    assert [read(value, kind, is_update=False).new for kind in (aliased, converting)] == [3, 3]
