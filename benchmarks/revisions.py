@@ -16,6 +16,7 @@ import time
 import zipfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from itertools import count, cycle, repeat
 from pathlib import Path
@@ -99,6 +100,22 @@ class Counter(GenServer):
     async def add(self, amount: int) -> None:
         """Change the state."""
         self.count += amount
+
+
+@dataclass
+class Line:
+    """A part of `Order`."""
+
+    sku: str
+    quantity: int
+
+
+@dataclass
+class Order:
+    """A value for ``type=``."""
+
+    id: int
+    lines: list[Line]
 
 
 @job(name="empty")
@@ -191,6 +208,28 @@ async def untyped_loads(stack: AsyncExitStack, here: Node, there: Node) -> dict[
     }
 
 
+def typed_loads(node: Node) -> dict[str, Load]:
+    """Return the loads of writes with ``type=``. Each declares its store or topic anew, as a request handler may."""
+    small, large = (Order(7, [Line("pears", 2)] * lines) for lines in (1, 100))
+    keys = [*map(str, range(CALLERS))]
+
+    async def put(order: Order, key: str) -> None:
+        await node.store("orders", type=Order).put(key, order)
+
+    async def update(key: str) -> None:
+        await node.store("updated", type=Order).update(key, lambda _: small)
+
+    async def publish(order: Order) -> None:
+        await node.topic("orders", type=Order).publish(order)
+
+    return {
+        "a put with `type=`": load_of(partial(put, small), cycle(keys), CALLERS),
+        "a put with `type=`, 100 objects": load_of(partial(put, large), cycle(keys)),
+        "an update with `type=`": load_of(update, cycle(keys), CALLERS),
+        "a publication with `type=`, no subscriber": load_of(publish, repeat(small)),
+    }
+
+
 async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
     here, there = [
         await stack.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=servers.COOKIE)) for name in ("a", "b")
@@ -217,6 +256,7 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
             lambda key: here.store("values").put(key, bytes(4_000)), cycle(map(str, range(CALLERS))), CALLERS
         ),
         **await untyped_loads(stack, here, there),
+        **typed_loads(here),
     }
 
 
