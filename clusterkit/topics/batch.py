@@ -9,9 +9,11 @@ The calls are addressed to the name ``clusterkit.topics``, like calls to an acto
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
     subscribed               ->  names of the nodes with a subscriber, for a node that has just joined
     missed   node, topics    ->  nil; a closing publisher asks to send that node a lost count of 0 for each (since 0.6)
+    notes    {topic: age}, [[node, incarnation, age up to which it is served], ...]
+                             ->  nil; from a publisher that closes or leaves (after 0.7)
 
-``history`` is for releases that do not have ``page``. Up to release 0.3, a node does not have ``subscribed``, nor the
-name itself until it uses a topic.
+``history`` and ``missed`` are for releases without ``page`` and ``notes``. Up to release 0.3, a node does not have
+``subscribed``, nor the name itself until it uses a topic.
 
 A batch is one flat MessagePack array::
 
@@ -21,6 +23,7 @@ A batch is one flat MessagePack array::
     topic, number, stamp, value                 for each message
 
 ``subscribes`` is false, true, or the packed ``meta`` of a new subscriber, which releases up to 0.4 take for true.
+A change of subscriber 0 is a note, with its age as ``name``. Releases up to 0.7 ignore it as an unknown subscriber's end.
 
 ``value`` is packed separately, so that only nodes with a subscriber unpack it. The fields of a message are packed when
 it is published, once for all nodes.
@@ -42,6 +45,7 @@ ALL_TAKEN = b"\x90"
 HEAD = 1_024 + 256
 """The maximum overhead in bytes: of a message around its value, and of a batch around its messages."""
 
+NOTE = 0  # in place of the number of a subscriber
 _HEADER = 5  # elements before the changes
 _PACKED = attrgetter("packed")
 # Packing scalars runs no Python code, so all threads share one packer.
@@ -59,9 +63,11 @@ def pack_message(topic: str, number: int, stamp: int, value: bytes) -> bytes:
     return _pack((topic, number, stamp, value))[1:]  # without the head of the array
 
 
-def pack_batch(stream: int, batch: TopicBatch) -> bytes:
-    """Pack a batch of an outbox."""
+def pack_batch(stream: int, batch: TopicBatch, time: float = 0.0) -> bytes:
+    """Pack a batch of an outbox, with the ages that its notes have at ``time``."""
     changes, lost = batch.changes, batch.lost
+    if batch.notes:
+        changes = [*changes, *((topic, NOTE, time - noted, False) for topic, noted in batch.notes)]
     length = _HEADER + 4 * len(batch.messages)
     head = _pack((stream, batch.number, batch.complete, len(changes), len(lost)))[1:]
     if changes or lost:

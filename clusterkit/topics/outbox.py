@@ -7,11 +7,14 @@ topic were lost.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from math import inf
+from typing import Any, Protocol
 
-Change = tuple[str, int, str | None, bool | bytes]
+from clusterkit.topics.notes import Notes
+
+Change = tuple[str, int, Any, bool | bytes]
 """Topic or pattern, number of the subscriber, its name, and whether it subscribes: its ``meta`` stands for True."""
 
 _MESSAGE_COST = 64  # approximate overhead of a message, in bytes
@@ -52,6 +55,7 @@ class TopicBatch:
     complete: bool
     lost: Mapping[str, int]
     messages: Collection[OutgoingMessage]
+    notes: Collection[tuple[str, float]] = ()
 
 
 class TopicOutbox:
@@ -92,11 +96,13 @@ class TopicOutbox:
         self._messages: deque[OutgoingMessage] = deque()
         self._size = 0
         self._lost: Counter[str] = Counter()
+        self._notes = Notes()
         self._changes: dict[tuple[str, int], tuple[str | None, bool | bytes]] = {}
         self.changed = 0
         """The total number of changes so far."""
         self.arrived = 0
         """How many of them have arrived."""
+        self.served_until = -inf  # all messages and notes from before this time have arrived; the sender advances it
         # each waits for a number of changes to arrive
         self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()
         self._is_greeting = True  # the other node also needs to learn that there are no subscribers
@@ -115,7 +121,7 @@ class TopicOutbox:
     @property
     def is_empty(self) -> bool:
         """Whether `next` has nothing to send."""
-        if self._messages or self._sent or self._lost or self._callbacks or self._is_greeting:
+        if self._messages or self._sent or self._lost or self._callbacks or self._is_greeting or self._notes.size:
             return False
         return self.arrived == self.changed
 
@@ -137,6 +143,12 @@ class TopicOutbox:
     def note_gaps(self, topics: Collection[str]) -> None:
         """Report with the next batch that an unknown number of messages may be missing."""
         self._lost.update(dict.fromkeys(topics, 0))
+
+    def add_notes(self, notes: Iterable[tuple[str, float]]) -> None:
+        """Send notes with the next batch."""
+        for topic, time in notes:
+            self._notes.add(topic, time)
+            self.served_until = min(self.served_until, time)
 
     def topics(self) -> list[str]:
         """Return the topics of the messages and gaps that have not been confirmed."""
@@ -162,8 +174,8 @@ class TopicOutbox:
         if self._sent is None:
             messages = self._messages
             is_short = self._size <= limit and self._size <= self._max_batch and len(messages) <= self._max_items
-            if messages and is_short and self.changed == self.arrived and not self._lost:  # the fast path
-                self._messages, self._size, self._is_greeting = deque(), 0, False
+            if messages and is_short and self.changed == self.arrived and not (self._lost or self._notes.size):
+                self._messages, self._size, self._is_greeting = deque(), 0, False  # the fast path
                 self._number += 1
                 self._sent = TopicBatch(self._number, (), self.changed, True, _NO_LOSS, messages)
             elif not self.is_empty:
@@ -175,12 +187,14 @@ class TopicOutbox:
             self._drop_oldest()
         self._number += 1
         self._is_greeting = False
-        room = min(self._max_batch, limit)
+        notes, self._notes = self._notes, Notes()
+        room = min(self._max_batch, limit) - notes.size
         changes, room = self._take_changes(room) if self._changes else ((), room)
         lost, room = self._take_lost(room) if self._lost else ({}, room)
-        is_alone = not (changes or lost)
+        is_alone = not (changes or lost or notes.size)
         messages = self._take_messages(room, limit, is_alone=is_alone) if not self._lost else ()  # lost ones are older
-        return TopicBatch(self._number, changes, self.changed - len(self._changes), not self._changes, lost, messages)
+        changed = self.changed - len(self._changes)
+        return TopicBatch(self._number, changes, changed, not self._changes, lost, messages, notes.times.items())
 
     def _take_changes(self, room: int) -> tuple[list[Change], int]:
         """Remove at least one change for a batch. Return the changes, and the remaining room in bytes."""
@@ -229,6 +243,7 @@ class TopicOutbox:
         changes = {(topic, number): (name, subscribes) for topic, number, name, subscribes in batch.changes}
         self._changes = changes | self._changes
         self._lost.update(batch.lost)
+        self.add_notes(batch.notes)
         self._messages.extendleft(reversed([*batch.messages]))
         self._size += sum(message.size for message in batch.messages)
 

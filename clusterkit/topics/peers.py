@@ -9,24 +9,29 @@ import logging
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallTimeout, ClusterError, MessageTooLarge, NodeDown, NoSuchServer, RemoteError
-from clusterkit.kernel.address import Address, OneWayAddress
+from clusterkit.gossip.members import State
+from clusterkit.kernel.address import OneWayAddress
 from clusterkit.kernel.calls import Question
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import rng
+from clusterkit.runtime import now, rng
 from clusterkit.system.timer import ResettableTimer
 from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
 from clusterkit.topics.interest import Interest
+from clusterkit.topics.notes import Notes, owed
 from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.subscription import Subscription
+from clusterkit.transport.link import Link
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.wire.messages import pack_call
+from clusterkit.wire.outgoing import Lane, Notice
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
 _FLUSH = 0.5  # seconds for which a closing node retries batches
@@ -107,10 +112,10 @@ class TopicPeer:
         for callback in callbacks:
             callback()
 
-    def report_late(self) -> None:
-        """Give a `Lagged` to subscribers that this peer has only now learned of: they may have missed messages."""
+    def report_late(self, *, is_closing: bool = False) -> None:
+        """Give a `Lagged` to subscribers that this peer has only now learned of, or never will because it closes."""
         for subscription, changed in list(self.late.items()):
-            if changed <= self.outbox.arrived:
+            if is_closing or changed <= self.outbox.arrived:
                 del self.late[subscription]
                 subscription.put_gap(0)
 
@@ -198,9 +203,10 @@ class BatchSender:
         request = peer.request = Question(self._loop, peer.address, "take", partial(self.replied, peer, peer.contacts))
         request.link = link
         number = request.number = kernel.new_number()
-        request.body = pack_call(number, SERVER, "take", self._timeout, pack_batch(outbox.stream, batch), None)
+        time = self._loop.time()
+        request.body = pack_call(number, SERVER, "take", self._timeout, pack_batch(outbox.stream, batch, time), None)
         link.waiting[number] = request
-        self._in_flight[peer] = self._deadlines.add(peer, self._loop.time() + self._timeout)
+        self._in_flight[peer] = self._deadlines.add(peer, time + self._timeout)
         link.send_always(request)  # no limit is needed, because each peer has at most one batch in flight
 
     def _time_out(self, peer: TopicPeer) -> None:
@@ -227,7 +233,10 @@ class BatchSender:
             peer.outbox.answered(untaken)
             if peer.late:
                 peer.report_late()
-            self.send_soon(peer)  # after the publishers that this wakes, so that their next messages share a batch
+            if peer.outbox.is_empty:
+                peer.outbox.served_until = self._loop.time()
+            else:
+                self.send_soon(peer)  # after the publishers that this wakes, so that their next messages share a batch
         if self._settled is not None and not self._settled.done():
             self._settled.set_result(None)
 
@@ -294,10 +303,12 @@ class Peers:
         self.sender = BatchSender(node.kernel, self._has_no_topics)
         self.on_change: Callable[[str], object] = lambda _name: None
         """Called with the name of a peer that has gone, has come back, or has completed the list of its subscribers."""
+        self.notes = Notes()  # of this node, and of the members that have handed theirs to it
+        self.met_at = inf  # when this node got its first peer
         self._ring = node.ring
         self._kernel = node.kernel
         self._interest = interest
-        self._former: dict[str, int] = {}  # the incarnations of members that were removed
+        self._former: dict[str, int] = {}  # the incarnations of members that were removed; up to 0.7 they send no notes
         self._numbers = count(1)
         self._rng = rng(f"topics:{node.kernel.id.name}")
         checks = node.kernel.links.unsent_checks
@@ -329,6 +340,10 @@ class Peers:
                 return
             backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
             peer = self.by_name[name] = self.unknown[name] = TopicPeer(member.node, self._new_outbox(name), backoff)
+            if self.met_at == inf:
+                self.met_at = now()
+                self.notes = Notes()  # it has published alone so far, and owes nothing for that
+            peer.outbox.add_notes(self.notes.times.items())
         if peer.node is not member.node:
             peer.move(member.node)
         if member.is_out != peer.is_down:
@@ -369,25 +384,46 @@ class Peers:
             peer.outbox.answered(range(peer.outbox.count_sent()))
 
     def report_unsent(self) -> None:
-        """Let another member tell each peer of the messages that this closing node takes with it, or log them."""
-        reached = (peer for peer in self.by_name.values() if peer.outbox.is_empty and peer.has_topics)
-        links = (self._kernel.links.get(peer.name) for peer in reached)
-        link = next((link for link in links if link is not None and link.open), None)
-        for peer in self.by_name.values():
-            if not (topics := peer.outbox.topics()):
-                continue
-            body = pack_call(
-                number := self._kernel.new_number(), SERVER, "missed", _FLUSH, encode([peer.name, topics]), None
-            )
-            if link is not None and len(body) <= link.max_body:
-                Question(self._kernel.loop, Address(link.peer, SERVER), "missed", lambda _: None).send(
-                    link, number, body
-                )
-            else:
+        """Hand the notes to the members in reach, so that they report the messages that this node takes with it."""
+        time, me = now(), self._kernel.id
+        links = [link for link in map(self._kernel.links.get, self.by_name) if link is not None and link.open]
+        if ages := {topic: time - noted for topic, noted in self.notes.times.items()}:
+            served = [(peer.name, peer.node.incarnation, time - self._served(peer)) for peer in self.by_name.values()]
+            arguments = encode([ages, [*served, (me.name, me.incarnation, -inf)]])
+            for link in links:
+                self._notify(link, "notes", arguments)
+        self.notes = Notes()  # if it joins again, it owes nothing for these
+        reached = {peer.name for peer in self.by_name.values() if peer.outbox.is_empty and peer.has_topics}
+        witness = next((link for link in links if link.peer.name in reached), None)
+        for peer in self.by_name.values():  # those up to release 0.7 ignore notes, and need a witness
+            topics = peer.outbox.topics()
+            if topics and (witness is None or not self._notify(witness, "missed", encode([peer.name, topics]))):
                 logger.warning("node %s may have missed the last messages of %d topic(s)", peer.name, len(topics))
 
+    def _notify(self, link: Link, handler: str, arguments: bytes) -> bool:
+        """Queue a call if it fits. Outside the control lane, a frozen member would delay the close."""
+        body = pack_call(self._kernel.new_number(), SERVER, handler, _FLUSH, arguments, None)
+        return len(body) <= link.max_body and link.send(Notice(body, Lane.CONTROL))
+
+    def _served(self, peer: TopicPeer) -> float:
+        """Return the time before which a peer has missed nothing. A silent one may have subscribers that are unknown."""
+        member, link = self._ring.member(peer.name), self._kernel.links.get(peer.name)
+        is_in_touch = member is not None and member.state is State.ALIVE and link is not None and link.open
+        return inf if is_in_touch and not peer.is_sending else peer.outbox.served_until
+
+    def inherit_notes(self, ages: dict[str, float], peers: list[tuple[str, int, float]]) -> list[tuple[str, float]]:
+        """Keep the notes of a member that closes or leaves, and pass them on. Return those that this node is owed."""
+        time, me = now(), self._kernel.id
+        served = {(name, incarnation): age for name, incarnation, age in peers}
+        for topic, age in ages.items():
+            self.notes.add(topic, time - age)
+        for peer in self.by_name.values():
+            peer.outbox.add_notes(owed(ages, served.get((peer.name, peer.node.incarnation), inf), time))
+            self.sender.send_soon(peer)
+        return owed(ages, served.get((me.name, me.incarnation), inf), time)
+
     def note_missed(self, name: str, topics: list[str]) -> None:
-        """Give the subscribers on a peer a `Lagged`, for a publisher that closed while it could not reach them."""
+        """Give the subscribers on a peer a `Lagged`, for a closed publisher. Either may be of a release without notes."""
         if (peer := self.by_name.get(name)) is not None:
             peer.outbox.note_gaps(topics)
             self.sender.send_soon(peer)

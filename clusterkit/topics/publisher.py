@@ -13,7 +13,7 @@ from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
-from clusterkit.runtime import environment
+from clusterkit.runtime import clock, environment
 from clusterkit.system import forks
 from clusterkit.topics.batch import HEAD, pack_message
 from clusterkit.topics.delivery import CLUSTER, PendingAnswers, Sent
@@ -47,6 +47,7 @@ class MessagePublisher:
         self._loop = self.kernel.loop
         self._trusted_until = 0.0
         self._deadlines = Deadlines(self._loop, PendingAnswers.expire)
+        self._now = clock()
         self._wall_time = environment().wall_time
         self.max_value = self.kernel.config.message_limit - HEAD
         self._thread = 0  # the thread in which the loop runs; 0 if that must be checked again
@@ -116,6 +117,7 @@ class MessagePublisher:
         if len(packed) > self.max_value:
             raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {self.max_value:,}")
         self.counters["published"] += 1
+        self.peers.notes.add(topic, self._now())
         nodes = self.interest.nodes(topic)
         if unknown := self.peers.unknown:
             nodes = (*nodes, *(name for name in unknown if name not in nodes))

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from clusterkit.clocks.hybrid import HybridClock
@@ -9,10 +10,11 @@ from clusterkit.core.identity import NodeId
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.waiter import Waiter
-from clusterkit.runtime import environment
-from clusterkit.topics.batch import ALL_TAKEN, Received, unpack_batch
+from clusterkit.runtime import environment, now
+from clusterkit.topics.batch import ALL_TAKEN, NOTE, Received, unpack_batch
 from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.interest import Interest
+from clusterkit.topics.notes import ALL
 from clusterkit.topics.peers import Peers, TopicPeer
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.values.payload import decode, encode
@@ -52,6 +54,11 @@ class BatchReceiver:
                 answer = self.earlier.answer(*decode(request.args))
             elif request.handler == "missed":
                 self.peers.note_missed(*decode(request.args))
+            elif request.handler == "notes":
+                for topic, time in self.peers.inherit_notes(*decode(request.args)):
+                    self.subscriptions.put_gap_before(topic, time)
+                if (peer := self.peers.by_name.get(request.peer.name)) is not None:
+                    peer.report_late(is_closing=True)
             elif request.handler == "subscribed":
                 answer = [name for name in self.interest.all_nodes() if not self.peers.is_down(name)]
             else:
@@ -63,7 +70,7 @@ class BatchReceiver:
         else:
             body = pack_reply(request.number, ALL_TAKEN if answer == [] else encode(answer))
             assert request.link is not None
-            kind = Notice if request.handler in ("subscribed", "missed") else Outgoing  # their callers may be gone
+            kind = Notice if request.handler in ("subscribed", "missed", "notes") else Outgoing  # callers may be gone
             request.link.send(kind(body, _REPLY_LANE))
 
     def take(self, node: NodeId, batch: Received, woken: list[Waiter]) -> list[int] | None:
@@ -78,12 +85,14 @@ class BatchReceiver:
         if (stream, number) == peer.taken:
             return peer.answer
         if stream != peer.taken[0] and self.peers.begin_stream(peer):
-            self.subscriptions.put_gap_everywhere()
+            self.subscriptions.put_gap_before(ALL, inf)
         peer.taken, peer.answer = (stream, number), []
         for topic, subscriber, name, subscribes in changes:
             if subscribes:
                 meta = subscribes if isinstance(subscribes, bytes) else None
                 self.interest.add(node.name, topic, subscriber, name, meta)
+            elif subscriber == NOTE:
+                self.subscriptions.put_gap_before(topic, now() - name)
             else:
                 self.interest.remove(node.name, topic, subscriber)
         if complete and peer.is_listing:

@@ -1,0 +1,45 @@
+"""The rules by which a subscriber learns of messages that never entered an outbox, or were lost with one.
+
+A publisher has no outbox for a member that is down when it first sees it, was removed, or is not heard of yet. So each
+node keeps a *note* of when it last published on each topic, and sends its notes to each new peer. A node that closes or
+leaves hands them to the members that it reaches, which keep them as their own and send each peer those it is `owed`.
+
+Nothing is concluded from the disappearance of a member, so a kill causes no `Lagged`. Times travel as ages, so no
+clocks are compared. A delay on the way makes a note seem later, which can add a `Lagged` but never hides a gap.
+"""
+
+from collections.abc import Mapping
+
+ALL = "*"  # the topic of a note that stands for all topics
+_INTRODUCTION = 2.0  # seconds in which the members learn of a node that joins; a join alone must cause no `Lagged`
+_MAX_SIZE = 16 << 10  # bytes, so that all notes fit into one message of the smallest `Config.message_limit`
+_NOTE_COST = 32  # approximate overhead of a note, in bytes
+
+
+class Notes:
+    """The time of the last publication on each topic. Too many notes are replaced by one for `ALL`."""
+
+    def __init__(self) -> None:
+        self.times: dict[str, float] = {}  # for each note that was added, its topic or `ALL` has at least its time
+        self.size = 0  # at least their packed size in bytes; 0 only without notes
+
+    def add(self, topic: str, time: float) -> None:
+        """Note a publication. This runs for every message."""
+        if topic not in self.times:
+            self.times[topic] = time
+            self.size += _NOTE_COST + len(topic.encode())
+            if self.size > _MAX_SIZE:
+                self.times = {ALL: max(self.times.values())}
+                self.size = _NOTE_COST + len(ALL)
+        elif time > self.times[topic]:
+            self.times[topic] = time
+
+
+def owed(ages: Mapping[str, float], served: float, time: float) -> list[tuple[str, float]]:
+    """Return the notes for a node that has all messages older than ``served`` seconds. Both are ages at ``time``."""
+    return [(topic, time - age) for topic, age in ages.items() if age <= served]
+
+
+def is_missed(time: float, subscribed_at: float, met_at: float) -> bool:
+    """Return whether a note gives a `Lagged` to a subscriber, whose node met its first member at ``met_at``."""
+    return time >= subscribed_at and time > met_at + _INTRODUCTION
