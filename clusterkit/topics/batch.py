@@ -9,11 +9,10 @@ The calls are addressed to the name ``clusterkit.topics``, like calls to an acto
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
     subscribed               ->  names of the nodes with a subscriber, for a node that has just joined
     missed   node, topics    ->  nil; a closing publisher asks to send that node a lost count of 0 for each (since 0.6)
-    notes    {topic: age}, [[node, incarnation, age up to which it is served], ...]
-                             ->  nil; from a publisher that closes or leaves (after 0.7)
+    notes    {topic: age}, [[node, incarnation, served up to this age], ...]  ->  nil; from a closing publisher
 
-``history`` and ``missed`` are for releases without ``page`` and ``notes``. Up to release 0.3, a node does not have
-``subscribed``, nor the name itself until it uses a topic.
+``history`` and ``missed`` are for releases without ``page`` and ``notes`` (up to 0.7). Up to release 0.3, a node does
+not have ``subscribed``, nor the name itself until it uses a topic.
 
 A batch is one flat MessagePack array::
 

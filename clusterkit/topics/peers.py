@@ -112,10 +112,10 @@ class TopicPeer:
         for callback in callbacks:
             callback()
 
-    def report_late(self, *, is_closing: bool = False) -> None:
-        """Give a `Lagged` to subscribers that this peer has only now learned of, or never will because it closes."""
+    def report_late(self, *, has_left: bool = False) -> None:
+        """Give a `Lagged` to subscribers that this peer has only now learned of, or never will because it has left."""
         for subscription, changed in list(self.late.items()):
-            if is_closing or changed <= self.outbox.arrived:
+            if has_left or changed <= self.outbox.arrived:
                 del self.late[subscription]
                 subscription.put_gap(0)
 
@@ -331,6 +331,7 @@ class Peers:
         member, peer = self._ring.member(name), self.by_name.get(name)
         if member is None or not member.node.incarnation:
             if peer is not None:
+                peer.report_late(has_left=not peer.is_down)  # a killed member is down before it is removed
                 self._drop(peer)
             return
         if peer is None or peer.node.incarnation != member.node.incarnation:

@@ -57,8 +57,6 @@ class BatchReceiver:
             elif request.handler == "notes":
                 for topic, time in self.peers.inherit_notes(*decode(request.args)):
                     self.subscriptions.put_gap_before(topic, time)
-                if (peer := self.peers.by_name.get(request.peer.name)) is not None:
-                    peer.report_late(is_closing=True)
             elif request.handler == "subscribed":
                 answer = [name for name in self.interest.all_nodes() if not self.peers.is_down(name)]
             else:
