@@ -1,0 +1,137 @@
+"""Subscribers learn of messages that never reached an outbox, or were lost with one. Others get no `Lagged`."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from clusterkit import Config, Lagged
+from clusterkit.testing import SimCluster
+
+pytestmark = pytest.mark.simulation
+
+CONFIG = Config(watchdog=None)
+GAP = [Lagged(0)]
+
+
+async def unread(messages):
+    """Wait until the cluster has healed, and return the values and gaps that a subscription has got."""
+    await asyncio.sleep(20)
+    items = []
+    with suppress(TimeoutError, StopAsyncIteration):
+        while item := await asyncio.wait_for(anext(messages), 1):
+            items.append(item if isinstance(item, Lagged) else item.value)
+    return items
+
+
+async def publish_unseen(sim, *topics):
+    """Cut off node a, and let a new node publish that never sees it."""
+    await asyncio.sleep(3)
+    sim.partition("a", ["b", "c", "new"])
+    await asyncio.sleep(10)
+    node = await sim.start("new", seeds=["b"])
+    for topic in topics:
+        node.topic(topic).publish_nowait("missed")
+
+
+@pytest.mark.parametrize("stopped", [[], ["new"], ["new", "b"]])
+async def test_only_the_subscribers_of_a_missed_topic_get_lagged(stopped):
+    async with (
+        SimCluster(2, config=CONFIG) as sim,
+        sim["a"].topic("room:1").subscribe() as room,
+        sim["a"].topic("room:*").subscribe() as rooms,
+        sim["a"].topic("news").subscribe() as news,
+        sim["b"].topic("room:1").subscribe() as reached,
+    ):
+        await publish_unseen(sim, "room:1")
+        for name in stopped:
+            if name == "b":
+                await sim.start("c", seeds=["b"])  # it inherits the notes that b has inherited
+            await sim.stop(name)
+        sim.heal()
+        if "b" in stopped:
+            await sim.run("c", sim["c"].ring.meet(sim.address("a")))
+        assert [await unread(messages) for messages in (room, rooms, news, reached)] == [GAP, GAP, [], ["missed"]]
+
+
+async def test_a_subscriber_that_begins_after_the_missed_message_gets_no_lagged():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as early:
+        await publish_unseen(sim, "news")
+        await sim.stop("new")
+        async with sim["a"].topic("news").subscribe() as late:
+            sim["a"].topic.peers.by_name["b"].late.clear()  # b is cut off, which would cause a `Lagged` by itself
+            sim.heal()
+            assert [await unread(early), await unread(late)] == [GAP, []]
+
+
+async def test_a_gap_among_very_many_topics_is_reported():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await publish_unseen(sim, "news", *(f"reply:{number}" for number in range(2_000)))
+        await sim.stop("new")
+        sim.heal()
+        assert await unread(news) == GAP
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_a_publisher_of_very_many_topics_comes_and_goes_without_lagged(leaves):
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe(limit=5_000) as news:
+        await asyncio.sleep(3)
+        node = await sim.start("new")
+        for number in range(3_000):
+            node.topic("news").publish_nowait(number)
+            node.topic(f"reply:{number}").publish_nowait(number)
+        if leaves:
+            await sim.run("new", node.ring.leave())
+        await sim.stop("new")
+        assert await unread(news) == list(range(3_000))
+
+
+async def test_a_publisher_that_leaves_and_joins_again_causes_no_lagged():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await asyncio.sleep(3)
+        await sim["b"].topic("news").publish(1)
+        await sim.run("b", sim["b"].ring.leave())
+        await sim.run("b", sim["b"].ring.join("simulation", [sim.address("a")]))
+        await sim["b"].topic("news").publish(2)
+        assert await unread(news) == [1, 2]
+
+
+async def test_messages_from_before_a_join_cause_no_lagged_on_either_side():
+    async def app(node):
+        if node.id.name == "new":
+            subscriptions.append(await node.topic("news").subscribe().__aenter__())
+            await sim["a"].topic("news").publish("from the ring")
+            await node.topic("news").publish("alone")
+
+    subscriptions = []
+    async with SimCluster(1, app=app, config=CONFIG) as sim:
+        await sim.start("b")
+        async with sim["a"].topic("news").subscribe() as news:
+            await asyncio.sleep(3)
+            await sim.start("new")
+            assert [await unread(news), await unread(*subscriptions)] == [["from the ring"], ["alone"]]
+
+
+@pytest.mark.parametrize(("cut", "leaves"), [("a to b", True), ("b to a", False), ("both ways", True)])
+async def test_a_publisher_that_closes_before_it_learns_of_a_subscriber_leaves_a_lagged(cut, leaves):
+    async with SimCluster(3, config=Config(watchdog=None, leave_on_close=leaves)) as sim:
+        await sim["b"].topic("other").publish(0)
+        await asyncio.sleep(3)
+        if cut != "b to a":
+            sim.cut("a", "b")
+        if cut != "a to b":
+            sim.cut("b", "a")
+        async with sim["a"].topic("news").subscribe() as news:
+            sim["b"].topic("news").publish_nowait("missed")
+            await sim.stop("b")
+            assert await unread(news) == GAP
+
+
+async def test_a_subscriber_that_begins_just_after_a_power_failure_gets_no_lagged_when_the_member_is_removed():
+    async with SimCluster(3, config=Config(watchdog=None, call_timeout=0.5, auto_remove_after=5.0)) as sim:
+        await sim["b"].topic("news").publish(0)
+        await asyncio.sleep(3)
+        sim.crash("b")
+        async with sim["a"].topic("news").subscribe() as news:
+            assert await unread(news) == []
+            assert "b" not in sim["a"].ring
