@@ -7,6 +7,7 @@ import pytest
 
 from clusterkit import Config, Lagged
 from clusterkit.testing import SimCluster
+from clusterkit.topics.notes import Notes
 
 pytestmark = pytest.mark.simulation
 
@@ -112,15 +113,15 @@ async def test_messages_from_before_a_join_cause_no_lagged_on_either_side():
             assert [await unread(news), await unread(*subscriptions)] == [["from the ring"], ["alone"]]
 
 
-@pytest.mark.parametrize(("cut", "leaves"), [("a to b", True), ("b to a", False), ("both ways", True)])
+@pytest.mark.parametrize(("cut", "leaves"), [("a to b", True), ("both ways", True), ("reset", False)])
 async def test_a_publisher_that_closes_before_it_learns_of_a_subscriber_leaves_a_lagged(cut, leaves):
     async with SimCluster(3, config=Config(watchdog=None, leave_on_close=leaves)) as sim:
         await sim["b"].topic("other").publish(0)
         await asyncio.sleep(3)
-        if cut != "b to a":
+        if cut == "a to b":
             sim.cut("a", "b")
-        if cut != "a to b":
-            sim.cut("b", "a")
+        else:
+            sim.partition("a", "b", reset=cut == "reset")
         async with sim["a"].topic("news").subscribe() as news:
             sim["b"].topic("news").publish_nowait("missed")
             await sim.stop("b")
@@ -135,3 +136,49 @@ async def test_a_subscriber_that_begins_just_after_a_power_failure_gets_no_lagge
         async with sim["a"].topic("news").subscribe() as news:
             assert await unread(news) == []
             assert "b" not in sim["a"].ring
+
+
+async def test_a_witness_reports_the_unsent_messages_to_a_release_without_notes(monkeypatch):
+    monkeypatch.setattr(Notes, "add", lambda *_: None)
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        sim.partition("a", ["b", "c"])
+        sim["b"].topic("news").publish_nowait("missed")
+        await sim.stop("b")
+        sim.heal()
+        assert await unread(news) == GAP
+
+
+async def test_a_gap_ends_with_a_lagged_before_the_next_message_of_its_publisher():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await publish_unseen(sim, "news")
+        sim.heal()
+        await asyncio.sleep(20)
+        await sim["new"].topic("news").publish("next")
+        assert await unread(news) == [*GAP, "next"]
+
+
+async def test_a_publisher_that_closes_during_a_split_reports_nothing_that_it_had_delivered():
+    async with (
+        SimCluster(3, config=CONFIG) as sim,
+        sim["a"].topic("news").subscribe() as news,
+        sim["a"].topic("prices").subscribe() as prices,
+    ):
+        await asyncio.sleep(3)
+        await sim["b"].topic("prices").publish("delivered")
+        sim.partition("a", ["b", "c"])
+        sim["b"].topic("news").publish_nowait("missed")
+        await sim.stop("b")
+        sim.heal()
+        assert [await unread(news), await unread(prices)] == [GAP, ["delivered"]]
+
+
+async def test_a_publisher_that_closes_in_a_hurry_needs_no_third_member_to_report_its_backlog():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await asyncio.sleep(3)
+        sim.pause("a")
+        for value in ("sent", "queued"):
+            sim["b"].topic("news").publish_nowait(value)
+            await asyncio.sleep(0.01)
+        await sim.run("b", sim["b"].aclose(drain=False))
+        sim.resume("a")
+        assert await unread(news) == ["sent", *GAP]
