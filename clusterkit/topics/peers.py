@@ -34,7 +34,7 @@ from clusterkit.wire.messages import pack_call
 from clusterkit.wire.outgoing import Lane, Notice
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
-_FLUSH = 0.5  # seconds for which a closing node retries batches
+FLUSH = 0.5  # seconds for which a node that closes or leaves retries batches
 _MAX_FORMER = 1_024  # members that were removed
 logger = logging.getLogger("clusterkit.topics")
 
@@ -149,6 +149,7 @@ class BatchSender:
         self._no_topics = no_topics
         self.due: dict[TopicPeer, None] = {}
         """The peers that get a batch with the next `flush`."""
+        self._is_closed = False  # from then on nothing is sent, because its timer would outlive the node
         self._is_flushing = False  # until the end of this turn of the loop
         self._is_busy = False  # this turn has more than one message, or the last one had
         self._settled: asyncio.Future[None] | None = None
@@ -188,7 +189,7 @@ class BatchSender:
     # -- one batch
 
     def _send(self, peer: TopicPeer) -> None:
-        if peer.request is not None or peer.retry.is_set or peer.is_down or not peer.has_topics:
+        if peer.request is not None or peer.retry.is_set or peer.is_down or not peer.has_topics or self._is_closed:
             return
         kernel, outbox = self._kernel, peer.outbox
         if kernel.links.get(peer.name) is None:
@@ -259,6 +260,7 @@ class BatchSender:
 
     def close(self, peers: Iterable[TopicPeer]) -> None:
         """Send nothing more."""
+        self._is_closed = True
         for peer in peers:
             self.stop(peer)
         self._deadlines.clear()
@@ -270,7 +272,7 @@ class BatchSender:
 
     async def settle(self, peers: Iterable[TopicPeer], deadline: float) -> None:
         """Wait briefly until all peers have everything, and up to ``deadline`` while messages are under way to one."""
-        retry_until = self._loop.time() + _FLUSH
+        retry_until = self._loop.time() + FLUSH
         while (time := self._loop.time()) < deadline:
             sending = [peer for peer in peers if peer.is_sending]
             if time >= retry_until:
@@ -278,7 +280,7 @@ class BatchSender:
             if not sending:
                 return
             self._settled = self._loop.create_future()
-            await asyncio.wait([self._settled], timeout=min(_FLUSH, deadline - time))
+            await asyncio.wait([self._settled], timeout=min(FLUSH, deadline - time))
 
 
 def _read_answer(payload: bytes) -> Collection[int] | None:
@@ -403,7 +405,7 @@ class Peers:
 
     def _notify(self, link: Link, handler: str, arguments: bytes) -> bool:
         """Queue a call if it fits. Outside the control lane, a frozen member would delay the close."""
-        body = pack_call(self._kernel.new_number(), SERVER, handler, _FLUSH, arguments, None)
+        body = pack_call(self._kernel.new_number(), SERVER, handler, FLUSH, arguments, None)
         return len(body) <= link.max_body and link.send(Notice(body, Lane.CONTROL))
 
     def _served(self, peer: TopicPeer) -> float:

@@ -182,3 +182,16 @@ async def test_a_publisher_that_closes_in_a_hurry_needs_no_third_member_to_repor
         await sim.run("b", sim["b"].aclose(drain=False))
         sim.resume("a")
         assert await unread(news) == ["sent", *GAP]
+
+
+async def test_a_node_whose_topics_have_closed_passes_no_notes_on():
+    async with SimCluster(3, config=CONFIG) as sim:
+        await sim["b"].topic("news").publish(0)
+        await sim["a"].topic.aclose()
+        sim.partition("b", "c", reset=True)
+        await asyncio.sleep(0.1)
+        batches = sim["c"].topic.peers.by_name["a"].contacts
+        await sim["b"].topic("news").publish(1)
+        await sim.stop("b")
+        assert not sim["a"].topic.peers.by_name["c"].outbox.is_empty
+        assert sim["c"].topic.peers.by_name["a"].contacts == batches
