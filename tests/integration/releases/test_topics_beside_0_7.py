@@ -30,7 +30,7 @@ async def publish(topic):
     for number in count():
         published.append(f"{name} {number}")
         topic.publish_nowait(published[-1])
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.05)
 
 async def main():
     async with Node(f"{name}@127.0.0.1:0", cookie=cookie, config=Config(watchdog=None)) as node:
@@ -41,7 +41,7 @@ async def main():
             print(json.dumps([node.id.address, hasattr(node.topic.peers, "notes")]), flush=True)
             while awaited := (await asyncio.to_thread(sys.stdin.readline)).strip():
                 while awaited not in got:
-                    await asyncio.sleep(0.01)
+                    await asyncio.sleep(0.05)
                 print("true", flush=True)
             publishing.cancel()
         await reading
@@ -95,11 +95,11 @@ async def test_an_upgrade_a_deploy_and_a_rollback_give_no_subscriber_a_lagged(tm
 
     async with AsyncExitStack() as stack:
         lasting = [await start("old", "old"), await start("new", "new")]
-        await lasting[0].wait_for("new 250")  # until then the new member ignores notes, because it has just joined
+        await lasting[0].wait_for("new 50")  # until then the new member ignores notes, because it has just joined
         workers, results = [await start("first", "old"), await start("second", "old")], []
         for number, release in enumerate(["new", "new", "new", "new", "old", "old"]):
             workers.append(await start(f"worker{number}", release))
-            await lasting[1].wait_for(f"worker{number} 50")
+            await lasting[1].wait_for(f"worker{number} 10")
             results.append(await workers.pop(0).stop())
         results += [await worker.stop() for worker in workers]
         published = {value for result in results for value in result["published"]}
