@@ -22,7 +22,17 @@ _LONGEST = 1_000_000_000  # seconds; 31 years
 class Child(Generic[A_co]):
     """An actor that a supervisor runs.
 
-    ``factory`` creates a new actor object for each start. It is a class, or a function that takes no arguments.
+    - ``factory``: a class, or a function without arguments, that creates a new actor object for each start.
+    - ``name``: the actor's name on its node. An actor without a name can only be reached through its `Ref`.
+    - ``restart``: always ("permanent"), after a failure ("transient"), or never ("temporary"). The supervisor forgets
+      a temporary child when it exits, and lists any other until `Supervisor.delete_child`.
+    - ``shutdown``: the seconds that the actor has to finish its messages and stop; 0 cancels it immediately. None
+      means 5 seconds or, if the child is a supervisor, as long as its own children may take.
+    - ``significant``: whether its final exit may stop the supervisor. See `Supervisor.auto_shutdown`.
+    - ``backoff``: the first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts
+      immediately. The delay doubles with each failure, less a random part of up to half. It begins again after the
+      child has run for as long as the longest delay. These restarts do not count towards `Supervisor.intensity`.
+      Monitors are notified before the delay, and the children that the strategy restarts with this one wait too.
 
     >>> Child(GenServer, name="worker", restart="transient").restart
     'transient'
@@ -34,27 +44,10 @@ class Child(Generic[A_co]):
     factory: Callable[[], A_co]
     _: KW_ONLY
     name: str | None = None
-    """The actor's name on its node. An actor without a name can only be reached through its `Ref`."""
-
     restart: Restart = "permanent"
-    """When to restart the actor: always ("permanent"), after a failure ("transient"), or never ("temporary")."""
-
     shutdown: OptionalSeconds = optional_seconds(None)  # noqa: RUF009 - returns None
-    """Seconds the actor has to finish its messages and stop; 0 cancels it immediately.
-
-    None means 5 seconds or, if the child is a supervisor, as long as its own children may take.
-    """
-
     significant: bool = False
-    """Whether the supervisor may stop once this child has exited permanently. See `Supervisor.auto_shutdown`."""
-
     backoff: tuple[Duration, Duration] | None = None
-    """The first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts immediately.
-
-    The delay doubles with each failure, less a random part of up to half. It begins again after the child has run for
-    as long as the longest delay. These restarts do not count towards `Supervisor.intensity`. Monitors are notified
-    before the delay, and the children that the strategy restarts with this one wait too.
-    """
 
     def __post_init__(self) -> None:
         if not callable(self.factory):

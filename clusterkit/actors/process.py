@@ -777,3 +777,10 @@ def _init_error(error: BaseException) -> Exception:
     if issubclass(kind, asyncio.CancelledError):
         return RuntimeError("init was cancelled: the actor was stopped, or it awaited something that was cancelled")
     return RuntimeError(f"init raised {printable(error)!r}")
+
+
+async def wait_for_name(kernel: Kernel, name: str) -> None:
+    """Wait if an actor still has a name only because its cancelled ``init`` is cleaning up."""
+    former = inbox.holder if (inbox := kernel.find(name)) is not None else None
+    if isinstance(former, Process) and former.phase is Phase.KILLED and not former.has_started:
+        await former.join(kernel.config.call_timeout)

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from clusterkit.actors.child import Child, ChildInfo
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call, check_timeout
-from clusterkit.actors.process import Process
+from clusterkit.actors.process import Process, wait_for_name
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision.events import AutoShutdown, Policy, Strategy
 from clusterkit.actors.supervisor_loop import SupervisorLoop
@@ -43,6 +43,17 @@ class Supervisor(GenServer):
     The children are started in this order and stopped in reverse. ``node.start`` returns when all are running. If one
     fails to start, the earlier children are stopped and ``node.start`` raises its error.
 
+    - ``strategy``: which children are restarted when one fails. Only that one ("one_for_one"), all ("one_for_all"), or
+      that one and those started after it ("rest_for_one").
+    - ``intensity`` (1) and ``period`` (5): the maximum number of restarts within that many seconds. One more makes the
+      supervisor stop all children and exit.
+    - ``auto_shutdown``: when to stop all children and exit. After one significant child has exited
+      ("any_significant"), after all of them have ("all_significant"), or "never".
+    - ``start_timeout`` (60): the seconds that a child's ``init`` may take. A nested supervisor gets this much per child.
+
+    `start_child`, `stop_child` and `restart_child` have the timeout of any call, and are carried out even after a
+    `CallTimeout`. For a slow child, call them through ``supervisor.with_(timeout=90)``.
+
     A supervisor is a `GenServer` and may have handlers of its own. Its ``init`` runs before the children start, its
     ``terminate`` after they have stopped.
 
@@ -54,22 +65,10 @@ class Supervisor(GenServer):
     """
 
     strategy: Strategy = "one_for_one"
-    """Which children are restarted when one fails.
-
-    Only that one ("one_for_one"), all ("one_for_all"), or that one and those started after it ("rest_for_one").
-    """
-
     intensity: int = 1
-    """The maximum number of restarts within `period`. One more makes the supervisor stop all children and exit."""
-
     period: Duration = 5.0
-    """The length of the window in which restarts are counted, in seconds."""
-
     auto_shutdown: AutoShutdown = "never"
-    """When to stop all children and exit: after any significant child has exited, after all of them have, or never."""
-
     start_timeout: Duration = 60.0
-    """The time limit for a child's ``init``, in seconds. A nested supervisor gets this much per child."""
 
     _clusterkit_supervising: SupervisorLoop | None = None
 
@@ -89,7 +88,10 @@ class Supervisor(GenServer):
             raise ConfigError(
                 f"{type(self).__name__}.children returned {children!r}: it must return a list of Child and not be async"
             )
-        self._clusterkit_supervising = SupervisorLoop(process, policy, list(children), timeout)
+        for child in (children := list(children)):
+            if isinstance(child, Child) and child.name is not None:
+                await wait_for_name(process.kernel, child.name)
+        self._clusterkit_supervising = SupervisorLoop(process, policy, children, timeout)
         await self._clusterkit_supervising.begin()
 
     async def _clusterkit_end(self) -> None:

@@ -12,7 +12,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import RESERVED, check_actor_name
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ActorInfo, ClassInfo, inspect_mailboxes
-from clusterkit.actors.process import Process
+from clusterkit.actors.process import Process, wait_for_name
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
 from clusterkit.actors.stop_policy import CONCURRENT, OWN_ACTORS, RECENTLY, STRAGGLERS, Phase, overtime_of_node
@@ -74,6 +74,7 @@ class ActorTable:
             raise ArgumentError(f"node.start takes a GenServer object, such as Cart(), not {actor!r}")
         if name is not None:
             check_actor_name(name)
+            await wait_for_name(kernel, name)
         owner = self._owner_of_late_start() if kernel.links.leaving else None
         process = self._node.spawn(actor, name)
         if owner is not None:

@@ -417,6 +417,7 @@ class Node(BaseNode):
 
         An exception from ``init`` is raised here, except that `Stop` becomes `ServerDown`. Raises `NameInUse` if
         another actor has the name, and `UsageError` if the actor is already running or the node is not open.
+        If an earlier start with this name was cancelled, it first waits for that ``init``, up to `Config.call_timeout`.
         """
         return await self._actors.start(actor, name, link=link)
 
