@@ -155,13 +155,17 @@ class DeadLetters(Row):
             self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 
     def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
-        """List recent dead letters by target and reason, ignoring numbers and quoted values in the reason."""
+        """List recent dead letters by target and reason, ignoring numbers and quoted values in the reason.
+
+        A lost reply is only a warning, as a failed call is: its caller has died, or has been given an error.
+        """
         for seen in self._seen:
             target, node, _ = seen.kind
             if seen.at >= since:
                 where = f" on {node}" if node != self._node.kernel.id.name else ""
                 remedy = _ABANDONED if seen.text.startswith("the alarm ") else ""
-                yield Problem(f"message to {target}{where}", seen.text, seen.count, seen.at, remedy=remedy)
+                what, is_reply = f"message to {target}{where}", target == "reply"
+                yield Problem(what, seen.text, seen.count, seen.at, harmless=is_reply, remedy=remedy)
 
 
 class BlockedLoops(Row):
