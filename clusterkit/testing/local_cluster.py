@@ -26,7 +26,7 @@ from clusterkit.node import Node
 from clusterkit.runtime import now, uninterrupted
 from clusterkit.testing import ports
 from clusterkit.testing.lock_service import LockService
-from clusterkit.testing.sim_cluster import App, NotSettled, disagreement, names
+from clusterkit.testing.sim_cluster import App, NotSettled, disagreement, is_incomplete, names, rings
 
 COOKIE = "the cookie of a local cluster"
 _POLL = 0.01  # seconds between two checks in `settle`
@@ -103,13 +103,20 @@ class LocalCluster:
         return await self.start(name)
 
     async def settle(self, timeout: Duration = 10.0) -> None:
-        """Wait until all nodes see the same ring; raises `NotSettled`, which lists the differences."""
+        """Wait until all nodes see the same ring; raises `NotSettled`, which lists the differences.
+
+        It also waits for a link to come back, and for a node that has left or was removed to join again. If that does
+        not happen, it returns after the whole ``timeout``.
+        """
         timeout = to_seconds("timeout", timeout)
         deadline = now() + timeout
-        while (why := disagreement(self.running)) is not None:
+        while disagreement(self.running) or is_incomplete(self.running):
             if now() >= deadline:
-                raise NotSettled(f"no agreement after {timeout:g} s: {why}")
+                break
             await asyncio.sleep(_POLL)
+        for members in rings(self.running):
+            if why := disagreement(members):
+                raise NotSettled(f"no agreement after {timeout:g} s: {why}")
 
     def _hold_ports(self) -> None:
         """Reserve the nodes' ports, so that no other program gets one while its node is stopped."""

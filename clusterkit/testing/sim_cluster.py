@@ -46,6 +46,7 @@ App = Callable[[Node], Awaitable[object]]
 PORT = 7022
 COOKIE = "the cookie of a simulated cluster"
 _POLL = 0.05  # seconds between two checks in `settle`: longer than an acknowledgement is delayed
+_LAST_CHECKS = 1.0  # seconds at the end of `settle` in which it accepts a missing link or member
 _CLEAN_UP = 60.0  # seconds in which the tasks of a node must finish
 View = tuple[str, ...]
 
@@ -249,15 +250,23 @@ class SimCluster:
         """Wait until all messages have arrived, all mailboxes are empty, and nodes that can talk see the same ring.
 
         Paused nodes, and messages to unreachable nodes, do not count. Raises `NotSettled` after ``timeout`` seconds of
-        virtual time.
+        virtual time. It also waits for a link to come back, and for a node that has left or was removed to join again.
+        These may never happen, so they only delay the return until shortly before the timeout.
         """
         timeout = to_seconds("timeout", timeout)
         deadline, calm = now() + timeout, 0
+        stop_expecting_at = deadline - min(_LAST_CHECKS, timeout / 2)
         while calm < 2:
             if now() >= deadline:
                 raise NotSettled(f"not settled after {timeout:g} s: {self._unrest()}")
             await asyncio.sleep(_POLL)
-            calm = 0 if self._unrest() else calm + 1
+            if self._unrest() or (now() < stop_expecting_at and self._expects_more()):
+                calm = 0
+            else:
+                calm += 1
+
+    def _expects_more(self) -> bool:
+        return any(is_incomplete(island, self._connected) for island in self._islands(self.running))
 
     def _unrest(self) -> str | None:
         for node in self.running:
@@ -266,11 +275,12 @@ class SimCluster:
                 return f"messages of {name} are on their way to {', '.join(waiting)}"
             if filled := filled_mailboxes(node):
                 return f"on {node.id.name} messages are queued for {', '.join(filled)}"
-        return next((why for island in self._islands() if (why := disagreement(island))), None)
+        islands = [island for members in rings(self.running) for island in self._islands(members)]
+        return next(filter(None, map(disagreement, islands)), None)
 
-    def _islands(self) -> list[list[Node]]:
-        """Return the running nodes in groups that can talk to each other."""
-        left = [node for node in self.running if not self._life(node.id.name).machine.halted]
+    def _islands(self, nodes: list[Node]) -> list[list[Node]]:
+        """Return the nodes that are not paused, in groups that can talk to each other."""
+        left = [node for node in nodes if not self._life(node.id.name).machine.halted]
         islands: list[list[Node]] = []
         while left:
             island = [left.pop(0)]
@@ -362,6 +372,22 @@ def unacknowledged(node: Node) -> list[str]:
     """Return the peers that have not acknowledged all messages of a node. Ring messages do not count."""
     links = node.kernel.links
     return [link.peer.name for link in links if len(link.session)]
+
+
+def rings(nodes: list[Node]) -> list[list[Node]]:
+    """Group nodes by their ring, and leave out those that are in none."""
+    ids = sorted({node.ring.id for node in nodes} - {""})
+    return [[node for node in nodes if node.ring.id == ring_id] for ring_id in ids]
+
+
+def is_incomplete(nodes: list[Node], has_path: Callable[[str, str], bool] = lambda *_: True) -> bool:
+    """Return whether a node does not reach another one, although the network has a path between them."""
+    all_names = {node.id.name for node in nodes}
+    for node in nodes:
+        unreached = all_names - {peer.name for peer in node.ring.alive}
+        if any(has_path(node.id.name, peer) for peer in unreached):
+            return True
+    return False
 
 
 def disagreement(nodes: Iterable[Node]) -> str | None:
