@@ -12,11 +12,11 @@ Plain functions run in the thread of a blocking caller, and async ones on the ev
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from contextvars import ContextVar
 from functools import partial
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import JobFailed, UsageError
@@ -42,6 +42,7 @@ from clusterkit.testing.job_shortcuts import CallersThread, may_wake, simplified
 logger = logging.getLogger("clusterkit.jobs")
 
 T = TypeVar("T")
+_OpenNode = Callable[[], AbstractAsyncContextManager[Node]]
 
 _MAX_RUNS = 1_000  # of one job in one call
 _MAX_REPEATS = 20  # delays that one call skips for jobs which enqueue themselves
@@ -82,14 +83,12 @@ def note_written(job_id: str) -> None:
 
 
 class EagerJobs:
-    """Does nothing while ``mode`` is None. ``node`` runs on the background loop, and ``settings`` open another one."""
+    """Does nothing while ``mode`` is None. ``node`` runs on the background loop, and ``open_node`` opens another."""
 
-    def __init__(
-        self, node: Node, settings: Callable[[], dict[str, Any]], kind_named: Callable[[str], JobType | None]
-    ) -> None:
+    def __init__(self, node: Node, open_node: _OpenNode, kind_named: Callable[[str], JobType | None]) -> None:
         self.mode: Mode | None = None
         self._node = node
-        self._settings = settings
+        self._open_node = open_node
         self._kind_named = kind_named
 
     @contextmanager
@@ -124,14 +123,16 @@ class EagerJobs:
         """Await a method of a queue or a handle, and then run the jobs that it has written."""
         with self._noting() as ids:
             result = await work
-        if ids:
-            async with AsyncExitStack() as stack:
-                node = self._node_here() or await stack.enter_async_context(Node(**self._settings()))
-                stack.push_async_callback((queries := Tasks("eager")).aclose)
-                error = await self._run(node, [*ids], orm_thread(queries))
-            if error is not None:
-                raise error
+        if ids and (error := await self.run([*ids])) is not None:
+            raise error
         return result
+
+    async def run(self, ids: list[str]) -> BaseException | None:
+        """Run some jobs on the current event loop, and return the exception for the caller."""
+        async with AsyncExitStack() as stack:
+            node = self._node_here() or await stack.enter_async_context(self._open_node())
+            stack.push_async_callback((queries := Tasks("eager")).aclose)
+            return await self._run(node, ids, orm_thread(queries))
 
     def _node_here(self) -> Node | None:
         """Return a node of the queue that runs on the current event loop."""
@@ -141,14 +142,15 @@ class EagerJobs:
 
     async def _run(self, node: Node, ids: list[str], start_thread: Start | None) -> BaseException | None:
         """Run some jobs, and return the exception for the caller."""
-        assert self.mode is not None
-        call = _Call(node, self._kind_named, self.mode.skips_delays, start_thread)
+        if (mode := self.mode) is None:  # the block has ended before the job of an actor could begin
+            return None
+        call = _Call(node, self._kind_named, mode.skips_delays, start_thread)
         try:
             for job_id in ids:
                 await call.finish_family(job_id)
         finally:
             await call.worker.aclose()
-        return call.errors[0] if call.errors and self.mode.propagates else None
+        return call.errors[0] if call.errors and mode.propagates else None
 
 
 class _Attempt(Attempt):

@@ -23,7 +23,6 @@ from clusterkit.jobs.model.records import FAILED, FINAL, JOB, WAITING, JobRecord
 from clusterkit.jobs.producing.queue import JobName
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.working.worker import Worker
-from clusterkit.node import Node
 from clusterkit.runtime import wall_time
 from clusterkit.sync import loop
 from clusterkit.system.loops import WaitingThread
@@ -41,6 +40,8 @@ class IsolatedJobs:
     With ``eager``, a job runs before the call that enqueues it returns. With ``propagate``, that call then raises the
     exception of a job that has failed. With ``delayed``, a job's ``delay`` or ``at`` is skipped. That ends when a job
     has enqueued itself with one 20 times. A job in ``run.wait`` continues when the test sends its value.
+
+    An eager job of ``enqueue_after_save`` runs after the actor's reply, and its failure is only logged. `run` waits for it.
 
     Inside the block, ``work`` and ``cron`` start nothing. Blocking nodes, back ends, and the members and clients that
     are opened there ignore their settings and CLUSTERKIT_DATABASE. They share a temporary database, also for their
@@ -109,6 +110,7 @@ class IsolatedJobs:
         drain_in_this_thread(self._isolated.sender, self._isolated.table)
 
         async def read() -> list[JobInfo]:
+            await self._isolated.actor_jobs.store_committed()
             return [info async for info in self._isolated.queue.list(job, state=state)]
 
         return sorted(loop.run(read(), may_block_loop=True), key=lambda info: (info.enqueued_at, info.id))
@@ -159,9 +161,9 @@ class IsolatedJobs:
         self._isolated.learn_declared()
         self._isolated.learn(chosen := [*map(job_type, jobs)])
         began, concurrency = wall_time(), check_int(concurrency, "concurrency", 1)
-        async with Node(**self._isolated.node_settings()) as node:
+        async with self._isolated.job_node() as node:
             queue = LazyJobs.of(node).get()
-            await drain(self._isolated.sender, queue.producer.table, self._thread)
+            await self._collect(queue.producer.table)
             early = await _read(queue.producer.table) if delayed else {}
             worker = queue._become_worker()
             if self._thread is not None and concurrency == 1:
@@ -184,6 +186,11 @@ class IsolatedJobs:
                 raise JobFailed(text.strip(), error=record.error, traceback=record.traceback)
         return [describe_job(job_id, record, wall_time()) for _, job_id, record in ended]
 
+    async def _collect(self, table: JobTable) -> None:
+        """Store the jobs that wait in an outbox or in the state of an actor."""
+        await drain(self._isolated.sender, table, self._thread)
+        await loop.arun(self._isolated.actor_jobs.store_committed())
+
     async def _work(
         self, worker: Worker, table: JobTable, names: set[str], early: Collection[str], concurrency: int
     ) -> dict[str, JobRecord]:
@@ -193,7 +200,7 @@ class IsolatedJobs:
         """
         former, kinds = None, self._isolated.kinds
         while True:
-            await drain(self._isolated.sender, table, self._thread)
+            await self._collect(table)
             records = await _read(table)
             known = set(kinds)
             if new := (known & names if names else known) - worker.stats.keys():

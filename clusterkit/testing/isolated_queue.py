@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from clusterkit.client.client import ClusterClient
 from clusterkit.client.target import Target
+from clusterkit.core.contexts import asynccontextmanager
 from clusterkit.jobs import isolation
 from clusterkit.jobs.capability import LazyJobs
 from clusterkit.jobs.declaring.definition import JobType, job_type
@@ -24,7 +25,9 @@ from clusterkit.jobs.producing.queue import JobName
 from clusterkit.node import Node
 from clusterkit.sync import loop
 from clusterkit.sync.groups import groups
+from clusterkit.testing.actor_jobs import ActorJobs
 from clusterkit.testing.eager_jobs import EagerJobs, note_written
+from clusterkit.testing.isolation import JobActors
 from clusterkit.testing.outbox_jobs import drain_in_this_thread
 from clusterkit.transport.tcp import TcpNetwork
 
@@ -38,6 +41,7 @@ class IsolatedQueue:
         self.kinds: dict[str, JobType] = {}
         """The jobs whose functions the program has shown, by name."""
         self._numbers = count()
+        self._temporary: set[str] = set()  # the names of all nodes that `job_node` has opened
         self._cookie = secrets.token_hex()
         self._database = self._seed = ""
 
@@ -46,11 +50,13 @@ class IsolatedQueue:
         self._database = f"sqlite:///{stack.enter_context(TemporaryDirectory())}/jobs.db"
         self.node = await stack.enter_async_context(Node(**self.node_settings()))
         self._seed = self.node.id.address
+        JobActors.install(self.node, self._temporary)
         self.queue = LazyJobs.of(self.node).get()
         self.sender, self.table = self.queue.producer.sender, self.queue.producer.table
         self.sender.is_isolated = True
         self.table.on_written = note_written
-        self.eager = EagerJobs(self.node, self.node_settings, self._kind_named)
+        self.eager = EagerJobs(self.node, self.job_node, self._kind_named)
+        self.actor_jobs = ActorJobs(self.queue.producer, self.eager)
         self.client = await stack.enter_async_context(ClusterClient(*self.way_in()))
         self.jobs = _Relay(self.queue, self)
         isolation.current = self
@@ -65,6 +71,14 @@ class IsolatedQueue:
         environ = {"CLUSTERKIT_RING": "test", "CLUSTERKIT_SEEDS": self._seed}
         address = f"test-{next(self._numbers)}@127.0.0.1:0"
         return {"address": address, "cookie": self._cookie, "database": self._database, "environ": environ}
+
+    @asynccontextmanager
+    async def job_node(self) -> AsyncIterator[Node]:
+        """Open a node that runs jobs on the caller's event loop."""
+        async with Node(**self.node_settings()) as node:
+            self._temporary.add(node.id.name)
+            JobActors.install(node, self._temporary)
+            yield node
 
     def adopt(self, node: Node) -> None:
         """Make a node a member of this queue. One that the program joins to a ring itself only loses its storage."""
@@ -102,6 +116,7 @@ class IsolatedQueue:
 
     async def clear(self) -> None:
         """Forget all jobs. On the background loop only."""
+        await self.actor_jobs.store_committed()  # or they would appear afterwards
         self.queue.producer.known.clear()  # another test may have a job of the same name
         self.sender.aliases.clear()
         store = self.table.store
@@ -132,6 +147,8 @@ class _Relay:
     def __getattr__(self, name: str) -> Any:
         if name in ("enqueue", "submit", "enqueue_many"):
             return partial(self._add, name)
+        if name in ("pack", "store_packed"):
+            return getattr(self._queue.actor_jobs, name)
         value = getattr(self._target, name)
         if isinstance(value, Producer):
             return _Relay(value, self._queue)

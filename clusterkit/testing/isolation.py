@@ -14,10 +14,12 @@ meant for ``node.actors``. So an actor that is isolated without a key runs as a 
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import AsyncExitStack, suppress
 from copy import copy, deepcopy
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from clusterkit.actors.gen_server import GenServer
@@ -30,6 +32,7 @@ from clusterkit.core.identity import check_name
 from clusterkit.errors import ArgumentError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
+from clusterkit.keyed.actors import KeyProxy, proxy_class
 from clusterkit.keyed.alarms.setting import (
     alarm_signal,
     check_alarm,
@@ -38,12 +41,14 @@ from clusterkit.keyed.alarms.setting import (
     ignored_delay,
     set_alarm,
 )
-from clusterkit.keyed.classes import NOT_STATE, ClassParts
+from clusterkit.keyed.classes import NOT_STATE, ActorClasses, ClassParts
 from clusterkit.keyed.fields.schema import missing_defaults
+from clusterkit.keyed.model.options import ActorOptions
 from clusterkit.keyed.model.snapshot import Alarm
 from clusterkit.keyed.state.saving import Warnings
 from clusterkit.node import Node
 from clusterkit.runtime import now, wall_time
+from clusterkit.system.loops import arun_on
 from clusterkit.testing.lock_service import LockService
 from clusterkit.testing.remote_payloads import look_remote
 from clusterkit.transport.base import Listener, Stream
@@ -51,6 +56,8 @@ from clusterkit.transport.base import Listener, Stream
 _ADDRESS = "isolated@127.0.0.1:7022"
 _COOKIE = "the cookie of an isolated actor"
 A = TypeVar("A", bound=GenServer)
+_UNDER_TEST: dict[tuple[type[GenServer], str], type[KeyProxy]] = {}
+"""The proxy classes for the actors of the open blocks, by class and key. Any event loop may use them."""
 
 
 @asynccontextmanager
@@ -66,21 +73,64 @@ async def isolated(
     and the defaults of annotated fields that hold plain data. No other annotated class is constructed. Its
     ``self.node`` is not in a ring.
 
+    The jobs of an `IsolatedJobs` reach it through ``node.actors``, by its class and key.
+
     Raises any error from the actor's ``init``.
     """
     if not isinstance(actor, GenServer):
         raise ArgumentError(f"isolated takes a GenServer object, not {actor!r:.80}")
     if options and key is None:
         raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: pass key= too")
-    async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere(), environ={}) as node:
+    node = Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere(), environ={})
+    async with AsyncExitStack() as after_close, node:  # eager jobs may call the actor while its node closes
         look_remote(node)
         LockService().attach(node)
         if key is not None:
-            yield await start_key(node, actor, key, name=name, **options)
-            return
-        process = node.spawn(actor, name if name is None else check_name(name, "actor name"), make=KeyLikeProcess)
-        await process.started
-        yield process.ref
+            ref = await start_key(node, actor, key, name=name, **options)
+        else:
+            process = node.spawn(actor, name if name is None else check_name(name, "actor name"), make=KeyLikeProcess)
+            await process.started
+            ref, key = process.ref, name or "test"
+        _UNDER_TEST[type(actor), key] = _proxy_for_jobs(node.kernel, ref, type(actor))
+        after_close.callback(_UNDER_TEST.pop, (type(actor), key), None)
+        yield ref
+
+
+def _proxy_for_jobs(kernel: Kernel, ref: Ref[A], cls: type[A]) -> type[KeyProxy]:
+    async def send(method: Callable[..., Any], _key: str, *message: Any, **options: Any) -> Any:
+        return await arun_on(kernel.loop, method(ref.address, *message, **options))
+
+    router = ref._kernel  # noqa: SLF001 - the kernel, or a `KeyRouter`
+    return proxy_class(cls, cls.__name__, partial(send, router.call), partial(send, router.cast), kernel)
+
+
+class JobActors(ActorClasses):
+    """``node.actors`` for a test's jobs. It leads to the actors of `isolated`, and takes no keys from the test's nodes."""
+
+    _temporary: Collection[str]  # the names of the nodes that close when their jobs have ended
+
+    @classmethod
+    def install(cls, node: Node, temporary: Collection[str]) -> None:
+        """Change a node that has just opened."""
+        node.actors.__class__ = cls
+        cast("JobActors", node.actors)._temporary = temporary  # noqa: SLF001 - of this class
+
+    def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
+        is_held = any(holder not in self._temporary for holder in self._routes_to(name).owners.holders)
+        takes_no_keys = is_held and self._node.kernel.id.name in self._temporary
+        try:
+            parts = super()._add(cls, name, replace(options, hold=False) if takes_no_keys else options)
+        except ConfigError:  # its constructor may take arguments, which only the test has
+            if not any(tested is cls for tested, _ in list(_UNDER_TEST)):
+                raise
+            parts = super()._add(cls, name, replace(options, hold=False))
+        own_proxy = parts.actors._proxy  # noqa: SLF001 - hidden from programs
+
+        def proxy(key: str, *settings: Any) -> Any:
+            return _UNDER_TEST.get((cls, key), own_proxy)(key, *settings)
+
+        parts.actors._redefine(proxy)  # noqa: SLF001 - hidden from programs
+        return parts._replace(options=options)
 
 
 class _Nowhere:

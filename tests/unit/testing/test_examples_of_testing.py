@@ -42,3 +42,9 @@ def test_each_test_on_the_page_is_in_an_example_file(block: str) -> None:
 
 def test_page_shows_at_least_four_tests() -> None:
     assert sum("async def test_" in block for block in BLOCKS) >= 4
+
+
+def test_the_chat_example_tests_the_unchanged_recipe() -> None:
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/web.md").read_text(), re.DOTALL)
+    [recipe] = [block for block in blocks if "class Conversation" in block]
+    assert recipe[recipe.index("async def generate") :] in EXAMPLES["test_my_chat.py"]
