@@ -69,13 +69,13 @@ class ActorJobs:
                 await self._run(job_id, process)
 
     async def _run(self, job_id: str, process: Any) -> None:
-        """Start a job. Return when it has ended, or when a job or an actor sends a message to the key of ``process``."""
+        """Start a job. Return when it has ended, or when a job or an actor sends to an actor of the same class."""
         may_continue = asyncio.Event()
         class_names = [cls.__name__ for cls in type(process.actor).__mro__]
 
         def on_send(work: hooks.Work) -> None:
             is_from_test = CURRENT.get() is None and OWN_INBOX.get() is None
-            if not is_from_test and work.id == process.key and work.owner in class_names:
+            if not is_from_test and work.owner in class_names:
                 process.kernel.loop.call_soon_threadsafe(may_continue.set)
 
         hooks.on_send(on_send, kinds=["call", "cast"])

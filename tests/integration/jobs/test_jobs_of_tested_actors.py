@@ -150,6 +150,20 @@ async def test_an_eager_job_finishes_its_calls_before_the_node_of_its_actor_clos
         assert ([info.state for info in queue.enqueued()], answers) == (["done"], [1])
 
 
+async def test_an_eager_job_can_call_its_actor_through_the_reference_of_the_test(monkeypatch):
+    @job(retries=0)
+    async def answer_by_reference(_: str) -> None:
+        await chat.finish()
+
+    monkeypatch.setitem(JOBS, "reference", answer_by_reference)
+    async with IsolatedJobs(eager=True) as queue, chat_on("isolated") as chat:
+        await chat.ask("reference")
+        while queue.enqueued(state="waiting"):  # or `arun` might take the job
+            await asyncio.sleep(0.01)
+        await queue.arun()
+        assert await chat.read() == ["question", "answer"]
+
+
 async def test_a_job_can_stream_from_an_isolated_actor_and_cast_to_it():
     async with IsolatedJobs() as queue, chat_on("isolated") as chat:
         await chat.ask("repeat")

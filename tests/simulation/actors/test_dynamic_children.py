@@ -112,10 +112,10 @@ async def test_stopping_a_slow_supervisor_logs_no_internal_error(caplog):
 
     class App(Supervisor):
         def children(self):
-            return [Child(Slow, shutdown=30)]
+            return [Child(Slow), Child(Slow)]
 
     async with SimCluster(1) as sim:
-        await sim["a"].stop(await sim["a"].start(App()), timeout=1)
+        await sim["a"].stop(await sim["a"].start(App()))
         await asyncio.sleep(60)
     assert "InvalidStateError" not in caplog.text
 
