@@ -131,6 +131,7 @@ async def test_a_job_reaches_the_actor_under_test(place, eager):
         assert await chat.read() == ["question", "answer"]
 
 
+@pytest.mark.slow
 @each_queue
 @pytest.mark.parametrize("name", ["thread", "blocking node", "other actor"])
 async def test_a_job_reaches_an_isolated_actor_in_any_way(name, eager):
@@ -141,7 +142,7 @@ async def test_a_job_reaches_an_isolated_actor_in_any_way(name, eager):
 
 
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize("name", ["async", "other actor"])
+@pytest.mark.parametrize("name", ["async", pytest.param("other actor", marks=pytest.mark.slow)])
 async def test_an_eager_job_finishes_its_calls_before_the_node_of_its_actor_closes(place, name):
     answers = []
     async with IsolatedJobs(eager=True) as queue:
