@@ -667,8 +667,7 @@ class Process:
         if not self.started.done():
             self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it started"))
             self.started.exception()  # mark it as retrieved, in case it is never awaited
-        started = [*self._running] if self.current is None else [*self._running, self.current]
-        self.handlers.fail_started(started, f"{self.mailbox.shown} stopped ({reason_text(reason)})")
+        self._fail_started(reason)
         if self.current is not None:
             self._end(self.current)
         for child in list(self.children):
@@ -685,6 +684,10 @@ class Process:
         self.kernel.telemetry.tell(ACTOR_STOP, lifetime, {"server": self.mailbox.shown, "reason": self._reason})
         if self._on_end is None or not self._on_end(self, reason):
             self.release()
+
+    def _fail_started(self, reason: object) -> None:
+        started = [*self._running] if self.current is None else [*self._running, self.current]
+        self.handlers.fail_started(started, f"{self.mailbox.shown} stopped ({reason_text(reason)})")
 
     async def _end_tasks(self) -> None:
         if self._background is not None:

@@ -85,6 +85,16 @@ async def call_key(
     return answer | {"seconds": now() - started}
 
 
+async def kill_key(node: Host, actors: ActorClasses, name: str, key: str, timeout: float) -> CallReport:
+    """Kill the actor of a key, and report as `call_key` does. The value is whether it was running."""
+    if check_class_name(name) not in (classes := _classes(node)):
+        return {"classes": classes}
+    try:
+        return {"ok": True, "value": await actors.routes_to(name).sender.kill(check_key(key), timeout)}
+    except CallError as error:
+        return describe_failure(error)
+
+
 def _describe_reply(reply: bytes, room: int) -> CallReport:
     if len(reply) <= room and size_in_reply(value := readable(parse(reply))) <= room:
         return {"ok": True, "value": value}

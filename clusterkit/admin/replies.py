@@ -277,7 +277,7 @@ class StateReport(_OfClass, SavedState):
 
 
 class CallReport(TypedDict, total=False):
-    """The reply to ``ask``, ``tell`` and ``ask_key``: a result if ``ok``, and otherwise the error."""
+    """The reply to ``ask``, ``tell``, ``ask_key`` and ``kill_key``: a result if ``ok``, and otherwise the error."""
 
     ok: bool
     seconds: float

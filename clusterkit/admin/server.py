@@ -37,7 +37,7 @@ from clusterkit.admin.arguments import (
 from clusterkit.admin.event_log import ClientId
 from clusterkit.admin.events import READ_FOR, EventReporter
 from clusterkit.admin.jobs import answer_jobs
-from clusterkit.admin.keyed import call_key, describe_class, describe_state
+from clusterkit.admin.keyed import call_key, describe_class, describe_state, kill_key
 from clusterkit.admin.metrics import Metrics, Sample
 from clusterkit.admin.overview import Overview
 from clusterkit.admin.polling import MAX_WAIT
@@ -410,6 +410,12 @@ class CommandServer(GenServer):
         to, arguments = (name, key, checked_text(handler, "handler")), checked_arguments(None, args or [], kwargs)
         within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
         self._answer_with(call_key(self._host, self.node.actors, to, arguments, within))
+
+    @call(timeout=30.0)
+    async def kill_key(self, name: str, key: str, timeout: float = 5.0) -> replies.CallReport:
+        """Kill an actor by key, and return as data whether it was running, or the error."""
+        within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
+        self._answer_with(kill_key(self._host, self.node.actors, name, key, within))
 
     @call(timeout=30.0)
     async def publish(self, topic: str, value: Any, timeout: float = 5.0) -> Answer:

@@ -137,9 +137,9 @@ class ClientActors:
             name = next((name for known, name in self._known if known is cls), cls.__name__)
         if (actors := self._known.get((cls, check_class_name(name)))) is None:
             relay, timeout = self._kernel.relay, self._kernel.config.call_timeout
-            proxy = proxy_class(
-                cls, name, partial(relay, "key.call", name), partial(relay, "key.cast", name), self._kernel
-            )
+            call, cast = partial(relay, "key.call", name), partial(relay, "key.cast", name)
+            kill = partial(self._kernel.connector.request, "key.kill", name, urgent=True)
+            proxy = proxy_class(cls, name, call, cast, kill, self._kernel)
             actors = self._known[cls, name] = Actors(proxy, self, SnapshotStore(self._stores, name, timeout))
         return actors
 

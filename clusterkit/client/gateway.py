@@ -201,6 +201,10 @@ class Operations:
         casts = self._node.actors.routes_to(cls).casts
         await casts.cast(check_key(key), handler, packed[0], packed[1], timeout, UNTYPED, HEADERS.get())
 
+    @_operation("key.kill")
+    async def _kill_key(self, timeout: float, cls: str, key: str) -> bool:
+        return await self._node.actors.routes_to(cls).sender.kill(check_key(key), timeout)
+
     @_operation("stream.reader")
     async def _keep_reader(self, _timeout: float, stream: int) -> str:
         """Keep the reader's end of a streamed reply until the client closes it or is gone. Return that end."""

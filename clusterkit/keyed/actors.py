@@ -84,10 +84,10 @@ class _NotExported:
         raise AttributeError(self._why)
 
 
-def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, kernel: Kernel) -> type[KeyProxy]:
+def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, kill: Send, kernel: Kernel) -> type[KeyProxy]:
     """Create the proxy class for ``cls``. Real methods cost a fifth as much as ``__getattr__``."""
     streamer = KeyProxy._streamer(kernel, call, cls)  # noqa: SLF001
-    methods: dict[str, Any] = {"__slots__": (), "_clusterkit_stream": streamer}
+    methods: dict[str, Any] = {"__slots__": (), "_clusterkit_stream": streamer, "_clusterkit_kill": staticmethod(kill)}
     for attribute in (other for base in cls.__mro__ for other in [*vars(base), *written_annotations(base)]):
         if why := why_not_exported(cls, attribute):
             methods[attribute] = _NotExported(why)
@@ -170,6 +170,15 @@ class Actors(Generic[A]):
     def owner(self, key: str) -> NodeId | None:
         """Return the member on which a key's actor runs or would start, or None if no member holds the class."""
         return self._owners.find(key)
+
+    async def kill(self, key: str) -> bool:
+        """Cancel a key's actor without running ``terminate``. Return False, and do nothing, if it is not running.
+
+        Unfinished calls raise `ServerDown`, and waiting messages go to a new actor with the saved state and alarms.
+        Raises `NoSuchMethod` if the key is on a member of an earlier release, or another `CallError` without an answer.
+        """
+        proxy: Any = self[key]
+        return bool(await proxy._clusterkit_kill(key, timeout=self._timeout))  # noqa: SLF001 - of this module
 
     def keys(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
         """Iterate in order over the keys that have a saved state or an alarm. No actor is started.

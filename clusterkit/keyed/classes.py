@@ -205,7 +205,7 @@ class ActorClasses:
             if self._is_closing:
                 self._stand_by(holder, owners)
             node.spawn(holder, owners.server)
-        actors = Actors[Any](proxy_class(cls, name, sender.call, casts.cast, kernel), owners, store)
+        actors = Actors[Any](proxy_class(cls, name, sender.call, casts.cast, sender.kill, kernel), owners, store)
         return ClassParts(cls, options, actors, owners, sender, casts, holder)
 
     def _persistence(self, cls: type[GenServer], options: ActorOptions, store: SnapshotStore) -> Persistence:
@@ -237,7 +237,7 @@ class ActorClasses:
                     f"{name} was redefined, but its factory creates the earlier class: pass a new factory"
                 )
             parts.holder.redefine(schema, defaults)
-        proxy = proxy_class(cls, name, parts.sender.call, parts.casts.cast, kernel)
+        proxy = proxy_class(cls, name, parts.sender.call, parts.casts.cast, parts.sender.kill, kernel)
         parts.actors._redefine(proxy)  # noqa: SLF001 - it is not for programs
         logger.info("%s was redefined, and its actors start again from their saved state", one_line(name))
         return parts._replace(cls=cls, options=options, former=(*parts.former, parts.cls))

@@ -263,6 +263,20 @@ class ClassHolder(GenServer):
         return key not in self._running and not self._owners.is_mine(key)
 
     @call
+    async def kill(self, key: str) -> bool:
+        """Kill the actor of a key, whoever owns it, and return whether it was running here."""
+        if (activation := self._running.get(key)) is None:
+            return False
+        logger.warning("%s is killed at the request of %s", shown_key(self._name, key), self.caller.peer.name)
+        freeing = self._tasks.spawn(activation.free_key(), "kill")
+
+        async def answer() -> bool:
+            await asyncio.shield(freeing)  # the caller may give up
+            return True
+
+        return self.defer(self.caller, answer())
+
+    @call
     async def weights(self, absences: int) -> list[int] | None:
         """Return the weights of this member and of the caller as holders; None while it runs keys of others."""
         caller, weight = self.caller.peer.name, self._owners.weight

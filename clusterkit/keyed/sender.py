@@ -51,6 +51,7 @@ _ROUTE_IDLE = 120.0  # seconds after which an unused route is dropped; by defaul
 _MAX_QUEUE = 10_000  # messages that wait for one key
 _MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # in flight; ten senders fit into a mailbox of the default size
 _LIFETIME = 3_600.0  # seconds in which a cast must be handled
+_SEARCH, _SEARCH_SHARE = 2.0, 0.2  # for members to say whether they run a key: seconds, and the part of the time left
 
 
 class Route:
@@ -201,6 +202,28 @@ class KeySender:
         for route in self._routes.values():
             if route.address is not None and (node := route.address.node) is not None and node.name == changed:
                 route.close()
+
+    async def kill(self, key: str, timeout: float | None) -> bool:
+        """Kill the actor of a key, and return whether it was running.
+
+        A stuck actor cannot move, so it may be on any member. Its successor on the owner only waits, and is spared.
+        """
+        deadline = inherited(self._now() + (timeout or self._kernel.config.call_timeout))[0]
+        owner = await self.owner(key, deadline)
+        others = [member for member in self._ring.alive if member.name != owner.name]
+        limit = min(_SEARCH, _SEARCH_SHARE * (deadline - self._now()))
+        asking = (self._kernel.call(self._owners.address(other), "has_released", (key,), {}, limit) for other in others)
+        answers = await asyncio.gather(*asking, return_exceptions=True)
+        former = [other for other, has_released in zip(others, answers, strict=True) if has_released is False]
+        for member in (*former, owner):
+            try:
+                if await self._kernel.call(self._owners.address(member), "kill", (key,), {}, deadline - self._now()):
+                    return True
+            except NoSuchMethod:
+                shown = shown_key(self.name, key)
+                text = f"{member.name} runs an earlier release, which cannot kill {shown}: restart or upgrade it"
+                raise NoSuchMethod(text, node=member, target=shown) from None
+        return False
 
     # -- finding the activation
 

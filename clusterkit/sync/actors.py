@@ -204,3 +204,4 @@ class Actors(Wrapper[actors.Actors[A]]):
         return self._iterate(lambda target: target.keys(prefix, after=after))
 
     alarms = blocking(actors.Actors[Any].alarms)
+    kill = blocking(actors.Actors[Any].kill)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from clusterkit.actors.process import Process
 from clusterkit.admin.caches import counts_of, find_groups
-from clusterkit.admin.status.problems import Problem, Thresholds, positional
+from clusterkit.admin.status.problems import Problem, Thresholds, command_line, positional
 from clusterkit.admin.status.rows import Row
 from clusterkit.admin.topics import SUBSCRIBER
 from clusterkit.admin.views import find_process
@@ -53,9 +53,9 @@ class StuckHandlers(Row):
         stuck = [run for run in self._running(thresholds) if run.seconds > self._limit(run, thresholds)]
         stuck.sort(key=lambda run: (-len(run.process.mailbox), -run.seconds))
         for rank, run in enumerate(stuck):
-            who, command = self._identify(run.process)
+            who, command, advice = self._identify(run.process)
             where = _position(run.task) if rank < _MAX_TRACED else ""
-            why = f"for {span(run.seconds)}{where}, with {len(run.process.mailbox)} waiting"
+            why = f"for {span(run.seconds)}{where}, with {len(run.process.mailbox)} waiting{advice}"
             yield Problem(f"{who} is stuck in {run.handler}", why, harmless=True, command=command)
 
     def _running(self, thresholds: Thresholds) -> Iterator[_Running]:
@@ -79,14 +79,15 @@ class StuckHandlers(Row):
         handler = type(run.process.actor).__handlers__.get(run.handler)
         return max(self._node.kernel.config.call_timeout, (handler.timeout if handler else None) or 0.0)
 
-    def _identify(self, process: Process) -> tuple[str, tuple[str, ...]]:
-        """Return the name of an actor, and the command that shows it."""
+    def _identify(self, process: Process) -> tuple[str, tuple[str, ...], str]:
+        """Return the name of an actor, the command that shows it, and any advice on how to free it."""
         kind, name = type(process.actor).__name__, process.mailbox.name
         if isinstance(process, Activation) and process.parent is not None:
             class_name = process.parent.mailbox.shown.removeprefix(SERVER_PREFIX)
-            return f"{shown_key(class_name, process.key)} ({kind})", ("actors", *positional(class_name))
+            advice = f"; free it with `{command_line(('actor', 'kill', *positional(class_name, process.key)))}`"
+            return f"{shown_key(class_name, process.key)} ({kind})", ("actors", *positional(class_name)), advice
         who = f"{name} ({kind})" if name is not None else f"actor #{process.mailbox.serial} ({kind})"
-        return who, ("-d", self._node.kernel.id.name, "actors")
+        return who, ("-d", self._node.kernel.id.name, "actors"), ""
 
 
 def _position(task: asyncio.Task[Any] | None) -> str:

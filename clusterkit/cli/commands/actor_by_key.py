@@ -1,4 +1,4 @@
-"""``clusterkit actor``: call one actor by key, and read its saved state and alarms."""
+"""``clusterkit actor``: call or kill one actor by key, and read its saved state and alarms."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -25,7 +25,7 @@ _key = click.argument("key")
 
 @click.group(cls=SuggestingGroup)
 def actor() -> None:
-    """Call one actor by key, or show its saved state and its alarms."""
+    """Call or kill one actor by key, or show its saved state and its alarms."""
 
 
 @actor.command(context_settings={"ignore_unknown_options": True})  # -5 is an argument
@@ -51,6 +51,32 @@ def call(settings: Settings, name: str, key: str, handler: str, arguments: tuple
         return reply["value"]
 
     answer(settings, request, show_value)
+
+
+@actor.command()
+@_class
+@_key
+@click.pass_obj
+def kill(settings: Settings, name: str, key: str) -> None:
+    """Free a stuck key: cancel its actor, so that it starts again from its saved state.
+
+    The exit code is 1 if the key is not running.
+    """
+    shown = f"{name}[{key!r}]"
+
+    async def request(session: "NodeSession") -> Any:
+        reply = await session.call_newer("kill_key", name, key, session.left * (1 - _MARGIN))
+        if "classes" in reply:
+            raise unknown_class(name, reply["classes"])
+        if not reply["ok"]:
+            failure = failure_of(reply, shown)
+            failure.hint = f"`clusterkit actors {name}` shows whether it is still stuck"
+            raise failure
+        if not reply["value"]:
+            raise Failure(ExitCode.REFUSED, "not-found", f"{shown} is not running, so nothing was killed")
+        return {"class": name, "key": key}
+
+    answer(settings, request, lambda _: f"killed {shown}")
 
 
 @actor.command()

@@ -153,6 +153,13 @@ class SavingMachine:
         if self.save != "never":
             self.phase, self.is_guarded = Phase.SPOILED, True
 
+    def killing(self, *, in_turn: bool) -> Effects:
+        """The actor is about to be `spoiled` by a kill. Uncaptured changes can only be saved with all others."""
+        if self.has_uncaptured or self.save == "never":
+            return self.save_needed()
+        effects = self._capture_for_tasks() if self.tasks and not in_turn else ()
+        return (*effects, Effect.WRITE_CAPTURED)
+
     def closed(self) -> Effects:
         """The actor has exited. Code that ignores its cancellation may still be running."""
         self.spoiled()

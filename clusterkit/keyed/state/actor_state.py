@@ -311,6 +311,13 @@ class ActorState:
             callback(error)
         self._refuse_changes(error)
 
+    def seal(self) -> None:
+        """Accept no further changes. Those that have been submitted are still written."""
+        if self.failure is None:
+            if self.is_saving:
+                self.when_saved(self._written)  # `_refuse_changes` will no longer report a failure
+            self.failure = NotSaved(f"{self.shown} was killed, so it can save nothing", reason="superseded")
+
     def _refuse_changes(self, error: NotSaved) -> None:
         if self.failure is None:
             self.failure = error

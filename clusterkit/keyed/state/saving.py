@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from clusterkit.actors.process import Process
-from clusterkit.actors.signals import reason_text
+from clusterkit.actors.signals import KILLED, reason_text
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.foreign_errors import text_of
@@ -356,11 +356,24 @@ class Saver:
         """Leave a postponed save to the code that stops the actor."""
         self._timer.cancel()
 
-    def close(self, reason: object) -> None:
-        """Fail the replies that still wait, because the actor has exited."""
+    def seal(self) -> None:
+        """Start writing the changes that have been acknowledged, and save nothing after them."""
+        if self.machine.has_uncaptured and self._process.running_handlers and not self.machine.is_spoiled:
+            text = '%s is saved with any changes of its unfinished handlers: it has save="after", and was busy'
+            logger.warning(text, self.state.shown)
+        self._perform(self.machine.killing(in_turn=self._in_turn))
+        self._warn_of_loss(KILLED)
+        self.machine.spoiled()
+        self.state.seal()
+
+    def _warn_of_loss(self, reason: object) -> None:
         if self.machine.has_uncaptured and self.state.failure is None:
             text = 'the last changes of %s may be lost: it has save="after", and stopped (%s) before they were saved'
             logger.warning(text, self.state.shown, one_line(reason_text(reason)))
+
+    def close(self, reason: object) -> None:
+        """Fail the replies that still wait, because the actor has exited."""
+        self._warn_of_loss(reason)
         if self.state.is_saving:
             shown = self._process.mailbox.shown
             text = f"{shown} was stopped before a majority had confirmed a change: it may or may not be saved"

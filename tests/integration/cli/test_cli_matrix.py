@@ -102,8 +102,8 @@ OF_JOBS = {
 } | {"jobs schedule", "jobs unschedule"}
 """Commands that need stored jobs: see test_jobs_command.py and test_saved_schedules.py."""
 
-OF_AN_APP = {"actor call", "actor state", "actor alarms", "subscribe"}
-"""Commands that need actors by key or a publisher: see test_operator_commands.py."""
+OF_AN_APP = {"actor call", "actor state", "actor alarms", "actor kill", "subscribe"}
+"""Commands that need actors by key or a publisher: see test_operator_commands.py and test_kill_command.py."""
 
 OF_WORKERS = {f"workers {name}" for name in ("list", "scale", "stop", "restart")}
 """Commands that ask a Transfer: see test_workers_command.py."""

@@ -97,7 +97,7 @@ class World:
             self.poll: self.is_polled,
             self.poll_with_new_alarms: self.machine.save != "never",
         }
-        always = [self.save_state, self.crash, self.cancel_tasks, self.spoil, self.close]
+        always = [self.save_state, self.crash, self.cancel_tasks, self.spoil, self.kill, self.close]
         return [event.__name__ for event in (*filter(possible.get, possible), *always)]
 
     def start(self):
@@ -181,6 +181,14 @@ class World:
     def spoil(self):
         self.is_spoiled = self.machine.save != "never"
         self.machine.spoiled()
+
+    def kill(self):
+        is_inseparable = self.machine.has_uncaptured
+        self.perform(self.machine.killing(in_turn=bool(self.turn)), in_background=not is_inseparable)
+        if self.machine.save == "after" and not self.is_spoiled:
+            assert "handler" not in self.in_fields, "a kill lost an answered change"
+            assert not self.is_capture_unwritten, "a kill lost a captured change"
+        self.spoil()
 
     def close(self):
         self.is_spoiled = self.machine.save != "never"
