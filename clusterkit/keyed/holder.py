@@ -264,7 +264,7 @@ class ClassHolder(GenServer):
 
     @call
     async def kill(self, key: str) -> bool:
-        """Kill the actor of a key, whoever owns it, and return whether it was running here."""
+        """Kill the actor of a key, even if another member owns it now. Return whether it was running here."""
         if (activation := self._running.get(key)) is None:
             return False
         logger.warning("%s is killed at the request of %s", shown_key(self._name, key), self.caller.peer.name)

@@ -9,6 +9,8 @@ from tests.integration.keyed.stuck_app import StuckCart, get_stuck
 from tests.support.carts import key_owned_by
 from tests.support.nodes import QUICK, eventually
 
+SLOW = ("disk", "postgresql")
+
 
 def kill_blocking(key):
     with sync.connect("shop", config=QUICK) as shop:
@@ -16,7 +18,7 @@ def kill_blocking(key):
 
 
 @pytest.mark.parametrize("save", ["before", pytest.param("after", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("kind", ["disk", "sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["sqlite", *(pytest.param(kind, marks=pytest.mark.slow) for kind in SLOW)])
 async def test_members_and_clients_free_a_stuck_key(make_storage, kind, save):
     first, second = await make_storage(kind).start(2)
     carts, theirs = (node.actors(StuckCart, save=save).with_(timeout=60) for node in (first, second))

@@ -14,6 +14,7 @@ from clusterkit import (
     CallTimeout,
     ConfigError,
     DeadLetter,
+    GenServer,
     Mailbox,
     MailboxFull,
     Node,
@@ -32,9 +33,14 @@ BOTH_SAVES = pytest.mark.parametrize("save", ["before", "after"])
 simulated = pytest.mark.simulation(seed=1)
 
 
-class Till(Cart):
+class Till(GenServer):
+    """Its handlers run in the actor's own task."""
+
+    items: dict[str, int]
+    extra: Any = None
     mailbox = Mailbox(5)
     happened: ClassVar[list[str]] = []
+    add, drop_in, read, where, keep = Cart.add, Cart.drop_in, Cart.read, Cart.where, Cart.keep
 
     @call
     async def hang(self, reaction: str = "") -> str:
@@ -96,12 +102,6 @@ class Counter(Till):
         await asyncio.Event().wait()
 
 
-class Plain(Till):
-    """Its handlers run in the actor's own task."""
-
-    add_beside = None  # type: ignore[assignment]
-
-
 @pytest.fixture(autouse=True)
 def _nothing_has_happened() -> None:
     Till.happened.clear()
@@ -123,14 +123,14 @@ async def assert_cut_off(calling: asyncio.Task[Any]) -> None:
 @BOTH_SAVES
 @pytest.mark.parametrize("killer", ["a", "z"])
 async def test_a_stuck_key_starts_again_with_its_answered_changes(save: str, killer: str) -> None:
-    async with actor_ring(Plain, "abz", save=save) as sim:
-        key = key_owned_by(sim["z"].actors(Plain), "a")
-        till = sim["z"].actors(Plain)[key]
+    async with actor_ring(Till, "abz", save=save) as sim:
+        key = key_owned_by(sim["z"].actors(Till), "a")
+        till = sim["z"].actors(Till)[key]
         await till.remind(10)
         await till.add("pear")
         stuck = await begin(till.hang())
         waiting = [await begin(till.add("fig")) for _ in range(3)]
-        assert await sim[killer].actors(Plain).kill(key) is True
+        assert await sim[killer].actors(Till).kill(key) is True
         await assert_cut_off(stuck)
         assert await asyncio.gather(*waiting) == [1, 2, 3]
         await asyncio.sleep(11)
@@ -141,8 +141,8 @@ async def test_a_stuck_key_starts_again_with_its_answered_changes(save: str, kil
 @simulated
 @BOTH_SAVES
 async def test_changes_that_wait_behind_a_write_survive(save: str) -> None:
-    async with actor_ring(Plain, save=save) as sim:
-        tills = sim["a"].actors(Plain)
+    async with actor_ring(Till, save=save) as sim:
+        tills = sim["a"].actors(Till)
         till = tills[key := key_owned_by(tills, "a")]
         await till.read()
         for name in "bc":
@@ -161,8 +161,8 @@ async def test_changes_that_wait_behind_a_write_survive(save: str) -> None:
 
 @simulated
 async def test_a_last_write_that_fails_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    async with actor_ring(Plain, save="after") as sim:
-        tills = sim["a"].actors(Plain).with_(timeout=30)
+    async with actor_ring(Till, save="after") as sim:
+        tills = sim["a"].actors(Till).with_(timeout=30)
         await tills[key := key_owned_by(tills, "a")].add("pear")
         sim.partition("a", ["b", "c"])
         assert await tills.kill(key)
@@ -173,8 +173,8 @@ async def test_a_last_write_that_fails_is_logged(caplog: pytest.LogCaptureFixtur
 
 @simulated
 async def test_answered_changes_to_a_large_busy_state_survive(caplog: pytest.LogCaptureFixture) -> None:
-    async with actor_ring(Plain, "a", save="after") as sim:
-        tills = sim["a"].actors(Plain)
+    async with actor_ring(Till, "a", save="after") as sim:
+        tills = sim["a"].actors(Till)
         await tills["ada"].keep(bytes(100_000))
         await tills["ada"].add("pear")
         stuck = await begin(tills["ada"].hang())
@@ -188,7 +188,7 @@ async def test_answered_changes_to_a_large_busy_state_survive(caplog: pytest.Log
 
 @simulated
 @pytest.mark.parametrize("reaction", ["return", "raise", "save", "linger and return", "linger and save"])
-@pytest.mark.parametrize(("cls", "handler"), [(Plain, "hang"), (Counter, "hang"), (Counter, "hang_beside")])
+@pytest.mark.parametrize(("cls", "handler"), [(Till, "hang"), (Counter, "hang"), (Counter, "hang_beside")])
 async def test_a_handler_that_ignores_its_cancellation_saves_nothing(cls: Any, handler: str, reaction: str) -> None:
     async with actor_ring(cls, "a") as sim:
         tills = sim["a"].actors(cls)
@@ -206,8 +206,8 @@ async def test_a_handler_that_ignores_its_cancellation_saves_nothing(cls: Any, h
 
 @simulated
 async def test_a_key_that_saves_nothing_starts_empty() -> None:
-    async with actor_ring(Plain, "a", save="never") as sim:
-        tills = sim["a"].actors(Plain)
+    async with actor_ring(Till, "a", save="never") as sim:
+        tills = sim["a"].actors(Till)
         stuck = await begin(tills["ada"].hang("return"))
         assert await tills.kill("ada")
         await assert_cut_off(stuck)
@@ -217,8 +217,8 @@ async def test_a_key_that_saves_nothing_starts_empty() -> None:
 @simulated
 @pytest.mark.parametrize("reaction", ["", "return", "raise", "linger and raise"])
 async def test_an_alarm_that_is_killed_rings_again(reaction: str) -> None:
-    async with actor_ring(Plain, "a", alarm_attempts=1) as sim:
-        tills = sim["a"].actors(Plain)
+    async with actor_ring(Till, "a", alarm_attempts=1) as sim:
+        tills = sim["a"].actors(Till)
         await tills["ada"].remind(1, reaction)
         await asyncio.sleep(5)
         assert await tills.kill("ada")
@@ -228,8 +228,8 @@ async def test_an_alarm_that_is_killed_rings_again(reaction: str) -> None:
 
 @simulated
 async def test_a_full_mailbox_does_not_hold_up_a_kill() -> None:
-    async with actor_ring(Plain, "az") as sim:
-        tills = sim["z"].actors(Plain)
+    async with actor_ring(Till, "az") as sim:
+        tills = sim["z"].actors(Till)
         await tills["ada"].read()
         stuck = await begin(tills["ada"].hang())
         for _ in range(5):
@@ -244,10 +244,10 @@ async def test_a_full_mailbox_does_not_hold_up_a_kill() -> None:
 
 @simulated
 async def test_a_key_that_is_not_running_is_left_alone() -> None:
-    async with actor_ring(Plain, "abz") as sim:
-        tills = sim["z"].actors(Plain)
+    async with actor_ring(Till, "abz") as sim:
+        tills = sim["z"].actors(Till)
         assert await tills.kill("ada") is False
-        assert count_actors(sim, Plain) == 0
+        assert count_actors(sim, Till) == 0
         assert [node.kernel.dead_letters.total() for node in sim.running] == [0, 0, 0]
         with pytest.raises(ConfigError):
             await tills.kill("")
@@ -255,16 +255,16 @@ async def test_a_key_that_is_not_running_is_left_alone() -> None:
 
 @simulated
 async def test_a_key_is_killed_on_the_member_that_it_cannot_leave() -> None:
-    async with actor_ring(Plain, "abz") as sim:
-        tills = sim["z"].actors(Plain).with_(timeout=600)
+    async with actor_ring(Till, "abz") as sim:
+        tills = sim["z"].actors(Till).with_(timeout=600)
         key = key_owned_by(tills, "b")
         await sim.stop("b")
         await tills[key].add("pear")
         stuck = await begin(tills[key].hang())
         await sim.start("b")
         await asyncio.sleep(5)
-        waiting = await begin(sim["b"].actors(Plain)[key].add("pear", 1.0))
-        assert count_actors(sim, Plain) == 2
+        waiting = await begin(sim["b"].actors(Till)[key].add("pear", 1.0))
+        assert count_actors(sim, Till) == 2
         assert await tills.kill(key)
         await assert_cut_off(stuck)
         assert await waiting == 2
@@ -273,8 +273,8 @@ async def test_a_key_is_killed_on_the_member_that_it_cannot_leave() -> None:
 
 @simulated
 async def test_only_the_member_of_the_key_has_to_answer() -> None:
-    async with actor_ring(Plain, "abcz") as sim:
-        tills = sim["z"].actors(Plain).with_(timeout=1)
+    async with actor_ring(Till, "abcz") as sim:
+        tills = sim["z"].actors(Till).with_(timeout=1)
         here, there = key_owned_by(tills, "a"), key_owned_by(tills, "b")
         await asyncio.gather(tills[here].read(), tills[there].read())
         sim.pause("b")
@@ -291,7 +291,7 @@ async def test_a_stuck_callback_is_killed(callback: str) -> None:
         if "cancelled" not in self.happened:
             await self.hang()
 
-    cls = type("Slow", (Plain,), {callback: hang_once})
+    cls = type("Slow", (Till,), {callback: hang_once})
     async with actor_ring(cls, "a", idle_timeout=1) as sim:
         tills = sim["a"].actors(cls)
         adding = await begin(tills["ada"].add("pear"))
@@ -318,8 +318,8 @@ async def test_tasks_streams_and_timers_end_with_the_actor() -> None:
 
 @simulated
 async def test_kills_are_not_counted_as_crashes_and_may_overlap() -> None:
-    async with actor_ring(Plain, "a") as sim:
-        tills = sim["a"].actors(Plain)
+    async with actor_ring(Till, "a") as sim:
+        tills = sim["a"].actors(Till)
         for _ in range(4):
             await assert_cut_off(await begin(tills["ada"].give_up()))
             stuck = await begin(tills["ada"].hang("linger"))
@@ -331,13 +331,26 @@ async def test_kills_are_not_counted_as_crashes_and_may_overlap() -> None:
 
 
 @simulated
+async def test_a_kill_continues_after_its_caller_has_given_up() -> None:
+    async with actor_ring(Till, "a") as sim:
+        tills = sim["a"].actors(Till)
+        await tills["ada"].add("pear")
+        stuck = await begin(tills["ada"].hang("linger"))
+        with pytest.raises(CallTimeout):
+            await tills.with_(timeout=0.2).kill("ada")
+        await assert_cut_off(stuck)
+        assert await tills["ada"].read() == {"pear": 1}
+        await asyncio.sleep(30)
+
+
+@simulated
 async def test_status_names_the_command() -> None:
     async with SimCluster(1) as sim:
-        tills = sim["a"].actors(Plain)
+        tills = sim["a"].actors(Till)
         stuck = await begin(tills.with_(timeout=60)["-ada's\n"].hang())
         await asyncio.sleep(10)
         [problem] = StuckHandlers(sim["a"]).problems(0, Thresholds())
-        assert r"clusterkit actor kill -- Plain $'-ada\047s\012'" in problem.why
+        assert r"clusterkit actor kill -- Till $'-ada\047s\012'" in problem.why
         await tills.kill("-ada's\n")
         await assert_cut_off(stuck)
         assert list(StuckHandlers(sim["a"]).problems(0, Thresholds())) == []
@@ -345,7 +358,8 @@ async def test_status_names_the_command() -> None:
 
 # -- kills at random moments
 
-KEYS = ("ada", "bob", "eve")
+SIZES = {"ada": 0, "bob": 0, "eve": 70_000}  # the last exceeds what save="after" captures
+KEYS = tuple(SIZES)
 FOREVER = 1e6
 
 
@@ -383,7 +397,6 @@ class Diary(Journal):
 async def play(save: str) -> tuple[list[str], int]:
     """Call and kill keys while members join and leave. Return the violations, and the number of kills."""
     ledger, chance, is_over, kills = Ledger(), rng("kills"), asyncio.Event(), list[bool]()
-    size = chance.choice((0, 0, 30_000))  # the last exceeds what save="after" captures
     hung = set[int]()
 
     async def append(diaries: Any, lasting: float) -> None:
@@ -407,7 +420,7 @@ async def play(save: str) -> tuple[list[str], int]:
     async with actor_ring(Diary, "abcz", save=save) as sim:
         diaries = sim["z"].actors(Diary)
         for key in KEYS:
-            await diaries[key].prepare(size, 3 * chance.random())
+            await diaries[key].prepare(SIZES[key], 3 * chance.random())
         async with asyncio.TaskGroup() as group:
             for name in "az":
                 group.create_task(call_from(sim[name].actors(Diary)))
@@ -422,8 +435,9 @@ async def play(save: str) -> tuple[list[str], int]:
         await asyncio.sleep(5)
         entries = {key: await diaries[key].read() for key in KEYS}
         violations = [f"the alarm of {key} rang {n} times" for key in KEYS if (n := await diaries[key].rung()) != 1]
-    if save == "before" or not size:
-        violations += [f"half a change was saved: {number}" for key in KEYS for number in hung & {*entries[key]}]
+    for key in KEYS:
+        if save == "before" or not SIZES[key]:
+            violations += [f"half a change was saved: {number}" for number in hung.intersection(entries[key])]
     return [*violations, *ledger.violations(entries)], sum(kills)
 
 
