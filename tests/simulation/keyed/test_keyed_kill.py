@@ -435,9 +435,8 @@ async def play(save: str) -> tuple[list[str], int]:
         await asyncio.sleep(5)
         entries = {key: await diaries[key].read() for key in KEYS}
         violations = [f"the alarm of {key} rang {n} times" for key in KEYS if (n := await diaries[key].rung()) != 1]
-    for key in KEYS:
-        if save == "before" or not SIZES[key]:
-            violations += [f"half a change was saved: {number}" for number in hung.intersection(entries[key])]
+    exact = [key for key in KEYS if save == "before" or not SIZES[key]]
+    violations += [f"half a change was saved: {number}" for key in exact for number in hung.intersection(entries[key])]
     return [*violations, *ledger.violations(entries)], sum(kills)
 
 
