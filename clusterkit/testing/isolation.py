@@ -100,8 +100,13 @@ def _proxy_for_jobs(kernel: Kernel, ref: Ref[A], cls: type[A]) -> type[KeyProxy]
     async def send(method: Callable[..., Any], _key: str, *message: Any, **options: Any) -> Any:
         return await arun_on(kernel.loop, method(ref.address, *message, **options))
 
-    router = ref._kernel  # noqa: SLF001 - the kernel, or a `KeyRouter`
-    return proxy_class(cls, cls.__name__, partial(send, router.call), partial(send, router.cast), kernel)
+    async def kill(_key: str, timeout: float | None) -> bool:
+        if not isinstance(router, KeyRouter):
+            raise ConfigError("only an actor by key can be killed: pass key= to isolated")
+        return await arun_on(kernel.loop, router.kill(timeout))
+
+    router: Kernel | KeyRouter = ref._kernel  # noqa: SLF001 - hidden from programs
+    return proxy_class(cls, cls.__name__, partial(send, router.call), partial(send, router.cast), kill, kernel)
 
 
 class JobActors(ActorClasses):
@@ -264,6 +269,10 @@ class KeyRouter:
     async def cast(self, _: Address, *message: Any, **options: Any) -> None:
         """Cast to the key."""
         await self._parts.casts.cast(self._key, *message, **options)
+
+    async def kill(self, timeout: float | None) -> bool:
+        """Kill the key's activation, and return whether there was one."""
+        return await self._parts.sender.kill(self._key, timeout)
 
     async def info(self, _: Address, value: Any, timeout: float) -> None:
         """Send a value to the key's ``handle_info``."""

@@ -95,7 +95,15 @@ async def fail(key: str) -> None:
     raise KeyError(key)
 
 
+@job(retries=0)
+async def kill(key: str) -> None:
+    chats = current_job().node.actors(Chat).with_(timeout=60)
+    await chats[key].note(f"killed: {await chats.kill(key)}")
+    await chats[key].read()
+
+
 JOBS = {
+    "kill": kill,
     "async": answer,
     "thread": answer_in_thread,
     "blocking node": answer_on_blocking_node,
@@ -280,3 +288,10 @@ def test_an_eager_job_calls_its_actor_on_a_blocking_node():
             chat.ask(name)
             queue.run()
         assert chat.read() == ["question", "answer"] * 2
+
+
+async def test_a_job_kills_the_isolated_actor():
+    async with IsolatedJobs() as queue, chat_on("isolated") as chat:
+        await chat.ask("kill")
+        await queue.arun()
+        assert await chat.read() == ["question", "killed: True"]
