@@ -12,7 +12,7 @@ from pathlib import Path
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Turn, rate, take_turns
-from benchmarks.store.clients import CALLERS, VALUE
+from benchmarks.store.clients import CALLERS, VALUE, Call
 from benchmarks.store.ring import cluster
 
 KEYS = [f"key-{number}" for number in range(2_000)]
@@ -29,7 +29,7 @@ async def start(stack: AsyncExitStack, copies: int, seconds: float, *, on_disk: 
         await rate(put, KEYS, servers.START_TIMEOUT, callers=CALLERS)
         while (status := await store.status()).moving or status.under_replicated:
             await asyncio.sleep(0.1)
-    calls = {"durable put": put, "consistent get": store.get} if on_disk else {"put in memory": put}
+    calls: dict[str, Call] = {"durable put": put, "consistent get": store.get} if on_disk else {"put in memory": put}
     return {
         f"{operation}, {label}": partial(rate, call, keys, seconds, callers=callers)
         for operation, call in calls.items()
