@@ -49,7 +49,7 @@ class Supervisor(GenServer):
       supervisor stop all children and exit.
     - ``auto_shutdown``: when to stop all children and exit. After one significant child has exited
       ("any_significant"), after all of them have ("all_significant"), or "never".
-    - ``start_timeout`` (60): the seconds that a child's ``init`` may take. A nested supervisor gets this much per child.
+    - ``start_timeout`` (60): the seconds that a child's ``init`` may take. A nested supervisor gets that per child.
 
     `start_child`, `stop_child` and `restart_child` have the timeout of any call, and are carried out even after a
     `CallTimeout`. For a slow child, call them through ``supervisor.with_(timeout=90)``.

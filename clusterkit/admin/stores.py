@@ -89,7 +89,7 @@ class StoreCommands:
             status, is_counted = await self._stores.status(), True
         losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
         answer = {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
-        if isinstance(backend, RingBackend):
+        if isinstance(backend, RingBackend) and status.may_fail is not None:
             answer["should_survive"] = backend.failures_to_survive()
         return answer if is_counted else answer | {"more_keys": True}
 

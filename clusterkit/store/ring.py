@@ -34,7 +34,7 @@ from clusterkit.store.protocol.events import Conflicted, ViewChanged
 from clusterkit.store.protocol.fencing import MARK, NamedToken, count_keys
 from clusterkit.store.protocol.messages import Peek
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome, outcome_of
-from clusterkit.store.protocol.placement import CATALOG, USUAL_COPIES
+from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import unpack_entry
 from clusterkit.store.replication.arrivals import QUIET
@@ -355,10 +355,8 @@ class RingBackend:
         return await self._readers.status(scope)
 
     def failures_to_survive(self) -> int:
-        """Return the `StoreStatus.may_fail` that `Config.copies` asks for; 0 if no member has raised that setting."""
-        if not self._has_service or (view := self.service.member.view).copies == USUAL_COPIES:
-            return 0
-        return view.failures_to_survive(has_named_zones=bool(self._kernel.config.zone))
+        """Return the `StoreStatus.may_fail` that `Config.copies` asks for. Call it after `status`."""
+        return self.service.member.view.failures_to_survive(has_named_zones=bool(self._kernel.config.zone))
 
     def holding(self) -> Holding | None:
         """Count this node's replicas and keys, or return None if it does not take part. O(partitions)."""

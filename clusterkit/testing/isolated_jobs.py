@@ -41,7 +41,7 @@ class IsolatedJobs:
     exception of a job that has failed. With ``delayed``, a job's ``delay`` or ``at`` is skipped. That ends when a job
     has enqueued itself with one 20 times. A job in ``run.wait`` continues when the test sends its value.
 
-    An eager job of ``enqueue_after_save`` runs after the actor's reply, and its failure is only logged. `run` waits for it.
+    An eager job of ``enqueue_after_save`` runs after the reply, and its failure is only logged. `run` waits for it.
 
     Inside the block, ``work`` and ``cron`` start nothing. Blocking nodes, back ends, and the members and clients that
     are opened there ignore their settings and CLUSTERKIT_DATABASE. They share a temporary database, also for their

@@ -110,7 +110,7 @@ def _proxy_for_jobs(kernel: Kernel, ref: Ref[A], cls: type[A]) -> type[KeyProxy]
 
 
 class JobActors(ActorClasses):
-    """``node.actors`` for a test's jobs. It leads to the actors of `isolated`, and takes no keys from the test's nodes."""
+    """``node.actors`` for a test's jobs. It leads to the actors of `isolated`, and takes no keys from other nodes."""
 
     _temporary: Collection[str]  # the names of the nodes that close when their jobs have ended
 

@@ -22,7 +22,7 @@ A batch is one flat MessagePack array::
     topic, number, stamp, value                 for each message
 
 ``subscribes`` is false, true, or the packed ``meta`` of a new subscriber, which releases up to 0.4 take for true.
-A change of subscriber 0 is a note, with its age as ``name``. Releases up to 0.7 ignore it as an unknown subscriber's end.
+A change of subscriber 0 is a note, with its age as ``name``. Releases up to 0.7 ignore that unknown subscriber.
 
 ``value`` is packed separately, so that only nodes with a subscriber unpack it. The fields of a message are packed when
 it is published, once for all nodes.

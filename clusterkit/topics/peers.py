@@ -409,7 +409,7 @@ class Peers:
         return len(body) <= link.max_body and link.send(Notice(body, Lane.CONTROL))
 
     def _served(self, peer: TopicPeer) -> float:
-        """Return the time before which a peer has missed nothing. A silent one may have subscribers that are unknown."""
+        """Return the time before which a peer has missed nothing. A silent one may have unknown subscribers."""
         member, link = self._ring.member(peer.name), self._kernel.links.get(peer.name)
         is_in_touch = member is not None and member.state is State.ALIVE and link is not None and link.open
         return inf if is_in_touch and not peer.is_sending else peer.outbox.served_until
@@ -426,7 +426,7 @@ class Peers:
         return owed(ages, served.get((me.name, me.incarnation), inf), time)
 
     def note_missed(self, name: str, topics: list[str]) -> None:
-        """Give the subscribers on a peer a `Lagged`, for a closed publisher. Either may be of a release without notes."""
+        """Give the subscribers on a peer a `Lagged`, for a closed publisher. Either may be too old for notes."""
         if (peer := self.by_name.get(name)) is not None:
             peer.outbox.note_gaps(topics)
             self.sender.send_soon(peer)

@@ -85,6 +85,8 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
     if data["can_stop"]:
         return _describe_margin(data)
     if not (missing := data["under_replicated"]) and not data["moving"]:
+        if data.get("should_survive"):
+            return "warn", "no machine may fail now: too few run, some have left, or a store has only 1 or 2 copies"
         return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
     partitions = f"{missing or data['moving']} of {counted(data['partitions'], 'partition')}"
     return "warn", f"not safe to stop a member: {partitions} {'under-replicated' if missing else 'still moving'}"
@@ -92,9 +94,10 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
 
 def _describe_margin(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn"], str]:
     """Compare the failures that a working store would survive with those that `Config.copies` asks for."""
-    text, may_fail, goal = "any one member may be stopped", data.get("may_fail"), data.get("should_survive")
-    if not goal or may_fail is None:
+    text = "any one member may be stopped"
+    if (goal := data.get("should_survive")) is None:
         return "ok", text
+    may_fail = data["may_fail"]
     text += f"; {counted(may_fail, 'machine')} or {'zone' if may_fail == 1 else 'zones'} may fail now"
     if missing := data["under_replicated"]:
         return "warn", f"{text}, with {counted(missing, 'partition')} under-replicated"

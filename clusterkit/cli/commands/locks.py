@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.option("--free", metavar="NAME", help="Take this lock from its holders, or forget that this job was done.")
-@click.option("--admit", metavar="VOTER", help="Readmit a voter that has lost its state directory.")
+@click.option("--admit", metavar="VOTER", help="Admit a voter that is new, or has lost its state directory.")
 @click.pass_obj
 def locks(settings: Settings, free: str | None, admit: str | None) -> None:
     """List the locks, who holds each and for how long, and who is waiting.

@@ -6,7 +6,7 @@ their handles, so waiting for 10,000 results takes 40 watches. A job with an id 
 In a ring, a watch costs several requests to every member, and a read costs one request. So in a large ring a node first reads
 the job again at growing intervals, and opens the watch only when its readers have spent about as much as that costs.
 
-A watch also needs a quorum of every partition, and a read only of one. So readers keep reading while their watch is behind.
+A watch needs a quorum of every partition, and a read only of one. So readers keep reading while their watch is behind.
 """
 
 import asyncio

@@ -28,7 +28,7 @@ class StoreRouter:
     replicas can be reached.
 
     A search starts elections. So when one has failed for lack of a quorum, the partition *rests*: further searches fail
-    at once. A rest ends when the members change, or after a while, because the replicas may have moved unnoticed.
+    immediately. A rest ends when the members change, or after a while, because the replicas may have moved unnoticed.
     """
 
     def __init__(

@@ -44,7 +44,7 @@ class StoreStatus:
     """The members that cannot use the store, because they bring another one without its quorum."""
 
     may_fail: int | None = field(default=None, compare=False)
-    """How many machines, or zones, may fail together now. None with a database, for a client, and before first use."""
+    """How many machines, or zones, may fail together now. None unless `Config.copies` is raised, and for a client."""
 
 
 class Holding(NamedTuple):

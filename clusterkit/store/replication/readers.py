@@ -23,7 +23,7 @@ from clusterkit.store.client.watch import Watcher
 from clusterkit.store.protocol.catalog import losses_of, record_key, recorded_parts
 from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of, parts_of
+from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, USUAL_COPIES, copies_of, parts_of
 from clusterkit.store.replication.presence import META_KEY, REPLICA_KEY
 from clusterkit.store.replication.service import RingService
 from clusterkit.store.replication.views import CATALOG_ONLY, VIEWS, Views
@@ -225,6 +225,7 @@ class Readers:
         # Members of release 0.1 cannot vote in the catalog, and an upgrade must be able to stop the next of them.
         is_upgrading = member.view.has_legacy and not (own.unavailable or own.under_replicated or own.moving)
         leaderless = [part for part, found in (health | catalog).items() if found is None]
+        is_raised = member.view.copies > USUAL_COPIES and bool(catalog)  # release 0.7 cannot decode a `may_fail`
         return replace(
             status,
             under_replicated=max(status.under_replicated, own.under_replicated),
@@ -232,7 +233,7 @@ class Readers:
             unavailable=max(status.unavailable + unrecorded, own.unavailable),
             can_stop=status.can_stop and (own.can_stop or is_upgrading) and confirmed is not None,
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
-            may_fail=min(status.may_fail or 0, own.may_fail or 0) if catalog else None,
+            may_fail=min(status.may_fail or 0, own.may_fail or 0) if is_raised else None,
             waiting_for=self._waiting_for([*filter(self._lacks_voters, leaderless)]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
             refused=member.presence.admission.screening.refused,

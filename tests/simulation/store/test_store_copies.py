@@ -105,7 +105,7 @@ async def test_a_rolling_restart_adds_the_replicas_and_drops_them_again(disks):
             await sim["a"].store("carts").put_many(dict.fromkeys(KEYS, 0))
             sim._config, wanted = Config(watchdog=None), {}
             vary_copies(sim, wanted.get)
-            for turn, (copies, may_fail) in enumerate([(5, 2), (3, 1)], 1):
+            for turn, (copies, may_fail) in enumerate([(5, 2), (3, None)], 1):
                 for name in "abcde":
                     wanted[name] = copies
                     await sim.stop(name)
@@ -125,7 +125,7 @@ async def test_a_rolling_restart_adds_the_replicas_and_drops_them_again(disks):
         pytest.param("xyz", 5, "warn", 1, id="too few machines in named zones"),
         pytest.param("xxyyz", 5, "ok", 1, id="five machines in three zones"),
         pytest.param("xxxyz", 5, "warn", 0, id="three machines in one zone"),
-        pytest.param("xxx", 3, "ok", 0, id="the default in one zone"),
+        pytest.param("xxx", 3, "ok", None, id="the default in one zone"),
     ],
 )
 async def test_the_status_warns_if_fewer_may_fail_than_the_setting_asks_for(zones, copies, state, may_fail):
@@ -139,8 +139,8 @@ async def test_the_status_warns_if_fewer_may_fail_than_the_setting_asks_for(zone
 
 
 @simulation
-@pytest.mark.parametrize(("copies", "may_fail"), [(3, 1), (5, 0)])
-async def test_after_two_of_five_have_left_only_three_copies_survive_a_crash(copies, may_fail):
+@pytest.mark.parametrize(("copies", "state"), [(3, "any one member may be stopped"), (5, "no machine may fail now")])
+async def test_after_two_of_five_have_left_only_three_copies_survive_a_crash(copies, state):
     with disks_for("abcde"):
         async with SimCluster(5, config=Config(copies=copies, watchdog=None)) as sim:
             await sim["a"].store("carts").put(KEYS[0], 1)
@@ -148,11 +148,11 @@ async def test_after_two_of_five_have_left_only_three_copies_survive_a_crash(cop
                 await asyncio.sleep(7)
                 await sim.stop(name)
             await asyncio.sleep(7)
-            assert (await sim["a"].store.status()).may_fail == may_fail
+            assert (await verdict(sim["a"]))[1].startswith(state)
             sim.crash("c")
             await asyncio.sleep(5)
             [found] = await asyncio.gather(sim["a"].store("carts").get(KEYS[0]), return_exceptions=True)
-            assert found == 1 if may_fail else isinstance(found, NoQuorum)
+            assert found == 1 if copies == 3 else isinstance(found, NoQuorum)
 
 
 def play(seed, caplog):
