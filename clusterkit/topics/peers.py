@@ -311,6 +311,7 @@ class Peers:
         self._kernel = node.kernel
         self._interest = interest
         self._former: dict[str, int] = {}  # the incarnations of members that were removed; up to 0.7 they send no notes
+        self._former_served: dict[tuple[str, int], float] = {}  # their `served_until`, by name and incarnation
         self._numbers = count(1)
         self._rng = rng(f"topics:{node.kernel.id.name}")
         checks = node.kernel.links.unsent_checks
@@ -346,7 +347,8 @@ class Peers:
             if self.met_at == inf:
                 self.met_at = now()
                 self.notes = Notes()  # it has published alone so far, and owes nothing for that
-            peer.outbox.add_notes(self.notes.times.items())
+            served = self._former_served.pop((name, member.node.incarnation), -inf)
+            peer.outbox.add_notes((topic, time) for topic, time in self.notes.times.items() if time >= served)
         if peer.node is not member.node:
             peer.move(member.node)
         if member.is_out != peer.is_down:
@@ -369,8 +371,11 @@ class Peers:
         """Forget a member that was removed, or an incarnation that was replaced."""
         del self.by_name[peer.name]
         self._former[peer.name] = peer.node.incarnation
+        self._former_served[peer.name, peer.node.incarnation] = peer.outbox.served_until
         if len(self._former) > _MAX_FORMER:
             del self._former[next(iter(self._former))]
+        if len(self._former_served) > _MAX_FORMER:
+            del self._former_served[next(iter(self._former_served))]
         self.unknown.pop(peer.name, None)
         self._interest.forget(peer.name)
         peer.is_down = True
@@ -420,7 +425,9 @@ class Peers:
         served = {(name, incarnation): age for name, incarnation, age in peers}
         for topic, age in ages.items():
             self.notes.add(topic, time - age)
+        self._former_served.clear()  # removed members may be owed these notes, however old they are
         for peer in self.by_name.values():
+            peer.outbox.served_until = min(time, self._served(peer))  # or this node would hand them on as owed
             peer.outbox.add_notes(owed(ages, served.get((peer.name, peer.node.incarnation), inf), time))
             self.sender.send_soon(peer)
         return owed(ages, served.get((me.name, me.incarnation), inf), time)

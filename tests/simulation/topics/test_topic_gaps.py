@@ -195,3 +195,35 @@ async def test_a_node_whose_topics_have_closed_passes_no_notes_on():
         await sim.stop("b")
         assert not sim["a"].topic.peers.by_name["c"].outbox.is_empty
         assert sim["c"].topic.peers.by_name["a"].contacts == batches
+
+
+async def freeze(sim, name, seconds):
+    sim.pause(name)
+    await asyncio.sleep(seconds)
+    sim.resume(name)
+
+
+async def test_a_busy_subscriber_gets_no_lagged_for_what_it_had_before_an_earlier_deploy():
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await asyncio.sleep(5)
+        await sim["b"].topic("news").publish("seen")
+        await sim.stop("b")
+        await asyncio.sleep(5)
+        await asyncio.gather(freeze(sim, "a", 2.5), sim.stop("c"))
+        assert await unread(news) == ["seen"]
+
+
+@pytest.mark.parametrize("is_missed", [False, True])
+async def test_a_removed_publisher_that_returns_reports_only_what_was_missed(is_missed):
+    config = Config(watchdog=None, auto_remove_after=5)
+    async with SimCluster(3, config=config) as sim, sim["a"].topic("news").subscribe() as news:
+        publisher, ring_id = sim["c"], sim["c"].ring.id
+        await asyncio.sleep(5)
+        await publisher.topic("news").publish("seen")
+        await asyncio.sleep(1)
+        await freeze(sim, "c", 20)
+        await asyncio.sleep(5)
+        if is_missed:
+            publisher.topic("news").publish_nowait("missed")
+        await sim.run("c", publisher.ring.join(ring_id, [sim.address("a")]))
+        assert await unread(news) == ["seen", *GAP * is_missed]
