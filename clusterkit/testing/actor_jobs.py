@@ -1,14 +1,15 @@
-"""The jobs of ``enqueue_after_save`` under `clusterkit.testing.IsolatedJobs`.
+"""The jobs of actors by key under `clusterkit.testing.IsolatedJobs`.
 
-An actor stores such a job only after its reply, and handles no message meanwhile. So a queue that is asked for its
-jobs stores them itself, and an eager job runs in a task of the actor's node, from which it can call that actor.
+An actor stores a job of ``enqueue_after_save`` only after its reply, and handles no message meanwhile. So a queue that
+is asked for its jobs stores them itself. An eager job runs in a task of the actor's node, so it can call that actor.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import Context, copy_context
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from clusterkit import hooks
 from clusterkit.actors.stopping import wait_until
@@ -16,12 +17,14 @@ from clusterkit.actors.subclasses import host_of
 from clusterkit.errors import Conflict
 from clusterkit.jobs.producing.producer import Producer
 from clusterkit.jobs.running.context import CURRENT
-from clusterkit.kernel.turns import OWN_INBOX
+from clusterkit.kernel.turns import AMBIENT, OWN_INBOX, inherited
 from clusterkit.keyed.model.snapshot import JOB_TAG
 from clusterkit.keyed.running.activation import Activation
 from clusterkit.sync import loop
 from clusterkit.testing.eager_jobs import EagerJobs
+from clusterkit.testing.isolation import KeyLikeProcess
 
+T = TypeVar("T")
 _Job = tuple[str, bytes]  # a result of `ActorJobs.pack`
 
 
@@ -66,24 +69,45 @@ class ActorJobs:
                 self._actors.pop(job, None)
                 self._storing.pop(job, None)
             if self._eager.mode is not None:
-                await self._run(job_id, process)
+                await self._run([job_id], process, _is_from_job_or_actor)
 
-    async def _run(self, job_id: str, process: Any) -> None:
-        """Start a job. Return when it has ended, or when a job or an actor sends to an actor of the same class."""
+    async def run_for_caller(self, ids: list[str]) -> BaseException | None:
+        """Run the eager jobs of ``enqueue``. A handler that blocks its key waits only until a job calls that key."""
+        process, (_, chain) = _running_actor(), inherited(inf)
+        if not chain or not isinstance(process, Activation | KeyLikeProcess):
+            return await self._eager.run(ids)
+
+        def calls_back(work: hooks.Work) -> bool:
+            return CURRENT.get() is not None and work.kind == "call" and work.id == process.key
+
+        context = copy_context()
+        context.run(AMBIENT.set, None)
+        context.run(OWN_INBOX.set, None)
+        return await self._run(ids, process, calls_back, context)
+
+    async def _run(
+        self, ids: list[str], process: Any, needs_actor: Callable[[hooks.Work], bool], context: Context | None = None
+    ) -> BaseException | None:
+        """Start jobs. Return their error when they have ended, or None when a message to the actor's class needs it."""
         may_continue = asyncio.Event()
         class_names = [cls.__name__ for cls in type(process.actor).__mro__]
 
         def on_send(work: hooks.Work) -> None:
-            is_from_test = CURRENT.get() is None and OWN_INBOX.get() is None
-            if not is_from_test and work.owner in class_names:
+            if work.owner in class_names and needs_actor(work):
                 process.kernel.loop.call_soon_threadsafe(may_continue.set)
 
         hooks.on_send(on_send, kinds=["call", "cast"])
         try:
-            _spawn(process, lambda: self._eager.run([job_id])).add_done_callback(lambda _: may_continue.set())
+            task = _spawn(process, lambda: self._eager.run(ids), context)
+            task.add_done_callback(lambda _: may_continue.set())
             await may_continue.wait()
         finally:
             hooks.remove(on_send)
+        return task.result() if task.done() else None
+
+
+def _is_from_job_or_actor(_: hooks.Work) -> bool:
+    return CURRENT.get() is not None or OWN_INBOX.get() is not None
 
 
 def _running_actor() -> Any:
@@ -91,13 +115,13 @@ def _running_actor() -> Any:
     return None if inbox is None else inbox.holder
 
 
-def _spawn(process: Any, work: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
+def _spawn(process: Any, work: Callable[[], Awaitable[T]], context: Context | None = None) -> asyncio.Task[T]:
     """Start a task that may outlive an actor. Its node waits for it before it closes."""
     node = host_of(process.node)
 
-    async def run() -> None:
+    async def run() -> T:
         with node.delay_close():
-            await work()
+            return await work()
 
-    task: asyncio.Task[None] = node._tasks.spawn(run(), "eager job")  # noqa: SLF001 - hidden from programs
+    task: asyncio.Task[T] = node._tasks.spawn(run(), "eager job", context)  # noqa: SLF001 - hidden from programs
     return task

@@ -43,6 +43,7 @@ logger = logging.getLogger("clusterkit.jobs")
 
 T = TypeVar("T")
 _OpenNode = Callable[[], AbstractAsyncContextManager[Node]]
+_Run = Callable[[list[str]], Awaitable[BaseException | None]]
 
 _MAX_RUNS = 1_000  # of one job in one call
 _MAX_REPEATS = 20  # delays that one call skips for jobs which enqueue themselves
@@ -119,11 +120,11 @@ class EagerJobs:
                 refresh(result)
         return result
 
-    async def after(self, work: Awaitable[T]) -> T:
-        """Await a method of a queue or a handle, and then run the jobs that it has written."""
+    async def after(self, work: Awaitable[T], run: _Run | None = None) -> T:
+        """Await a method of a queue or a handle, and then `run` the jobs that it has written."""
         with self._noting() as ids:
             result = await work
-        if ids and (error := await self.run([*ids])) is not None:
+        if ids and (error := await (run or self.run)([*ids])) is not None:
             raise error
         return result
 

@@ -5,6 +5,7 @@ message and use no lock backend, so they also work while the cluster does not.
 """
 
 import asyncio
+import re
 from collections.abc import Iterator
 from pathlib import PurePath
 from typing import Any, NamedTuple
@@ -27,6 +28,7 @@ from clusterkit.store.ring import RingBackend
 _BURST = 1.0  # seconds for which a subscriber's queue may be more than half full
 _LIBRARIES = ("asyncio", "clusterkit", "contextlib")  # their frames do not say where a handler waits
 _MAX_TRACED = 32  # handlers whose position is looked up
+_SHORT_WORD = re.compile(r"[!-~]{1,40}")
 _UNPLANNED = 90.0  # seconds; a dispatcher looks at a schedule that it cannot run once a minute
 _LOSSES = {
     "dropped": "its queue was full; read faster, or subscribe with a higher limit",
@@ -84,7 +86,8 @@ class StuckHandlers(Row):
         kind, name = type(process.actor).__name__, process.mailbox.name
         if isinstance(process, Activation) and process.parent is not None:
             class_name = process.parent.mailbox.shown.removeprefix(SERVER_PREFIX)
-            advice = f"; free it with `{command_line(('actor', 'kill', *positional(class_name, process.key)))}`"
+            key = process.key if _SHORT_WORD.fullmatch(process.key) else "KEY"  # the text may be wrapped or cut
+            advice = f"; free it with `{command_line(('actor', 'kill', *positional(class_name, key)))}`"
             return f"{shown_key(class_name, process.key)} ({kind})", ("actors", *positional(class_name)), advice
         who = f"{name} ({kind})" if name is not None else f"actor #{process.mailbox.serial} ({kind})"
         return who, ("-d", self._node.kernel.id.name, "actors"), ""

@@ -33,6 +33,12 @@ class Chat(GenServer):
         self.enqueue_after_save(JOBS[name], self.key)
 
     @call
+    async def ask_directly(self, name: str, key: str = "") -> str:
+        self.lines.append("question")
+        handle = await self.node.jobs.enqueue(JOBS[name], key or self.key)
+        return (await handle.info()).state
+
+    @call
     async def ask_and_crash(self) -> None:
         self.enqueue_after_save(answer, self.key)
         raise ValueError
@@ -295,3 +301,19 @@ async def test_a_job_kills_the_isolated_actor():
         await chat.ask("kill")
         await queue.arun()
         assert await chat.read() == ["question", "killed: True"]
+
+
+@pytest.mark.parametrize("place", ["node", "isolated", pytest.param("without a key", marks=pytest.mark.slow)])
+async def test_an_eager_job_that_a_handler_enqueues_directly_calls_its_actor_after_that_handler(place):
+    async with IsolatedJobs(eager=True) as queue, chat_on(place) as chat:
+        assert await chat.ask_directly("async") == "running"
+        await queue.arun()
+        assert await chat.read() == ["question", "answer"]
+
+
+async def test_a_handler_waits_for_an_eager_job_that_does_not_call_it_and_gets_its_error():
+    async with IsolatedJobs(eager=True), chat_on("isolated") as chat, chat_on("isolated", key="bob") as other:
+        assert await chat.ask_directly("async", "bob") == "done"
+        assert await other.read() == ["answer"]
+        with pytest.raises(KeyError):
+            await chat.ask_directly("fail")

@@ -350,7 +350,7 @@ async def test_status_names_the_command() -> None:
         stuck = await begin(tills.with_(timeout=60)["-ada's\n"].hang())
         await asyncio.sleep(10)
         [problem] = StuckHandlers(sim["a"]).problems(0, Thresholds())
-        assert r"clusterkit actor kill -- Till $'-ada\047s\012'" in problem.why
+        assert "clusterkit actor kill Till KEY" in problem.why
         await tills.kill("-ada's\n")
         await assert_cut_off(stuck)
         assert list(StuckHandlers(sim["a"]).problems(0, Thresholds())) == []
