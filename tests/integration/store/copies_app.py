@@ -5,6 +5,7 @@ import logging
 
 import clusterkit
 from clusterkit import Config, GenServer, Node, StoreConflict, StoreDataLoss, alarm, call, job
+from clusterkit.gossip.groups import addresses, group
 from clusterkit.runtime import Tasks
 from clusterkit.testing.child import report
 from tests.integration.store.store_app import Counter, Member
@@ -69,6 +70,7 @@ async def serve(argument):
     name, _, address = argument["address"].partition("@")
     settings = {"state_dir": argument["folder"], "config": Config(watchdog=None, **argument["config"])}
     if argument["is_group"]:
+        group.host_name = addresses.host_name = lambda: f"web-{name[0]}"  # each machine has its own
         node = Node("shop", listen=address, seeds=argument["seeds"], **settings)
     else:
         node = Node(argument["address"], **settings)
