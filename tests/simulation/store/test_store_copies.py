@@ -96,6 +96,16 @@ async def test_stores_actors_alarms_jobs_and_a_backup_survive_the_loss_of_two_ma
             assert (await node.store.export(io.BytesIO())).keys >= len(KEYS)
 
 
+@simulation
+async def test_one_member_with_the_setting_raises_the_replicas_of_all_leaders():
+    async with SimCluster(4, config=Config(watchdog=None)) as sim:
+        await sim["a"].store("carts").put_many(dict.fromkeys(KEYS[:4], 1))
+        vary_copies(sim, lambda _: 5)
+        await sim.start("e")
+        await asyncio.sleep(7)
+        assert sizes_of_sets(sim) == {5}
+
+
 @pytest.mark.slow
 @simulation
 @pytest.mark.parametrize("disks", ["abcde", ""])

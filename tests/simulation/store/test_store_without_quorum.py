@@ -40,8 +40,7 @@ async def test_survivors_hold_few_elections_and_list_nothing_until_the_quorum_is
         node = sim["a"]
         sim.partition(*SIDES)
         await asyncio.sleep(8)
-        unavailable = (await node.store.status()).unavailable
-        assert unavailable
+        assert (await node.store.status()).unavailable
         for work in (listing(node), node.store.export(io.BytesIO())):
             with pytest.raises(NoQuorum):
                 await work
@@ -49,9 +48,10 @@ async def test_survivors_hold_few_elections_and_list_nothing_until_the_quorum_is
         elections, start = [], Elections.start
         monkeypatch.setattr(Elections, "start", lambda *given, **named: elections.append(start(*given, **named)))
         listed = asyncio.ensure_future(list_until_it_works(node))
-        await asyncio.sleep(9)
+        for _ in range(4):  # each round takes the timeout of a read
+            await asyncio.gather(*map(node.store("carts").get, KEYS), return_exceptions=True)
         assert not listed.done()
-        assert 0 < len(elections) <= 10 * unavailable
+        assert 0 < len(elections) <= 4 * len(KEYS)
 
         sim.heal()
         assert await listed == sorted(KEYS)

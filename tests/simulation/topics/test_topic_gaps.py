@@ -204,12 +204,17 @@ async def freeze(sim, name, seconds):
 
 
 async def test_a_busy_subscriber_gets_no_lagged_for_what_it_had_before_an_earlier_deploy():
-    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+    async with SimCluster(4, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
         await asyncio.sleep(5)
         await sim["b"].topic("news").publish("seen")
         await sim.stop("b")
         await asyncio.sleep(5)
-        await asyncio.gather(freeze(sim, "a", 2.5), sim.stop("c"))
+
+        async def stop_soon(name):
+            await asyncio.sleep(5)
+            await sim.stop(name)
+
+        await asyncio.gather(freeze(sim, "a", 12), stop_soon("c"))
         assert await unread(news) == ["seen"]
 
 
@@ -227,3 +232,21 @@ async def test_a_removed_publisher_that_returns_reports_only_what_was_missed(is_
             publisher.topic("news").publish_nowait("missed")
         await sim.run("c", publisher.ring.join(ring_id, [sim.address("a")]))
         assert await unread(news) == ["seen", *GAP * is_missed]
+
+
+async def test_a_removed_member_that_returns_reports_the_gap_that_it_has_inherited_meanwhile():
+    config = Config(watchdog=None, auto_remove_after=5)
+    async with SimCluster(5, config=config) as sim, sim["a"].topic("news").subscribe() as news:
+        heir, ring_id = sim["d"], sim["d"].ring.id
+        await asyncio.sleep(5)
+        sim.partition("a", "e")
+        sim["e"].topic("news").publish_nowait("missed")
+        await asyncio.sleep(0.1)
+        await heir.topic("news").publish("seen")
+        sim.partition(["a", "b", "c"], ["d", "e"])
+        await asyncio.sleep(20)
+        await sim.stop("e")
+        sim.heal()
+        await asyncio.sleep(10)
+        await sim.run("d", heir.ring.join(ring_id, [sim.address("a")]))
+        assert await unread(news) == ["seen", *GAP]

@@ -6,7 +6,7 @@ from clusterkit.store.protocol.entries import Term
 from clusterkit.store.protocol.events import Campaign, Conflicted, Forced, Invite, Seed
 from clusterkit.store.protocol.messages import Download, Prepare
 from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.placement import CATALOG, View
 from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, Cluster, D, E, F, X, Y, Z
 
 
@@ -61,6 +61,17 @@ def test_memory_replicas_wait_while_a_silent_disk_may_have_the_partition():
     cluster.run()
     assert cluster.leaders() == []
     assert cluster.machine(Z).elections.missing == {PART: [A]}
+
+
+def test_a_member_that_asks_for_five_copies_still_waits_while_two_silent_members_may_be_a_quorum(monkeypatch):
+    """A leader that ignores the setting may have moved the partition to three of the other members."""
+    others = [f"{name}/m1" for name in "stuv"]
+    cluster = Cluster(X, Y, Z, *others).create(X, Y, Z)
+    cluster.stop(X, Y, *others[:2])
+    monkeypatch.setattr(View, "raised", lambda *_: 5)
+    cluster.gossip(ended=(X, Y))
+    cluster.run()
+    assert cluster.leaders() == []
 
 
 def test_disks_continue_only_when_an_operator_gives_the_others_up(cluster):
