@@ -10,13 +10,15 @@ from clusterkit import CallError, Config, GenServer, Node, call, cast, current_j
 from clusterkit.testing import IsolatedJobs, isolated
 
 PATIENT = Config(call_timeout=60, drain_timeout=60, watchdog=None)
-shop = clusterkit.sync.Node("shop")
+shop = None  # the blocking node of the running test; one that stayed would keep the nodes of other tests open
 
 
 @pytest.fixture(autouse=True)
 def _own_folder(monkeypatch, tmp_path):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
+    monkeypatch.setitem(globals(), "shop", clusterkit.sync.Node("shop"))
     yield
+    shop.close()
     assert not hooks.SENDING
 
 
