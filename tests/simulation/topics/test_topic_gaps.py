@@ -250,3 +250,17 @@ async def test_a_removed_member_that_returns_reports_the_gap_that_it_has_inherit
         await asyncio.sleep(10)
         await sim.run("d", heir.ring.join(ring_id, [sim.address("a")]))
         assert await unread(news) == ["seen", *GAP]
+
+
+async def test_a_note_that_arrives_after_a_removal_is_owed_however_old_it_is():
+    config = Config(watchdog=None, auto_remove_after=5)
+    async with SimCluster(3, config=config) as sim, sim["a"].topic("news").subscribe() as news:
+        heir, ring_id = sim["c"], sim["c"].ring.id
+        await asyncio.sleep(5)
+        await heir.topic("news").publish("seen")
+        await freeze(sim, "c", 20)
+        await asyncio.sleep(5)
+        assert "a" not in heir.topic.peers.by_name
+        heir.topic.peers.inherit_notes({"news": 26.0}, [])  # as from another removed node, published before "seen"
+        await sim.run("c", heir.ring.join(ring_id, [sim.address("a")]))
+        assert await unread(news) == ["seen", *GAP]
