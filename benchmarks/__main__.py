@@ -39,6 +39,7 @@ BENCHMARKS = {
     "whole-site": Benchmark("whole_site", RIVALS, 330),
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "waiting-jobs": Benchmark("job_drain --waiting", RIVALS, 190),
+    "distant-jobs": Benchmark("job_drain --delay 5 20", RIVALS, 170),
     "dispatcher": Benchmark("job_drain --dispatcher", OTHERS, 60),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "schedules": Benchmark("schedules", OTHERS, 70),

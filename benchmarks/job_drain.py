@@ -6,6 +6,7 @@ clusterkit, huey and PgQueuer sync to disk, and the Redis of the others keeps no
 
 With --waiting, each job waits for 20 ms, and clusterkit and PgQueuer have equally many slots. PgQueuer runs with several batch
 sizes, and the table has the best. With --dispatcher, a third worker only hands out empty jobs, and its processor time is measured.
+With --delay, the jobs of 20 ms reach PostgreSQL through a relay that adds so many milliseconds to each round trip.
 """
 
 import argparse
@@ -16,17 +17,19 @@ import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 import psutil
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Turns, table_of
+from benchmarks.whole_site.hindrances import distant
 
 WORKERS = 2
 DISPATCHER = WORKERS  # the number of the worker that runs no jobs
@@ -44,6 +47,10 @@ class System(NamedTuple):
     """How many jobs one process fetches ahead."""
     wait: float = 0
     """The seconds for which each job waits. Only for PgQueuer, and for clusterkit with slots."""
+    delay: float = 0
+    """The seconds that are added to each round trip of a worker to PostgreSQL."""
+    limit: int = 0
+    """How many jobs may run at a time in all workers together."""
 
 
 class Drained(NamedTuple):
@@ -75,6 +82,7 @@ RIVALS = {
 }
 BATCH_SIZES = {10: (1, 2, 3, 4, 5), 64: (8, 16, 24, 32)}
 """For each number of slots. PgQueuer refuses batches of more than half of its slots."""
+LIMIT = 16
 
 
 async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> None:
@@ -90,7 +98,7 @@ async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> Non
         tick()
         return number
 
-    work = job(empty if system.slots else blocking)
+    work = job(empty if system.slots else blocking, cluster_concurrency=system.limit or None)
     async with Node("drain", database=url) as node:
         if jobs:
             await node.jobs.enqueue_many(work, [(number,) for number in range(jobs)])
@@ -129,7 +137,7 @@ async def pgqueuer_role(system: System, url: str, jobs: int, tick: Any) -> None:
             await asyncio.sleep(system.wait)
         tick()
 
-    manager.entrypoint("empty")(empty)
+    manager.entrypoint("empty", concurrency_limit=system.limit)(empty)
     options = {"batch_size": system.prefetch} if system.prefetch else {}
     await manager.run(max_concurrent_tasks=system.slots or None, **options)
 
@@ -196,18 +204,22 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
             url = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis())).port}"
         ticks = os.open(f"{folder}/ticks", os.O_CREAT | os.O_WRONLY)
         stack.callback(os.close, ticks)
-        command = sys.executable, "-m", "benchmarks.job_drain", "--play", json.dumps(system), url, folder
+        command = sys.executable, "-m", "benchmarks.job_drain", "--play", json.dumps(system)
         options = {
             "env": os.environ | {"CLUSTERKIT_LOCAL_DIR": folder, "PYTHONWARNINGS": "ignore"},
             "stdout": asyncio.subprocess.DEVNULL,
         }
-        async with servers.process(*command, str(jobs), "0", **options) as producer:
+        async with servers.process(*command, url, folder, str(jobs), "0", **options) as producer:
             if await producer.wait():
                 sys.exit(f"{system.library} could not enqueue its jobs")
+        if system.delay:
+            port = urlsplit(url).port or 5432
+            url = url.replace(f":{port}/", f":{await stack.enter_async_context(distant(port, system.delay))}/")
         workers, marks = [], []
         async with asyncio.timeout(servers.START_TIMEOUT):
             for number in [DISPATCHER, *range(WORKERS)] if own_dispatcher else range(WORKERS):
-                workers.append(await stack.enter_async_context(servers.process(*command, "0", str(number), **options)))
+                worker = servers.process(*command, url, folder, "0", str(number), **options)
+                workers.append(await stack.enter_async_context(worker))
                 while own_dispatcher and not await asyncio.to_thread(Path(folder, "dispatching").exists):
                     await asyncio.sleep(0.05)
             for share in (0.1, 0.9):
@@ -246,6 +258,20 @@ async def compare_waiting(postgres: Any, rounds: int, jobs: int | None) -> str:
     return table_of("jobs of 20 ms per second", rows)
 
 
+async def compare_distant(delays: list[float], postgres: Any, rounds: int, jobs: int | None) -> str:
+    """Compare 64 slots at each delay, and a limit for the whole cluster at the longest. Large batches suit a delay."""
+    usual = System("clusterkit", "PostgreSQL", 6_000, slots=64, wait=0.02)
+    systems = {f"{delay:g} ms away": usual._replace(delay=delay / 1000) for delay in delays}
+    limited = usual._replace(jobs=400, delay=max(delays) / 1000, limit=LIMIT)
+    systems[f"{max(delays):g} ms away, at most {LIMIT} jobs at a time"] = limited
+    rows = []
+    for name, ours in systems.items():
+        rival = ours._replace(library="PgQueuer", prefetch=max(BATCH_SIZES[ours.slots]))
+        turns = await rates_of({"PgQueuer": rival, name: ours}, postgres, rounds, jobs)
+        rows.append([f"{name}, against PgQueuer", *turns.cells(name, "PgQueuer")])
+    return table_of("jobs of 20 ms per second", rows)
+
+
 async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> str:
     rows = []
     for system in (SYSTEMS[SQLITE], SYSTEMS[POSTGRES]):
@@ -257,18 +283,23 @@ async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> st
 
 def main() -> None:
     parser = report.parser(__doc__, rounds=3)
-    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 1,500 to 16,000)")
+    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 400 to 16,000)")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--waiting", action="store_true", help="compare jobs of 20 ms with PgQueuer")
     mode.add_argument("--dispatcher", action="store_true", help="measure the worker that hands out jobs")
+    mode.add_argument("--delay", type=report.duration, nargs="+", metavar="MS", help="make PostgreSQL distant")
     parser.add_argument("--play", nargs=5, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.play:
         system, url, folder, jobs, worker = options.play
         play(System(*json.loads(system)), url, folder, int(jobs), int(worker))
         return
+    measure: Callable[[Any, int, int | None], Coroutine[Any, Any, str]]
     if options.waiting:
         name, measure, rivals = "waiting-jobs", compare_waiting, servers.require("pgqueuer", "uvloop")
+    elif options.delay:
+        name, measure = "distant-jobs", partial(compare_distant, options.delay)
+        rivals = servers.require("pgqueuer", "uvloop")
     elif options.dispatcher:
         name, measure, rivals = "dispatcher", measure_dispatcher, []
     else:
