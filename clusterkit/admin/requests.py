@@ -113,7 +113,7 @@ class Others:
     async def _has_gone(self, name: str) -> bool:
         """Check whether this node sees, now or within a second, that a member has left the ring."""
         news, deadline = asyncio.Event(), now() + _GONE
-        end = self._ring.presence.follow(lambda _name: news.set())
+        end = self._ring.own_metadata.follow(lambda _name: news.set())
         try:
             while not (gone := self._is_gone(name)) and now() < deadline:
                 news.clear()

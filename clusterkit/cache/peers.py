@@ -56,7 +56,7 @@ class CachePeers:
     def follow(self, callback: Callable[[str], None]) -> None:
         """Call ``callback`` with the name of each node of the ring, and again whenever one joins, leaves or changes."""
         self._callback = callback
-        self._unsubscribe = self._ring.presence.follow(self._update_member)
+        self._unsubscribe = self._ring.own_metadata.follow(self._update_member)
         for member in self._ring.members:
             self._update_member(member.name)
 
@@ -66,11 +66,11 @@ class CachePeers:
 
     def announce(self, owns: bool | None) -> None:
         """Announce that this node owns keys of the group (True), only asks (False), or has left it (None)."""
-        groups = dict(self._ring.presence.meta.get(META, {}))
+        groups = dict(self._ring.own_metadata.meta.get(META, {}))
         groups.pop(self._group, None)
         if owns is not None:
             groups[self._group] = [owns, self._instance]
-        self._ring.presence.put(META, groups or None)
+        self._ring.own_metadata.put(META, groups or None)
 
     # -- ring changes
 

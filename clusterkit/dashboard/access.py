@@ -21,7 +21,7 @@ Check = Callable[[Request], Any]
 _OTHER_SITE = "Requests from other sites are refused."
 
 
-class Refused(Exception):
+class AccessRefused(Exception):
     """The application's check has answered the request itself."""
 
     def __init__(self, response: Response) -> None:
@@ -37,7 +37,7 @@ class Access:
         self._hosts = None if hosts is None else {host_name(host) or host for host in hosts}
 
     async def check(self, request: Request, is_token: Callable[[str], Awaitable[bool]]) -> None:
-        """Raise `HTTPException` or `Refused` unless the request may be answered."""
+        """Raise `HTTPException` or `AccessRefused` unless the request may be answered."""
         if self._hosts is not None and not is_own_host(host_name(request.headers.get("host", "")), self._hosts):
             raise HTTPException(403, "The Host header does not name this dashboard.")
         is_plain = "sec-fetch-site" not in request.headers
@@ -48,7 +48,7 @@ class Access:
             raise HTTPException(403, _OTHER_SITE)
         verdict = await _run(self._authorize, request)
         if isinstance(verdict, Response):
-            raise Refused(verdict)
+            raise AccessRefused(verdict)
         if not verdict:
             raise HTTPException(403, "You are not authorized to see this dashboard.")
         if needs_token and not await is_token(token):  # last, because it asks the cluster

@@ -52,7 +52,7 @@ class User(Protocol):
     claim: Claim
 
 
-class Offer:
+class OfferedSettings:
     """The settings of a lifespan, which apply to its group for as long as the lifespan exists."""
 
     def __init__(self, settings: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _EXAMPLES = "(5, 0.5), or numbers with units (500ms, 5s, 1m30s, 2h)"
 
 
-class Duration(click.FloatRange):
+class DurationRange(click.FloatRange):
     """A duration within limits that are given in seconds."""
 
     unit = "seconds"
@@ -29,14 +29,14 @@ class Duration(click.FloatRange):
         return duration
 
 
-class Minutes(Duration):
+class Minutes(DurationRange):
     """A duration whose bare numbers, limits and result are minutes."""
 
     unit = "minutes"
 
 
 def seconds_option(*names: str, **options: Any) -> Callable[[F], F]:
-    """Declare an option that takes a `Duration`, as `click.option` does. Its help shows the default, if it has one."""
+    """Declare an option that takes a `DurationRange`, as `click.option` does. Its help shows any default."""
     return click.option(*names, metavar="SECONDS", show_default="default" in options, **options)
 
 

@@ -26,7 +26,7 @@ from clusterkit.sync.worker import jobs_in, path_of
 _REMEDY = 'To run them, add "all_jobs": True to the setting CLUSTERKIT or give --all-jobs; False hides this warning'
 
 
-class Found(NamedTuple):
+class FoundJobs(NamedTuple):
     """The jobs to run, the other jobs of this process, and the modules of ``tasks`` packages that were not imported."""
 
     jobs: list[Callable[..., Any]]
@@ -48,7 +48,7 @@ class Found(NamedTuple):
             yield f"this worker leaves out jobs that no tasks module defines or imports: {', '.join(left_out)}. {_REMEDY}"
 
 
-def find_jobs(modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
+def find_jobs(modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> FoundJobs:
     """Import the modules with jobs. Raises whatever they raise."""
     names = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
     imported = [import_module(name) for name in (*names, *modules)]
@@ -60,7 +60,7 @@ def find_jobs(modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) ->
     others = [job for job in _imported_jobs() if path_of(job) not in paths]
     wanted = set(only) - {job_type(job).name for job in jobs}
     added = [job for job in others if all_jobs or job_type(job).name in wanted]
-    return Found([*jobs, *added], [job for job in others if job not in added], unread)
+    return FoundJobs([*jobs, *added], [job for job in others if job not in added], unread)
 
 
 def _unread(package: ModuleType, *, imports: bool) -> Iterator[str]:

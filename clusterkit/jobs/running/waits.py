@@ -17,7 +17,7 @@ from clusterkit.jobs.declaring.preparing import prepare
 from clusterkit.jobs.model.history import End, Overview, Step
 from clusterkit.jobs.model.records import dump
 from clusterkit.jobs.running.step_results import Expected, Results, failing_job
-from clusterkit.jobs.storage.inbox import Sent
+from clusterkit.jobs.storage.inbox import SentValue
 from clusterkit.runtime import wall_time
 
 logger = logging.getLogger("clusterkit.jobs")
@@ -151,7 +151,7 @@ class Value(Sleep):
         text = f"nothing was sent for {step.channel!r} within {step.timeout:g} s"
         return End(step.until, error=TimeoutError(text)) if is_over else None
 
-    def _fitting(self, step: Step, sent: Sent) -> bytes | None:
+    def _fitting(self, step: Step, sent: SentValue) -> bytes | None:
         """Return a value as the wait takes it, or None if it does not fit."""
         packed, reason = self._expected.converted(sent.value) if sent.is_json else (sent.value, "")
         if problem := self._expected.problem_with(packed):

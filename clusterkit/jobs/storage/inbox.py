@@ -22,7 +22,7 @@ STEP = "step/"
 _FORMAT = 1
 
 
-class Sent(NamedTuple):
+class SentValue(NamedTuple):
     """A value that was sent. ``id`` is the sender's, or else a random one."""
 
     name: str
@@ -49,13 +49,13 @@ class Inbox:
         self._store = store
         self._prefix = f"{STEP}{generation}/sent/"
 
-    async def read(self, address: str) -> Sent | None:
+    async def read(self, address: str) -> SentValue | None:
         """Return a value; None if it has not been sent yet."""
         match await self._store.get(key := self._prefix + address):
             case None:
                 return None
             case [version, str(name), str(sent_id), float(at), bytes(value), *later] if version == _FORMAT:
-                return Sent(name, sent_id, at, value, later[:1] == [True])
+                return SentValue(name, sent_id, at, value, later[:1] == [True])
         raise ValueUnreadable(f"the value {key!r:.200} is not in a known format: upgrade clusterkit", key=key)
 
     async def first_free(self, name: str) -> int:
@@ -87,7 +87,7 @@ class Inbox:
         sent_id = entropy(8).hex() if sent_id is None else sent_id
         while True:
             try:
-                sent = Sent(name, sent_id, wall_time(), value, is_json)
+                sent = SentValue(name, sent_id, wall_time(), value, is_json)
                 await self._store.put(self._prefix + address_of(name, slot), [_FORMAT, *sent], version="")
             except Conflict:
                 if (other := await self.read(address_of(name, slot))) is not None and other.id == sent_id:

@@ -23,7 +23,7 @@ from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, ove
 from clusterkit.jobs.model.records import HISTORY, JobRecord
 from clusterkit.jobs.running.step_results import warn_of_step
 from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
-from clusterkit.jobs.storage.inbox import Inbox, Sent, address_of
+from clusterkit.jobs.storage.inbox import Inbox, SentValue, address_of
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds
@@ -136,7 +136,7 @@ class StepStore:
         self._unread.pop(key, None)
         return step, self._holder.is_stopping
 
-    async def sent(self, name: str, slot: int) -> Sent | None:
+    async def sent(self, name: str, slot: int) -> SentValue | None:
         """Return the n-th value that was sent under a name, if there is one."""
         return await Inbox(self._store, self._job.generation).read(address_of(name, slot))
 

@@ -82,7 +82,7 @@ class Release(NamedTuple):
     keep: bool
 
 
-class Offer(NamedTuple):
+class ReplicaOffer(NamedTuple):
     """A replica has data, and no leader is looking after it. The leader of a partition connects it. Reply: True."""
 
     replica: str
@@ -146,4 +146,4 @@ class Peek(NamedTuple):
 
 
 Read: TypeAlias = Survey | ReadStatus | ReadOldest | ReadLog | ReadKeys | ReadValues | Peek
-Request: TypeAlias = Prepare | TakeOver | Adopt | Append | Download | Release | Offer | Read
+Request: TypeAlias = Prepare | TakeOver | Adopt | Append | Download | Release | ReplicaOffer | Read

@@ -10,7 +10,6 @@ from clusterkit.store.protocol.messages import (
     Append,
     Download,
     LogPage,
-    Offer,
     Peek,
     Prepare,
     ReadKeys,
@@ -20,6 +19,7 @@ from clusterkit.store.protocol.messages import (
     ReadValues,
     Refusal,
     Release,
+    ReplicaOffer,
     Request,
     Suffix,
     Survey,
@@ -34,7 +34,7 @@ _METHODS: dict[type[Request], str] = {
     Append: "append",
     Download: "copy_from",
     Release: "release",
-    Offer: "offer",
+    ReplicaOffer: "offer",
     Survey: "standings",
     ReadStatus: "standing",
     ReadOldest: "oldest",
@@ -122,6 +122,6 @@ def unpack_reply(request: Request, plain: Any) -> Any:
             return unpack_position(plain)
         case ReadLog():
             return LogPage(None) if plain is None else LogPage(unpack_status(plain[0]), plain[1])
-        case TakeOver() | Download() | Release() | Offer():
+        case TakeOver() | Download() | Release() | ReplicaOffer():
             return True
     return plain

@@ -14,7 +14,7 @@ import pytest
 
 from clusterkit import ConfigError, GenServer, JobFailed, UsageError, call, current_job, hooks, job
 from clusterkit.jobs import FailJob, RetryJob
-from clusterkit.jobs.forked.nursery import Child
+from clusterkit.jobs.forked.nursery import ChildSockets
 from tests.conftest import eventually
 
 WAIT = 60.0
@@ -365,7 +365,7 @@ async def test_threads_take_shorter_turns_only_while_they_compute(node):
 
 
 async def test_a_worker_that_closes_while_a_child_is_ending_closes_its_channel(node, monkeypatch):
-    kill, ending = Child.kill, []
+    kill, ending = ChildSockets.kill, []
 
     async def kill_slowly(child):
         ending.append(child)
@@ -376,7 +376,7 @@ async def test_a_worker_that_closes_while_a_child_is_ending_closes_its_channel(n
     def nothing() -> None:
         pass
 
-    monkeypatch.setattr(Child, "kill", kill_slowly)
+    monkeypatch.setattr(ChildSockets, "kill", kill_slowly)
     await (await start(node, nothing)).result(WAIT)
     await node.aclose()
     await asyncio.sleep(0)

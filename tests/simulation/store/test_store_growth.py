@@ -47,9 +47,9 @@ async def test_replicas_of_a_large_ring_move_without_a_storm_of_offers(monkeypat
     async with ring_in_use(size) as sim:
         sent = requests(monkeypatch)
         await grow(sim, 3, size // 8)
-        assert sent["Offer"] == 0
+        assert sent["ReplicaOffer"] == 0
         await asyncio.sleep(CALM * (1 + scale_of(len(sim.names))))
-        assert sent["Offer"] <= size
+        assert sent["ReplicaOffer"] <= size
         assert sum(node.store.holding().partitions for node in sim.running if node.id.name.startswith("new")) > 10
         store = sim["new0-0"].store("s")
         assert not (await store.status()).moving
@@ -60,7 +60,7 @@ async def test_replicas_of_a_small_ring_offer_themselves_without_that_wait(monke
     async with ring_in_use(4) as sim:
         sent = requests(monkeypatch)
         await grow(sim, 1, 2)
-        assert sent["Offer"] > 0
+        assert sent["ReplicaOffer"] > 0
 
 
 @pytest.mark.parametrize("size", [6, 12])

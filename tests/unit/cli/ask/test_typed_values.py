@@ -3,7 +3,7 @@
 import click
 import pytest
 
-from clusterkit.cli.ask.duration import Duration, Minutes
+from clusterkit.cli.ask.duration import DurationRange, Minutes
 from clusterkit.cli.commands.cache import Size
 from clusterkit.cli.main import cli, run
 from clusterkit.cli.table import TABLE, load
@@ -18,7 +18,7 @@ def parameters(command):
 def test_every_option_takes_units_and_any_case():
     for option in [*cli.params, *(option for name in TABLE for option in parameters(load(name)))]:
         if option.metavar in {"SECONDS", "MINUTES"}:
-            assert isinstance(option.type, Duration), option.name
+            assert isinstance(option.type, DurationRange), option.name
         if option.metavar == "BYTES":
             assert isinstance(option.type, Size), option.name
         if isinstance(option.type, click.Choice):
@@ -34,8 +34,8 @@ def test_every_option_takes_units_and_any_case():
         (Size(1), "1.5G", 1_500_000_000),
         (Size(1), "512Ki", 512 << 10),
         (Size(1), "10 bytes", 10),
-        (Duration(0), "1 Hour 30 minutes", 5400),
-        (Duration(0), "2w", 14 * 86_400),
+        (DurationRange(0), "1 Hour 30 minutes", 5400),
+        (DurationRange(0), "2w", 14 * 86_400),
         (Minutes(0), "10", 10),
         (Minutes(0), "1h", 60),
         (Minutes(0), "30s", 0.5),

@@ -13,7 +13,7 @@ from django.db import connections
 
 from clusterkit.contrib import django as back_ends
 from clusterkit.contrib.django.checks import problems_of_setting
-from clusterkit.contrib.django.discovery import Found, find_jobs
+from clusterkit.contrib.django.discovery import FoundJobs, find_jobs
 from clusterkit.contrib.django.worker_node import NODE_OPTIONS, WorkerNode
 from clusterkit.core.contexts import contextmanager
 from clusterkit.core.text import one_line
@@ -117,7 +117,7 @@ class Command(BaseCommand):
             self._say_own(one_line(text))
         return "" if DEFAULT in of_tasks else DEFAULT
 
-    def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> Found:
+    def _find(self, modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) -> FoundJobs:
         settings = project_settings()
         modules = [*settings.get("modules", ()), *modules]
         try:
