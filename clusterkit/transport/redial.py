@@ -155,7 +155,9 @@ class Reach:
             case Hurry() if self._state is _State.WAITING:
                 self._dial_at = now
             case Opened():
-                self._state, self._since, self._dial_at, self.down, self.why = _State.OPEN, None, None, False, ""
+                self._state = _State.OPEN
+                self._since = self._dial_at = None
+                self.down, self.why = False, ""
                 self._opened_at = now
                 self._backoff.reset()
             case Lost():

@@ -59,8 +59,9 @@ class LocalMember:
         """
         me, known = self._me.incarnation, known_in(full, self._me.name)
         is_late = known.boot > me or known.fence >= me
-        is_stale = self._saved_boot and (me != known.boot > self._saved_boot or known.fence >= self._saved_boot)
-        return max(known) if is_late or is_stale else None
+        has_run_since_saving = known.boot != me and known.boot > self._saved_boot
+        is_stale = self._saved_boot != 0 and (has_run_since_saving or known.fence >= self._saved_boot)
+        return max(known.boot, known.fence) if is_late or is_stale else None
 
 
 class LeaveAcks:
