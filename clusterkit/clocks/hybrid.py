@@ -50,7 +50,7 @@ class HybridClock:
         if not max_skew >= 0:
             raise ConfigError(f"max_skew must be 0 or more seconds, not {max_skew}")
         self._max_skew = max_skew
-        self._last = 0
+        self._last = 0  # the latest stamp, issued or followed
 
     @property
     def last(self) -> int:

@@ -41,9 +41,9 @@ class KeyOwners:
     def __init__(
         self, member: Callable[[str], Member | None], last_resort: Callable[[], NodeId | None] = lambda: None
     ) -> None:
-        self._hashes: HashRing[NodeId] = HashRing()
-        self._noted = self._hashes
-        self._changed: dict[str, None] = {}
+        self._hashes: HashRing[NodeId] = HashRing()  # up to date except for the names in `_changed`
+        self._noted = self._hashes  # the owners at the last `note`
+        self._changed: dict[str, None] = {}  # the names to read again at the next lookup
         self._member = member
         self._last_resort = last_resort
 
@@ -135,7 +135,7 @@ class KeyMoves:
     def __init__(self, keys: KeyOwners, listeners: Listeners[RingEvent]) -> None:
         self._keys = keys
         self._listeners = listeners
-        self._pending = False
+        self._pending = False  # `_report` is scheduled
 
     def begin(self) -> None:
         """Remember the current owners before the first listener is added."""

@@ -32,7 +32,7 @@ class CallbackTasks:
 
     def __init__(self) -> None:
         self.tasks = Tasks("callbacks")
-        self.busy: dict[Callback, asyncio.Task[None]] = {}
+        self.busy: dict[Callback, asyncio.Task[None]] = {}  # the one task of each callback that has work
         self.closed = False
 
     async def aclose(self, deadline: float) -> None:
@@ -62,8 +62,8 @@ class Callback:
         self._owner = owner
         self._function = function
         self._failed = failed
-        self._waiting: deque[Coroutine[Any, Any, object]] = deque()
-        self._dropped = False
+        self._waiting: deque[Coroutine[Any, Any, object]] = deque()  # coroutines not yet started, oldest first
+        self._dropped = False  # an overflow was logged since the callback was last idle
 
     def __call__(self, *event: object) -> None:
         """Call the function. If it returns a coroutine, await that in a task."""
@@ -125,7 +125,7 @@ class Callbacks(Generic[K]):
         self.tasks = tasks
         self._by_kind: dict[K, dict[Callback, None]] = {}
         self._pending: deque[tuple[dict[Callback, None], list[Callback], tuple[object, ...]]] = deque()
-        self._calling = False
+        self._calling = False  # callbacks are running, so a further event waits in `_pending`
 
     def __contains__(self, kind: K) -> bool:
         return bool(self._by_kind.get(kind))

@@ -31,10 +31,10 @@ class Deadlines(Generic[T]):
         self._loop = loop
         self._expire = expire
         self._context = copy_context() if context is None else context
-        self._slots: dict[int, dict[T, None]] = {}  # by tick
+        self._slots: dict[int, dict[T, None]] = {}  # the items of each tick; a slot may be empty
         self._ticks: list[int] = []  # a heap of the keys of `_slots`
-        self._cleanup_size = _MIN_CLEANUP_SLOTS
-        self._timer = ResettableTimer(loop)
+        self._cleanup_size = _MIN_CLEANUP_SLOTS  # the number of slots at which the empty ones are removed
+        self._timer = ResettableTimer(loop)  # set for the earliest tick
 
     def add(self, item: T, deadline: float) -> dict[T, None]:
         """Add an item with a finite deadline on the loop's clock, and return its slot."""

@@ -37,8 +37,8 @@ class Monitor:
         self._callback: Callable[[str], None] | None = callback
         self._linked = linked  # the process on this side, when it is a link
         self._inbox: Inbox | None = None  # the watched process, if it runs on this node
-        self._link: Link | None = None
-        self._number = 0
+        self._link: Link | None = None  # the link to the target's node, if that is another node
+        self._number = 0  # its key in `_Peer.ours` of that link
         self._notice: Signal | None = None  # the message that asked the peer for it
 
     def __repr__(self) -> str:
@@ -62,8 +62,8 @@ class _Peer:
     __slots__ = ("linked", "ours", "theirs")
 
     def __init__(self) -> None:
-        self.ours: dict[int, Monitor] = {}
-        self.theirs: dict[int, Inbox] = {}
+        self.ours: dict[int, Monitor] = {}  # this node's monitors of the peer's actors, by our numbers
+        self.theirs: dict[int, Inbox] = {}  # the mailboxes that the peer monitors, by its numbers
         self.linked: dict[int, Address] = {}  # for their monitors that are links: the remote process
 
 
@@ -72,7 +72,7 @@ class Monitors:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
-        self._peers: dict[Link, _Peer] = {}
+        self._peers: dict[Link, _Peer] = {}  # an entry is dropped when the session of its link ends
 
     # -- the watcher's side
 

@@ -45,8 +45,8 @@ class Stepper(Generic[Event, Effect]):
         self._carry_out = carry_out
         self._next_deadline = next_deadline
         self._on_deadline = on_deadline
-        self._events: deque[Event] = deque()
-        self._is_stepping = False
+        self._events: deque[Event] = deque()  # those that wait for the effects of an earlier event
+        self._is_stepping = False  # `step` is running, so a nested call only queues its event
         self._timer = ResettableTimer()
 
     def step(self, event: Event) -> None:

@@ -146,7 +146,7 @@ class Throttle(logging.Filter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._passed: dict[object, float] = {}  # by format string
+        self._passed: dict[object, float] = {}  # when each format string was last logged
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether a record is logged."""

@@ -13,8 +13,8 @@ class Openings:
     """The opening connections of one link, each with the time at which it was authenticated."""
 
     def __init__(self) -> None:
-        self._since: dict[Connection, float] = {}
-        self._timers: dict[Connection, asyncio.TimerHandle] = {}
+        self._since: dict[Connection, float] = {}  # when each was authenticated
+        self._timers: dict[Connection, asyncio.TimerHandle] = {}  # has the same keys; each cuts its connection
 
     def __iter__(self) -> Iterator[Connection]:
         return iter(list(self._since))

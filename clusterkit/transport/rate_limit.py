@@ -28,7 +28,7 @@ class TokenBucket:
     def __init__(self, rate: float, burst: int, now: float) -> None:
         self._rate = rate
         self._burst = burst
-        self._level = float(burst)
+        self._level = float(burst)  # the tokens left, at most `burst`; negative while takers wait for theirs
         self._at = now
 
     def take(self, now: float) -> float:

@@ -92,10 +92,10 @@ _STABLE_AFTER = 1.0  # seconds after which a lost connection is redialled withou
 
 
 class _State(Enum):
-    IDLE = "idle"
-    DIALLING = "dialling"
-    WAITING = "waiting"
-    OPEN = "open"
+    IDLE = "idle"  # there is no connection, and none is wanted
+    DIALLING = "dialling"  # `Dial` was returned, and its outcome is not known yet
+    WAITING = "waiting"  # a connection is wanted, and the next dial is due at `_dial_at`
+    OPEN = "open"  # any state leads here, because the peer may dial too
 
 
 class Reach:
@@ -112,15 +112,15 @@ class Reach:
     """
 
     def __init__(self, backoff: Backoff, timeout: float = 3.0) -> None:
-        self.down = False
-        self.wanted = False
-        self.why = ""
+        self.down = False  # `CallDown` was returned, and no connection has opened since
+        self.wanted = False  # the peer is dialled whenever it has no connection
+        self.why = ""  # the last failure; empty once a connection opens
         self._backoff = backoff
         self._timeout = timeout
         self._state = _State.IDLE
         self._since: float | None = None  # since when a wanted connection is missing
-        self._dial_at: float | None = None
-        self._opened_at = 0.0
+        self._dial_at: float | None = None  # set exactly in the state WAITING
+        self._opened_at = 0.0  # when the last connection opened
 
     @property
     def open(self) -> bool:

@@ -21,7 +21,7 @@ class Senders(Generic[T]):
     """The waiting senders of one queue, each with its message."""
 
     def __init__(self) -> None:
-        self.waiting: OrderedDict[asyncio.Future[Room], T] = OrderedDict()
+        self.waiting: OrderedDict[asyncio.Future[Room], T] = OrderedDict()  # in order of arrival
 
     def __len__(self) -> int:
         return len(self.waiting)

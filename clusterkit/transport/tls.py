@@ -208,9 +208,9 @@ class TlsStream:
         self._below = below
         self._given = tls
         self._host = None if dialled is None else dialled[0]
-        self._where = below.remote if dialled is None else format_host_port(*dialled)
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._secured = False
+        self._where = below.remote if dialled is None else format_host_port(*dialled)  # the peer, for errors
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # encrypted bytes from and for the peer
+        self._secured = False  # the TLS handshake has completed
         self._closed = False
 
     @property

@@ -32,7 +32,7 @@ class LargeMessage:
     def __init__(self, fields: Sequence[Any]) -> None:
         payloads = [field for field in fields if isinstance(field, bytes)]
         self._payloads = [payload.segments if isinstance(payload, Detached) else [payload] for payload in payloads]
-        self.fields = [b"" if isinstance(field, bytes) else field for field in fields]
+        self.fields = [b"" if isinstance(field, bytes) else field for field in fields]  # the elements of the envelope
         sizes = [list(map(len, segments)) for segments in self._payloads]
         self.sizes = [lengths if len(lengths) <= MAX_SEGMENTS else [sum(lengths)] for lengths in sizes]
         """For each payload, the bytes of its segments."""
@@ -78,9 +78,9 @@ class Assembly:
     ) -> None:
         self._is_wide = is_wide
         self._reserve = reserve
-        self._counts = list(map(len, sizes))
-        self._sizes = [size for payload in sizes for size in payload]
-        self._segments: list[bytes] = []
+        self._counts = list(map(len, sizes))  # the number of segments of each payload
+        self._sizes = [size for payload in sizes for size in payload]  # the bytes of all segments, in order
+        self._segments: list[bytes] = []  # the complete ones; the next is in `_growing`
         self._growing = BytesIO()  # unlike a bytearray, this yields its bytes without a copy
 
     @property

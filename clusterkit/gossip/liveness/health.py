@@ -48,7 +48,7 @@ class LocalHealth:
     __slots__ = ("_counts", "score")
 
     def __init__(self, *, counts: bool = True) -> None:
-        self.score = 0
+        self.score = 0  # from 0 (healthy) to `_WORST`
         self._counts = counts
 
     @property
@@ -80,8 +80,8 @@ class RingLoad:
 
     def __init__(self, size: Callable[[], int]) -> None:
         self._size = size
-        self._noted_at = -inf
-        self._arrived_at: dict[str, float] = {}
+        self._noted_at = -inf  # the time of the last event that was work for all members
+        self._arrived_at: dict[str, float] = {}  # when each member last appeared or connected
 
     def note(self, now: float) -> None:
         """Record an event that is work for all members."""
@@ -131,9 +131,9 @@ class LoopLag:
     def __init__(self, timers: Timers, guards: LivenessSafeguards) -> None:
         self._timers = timers
         self._guards = guards
-        self._hold = 0.0
-        self._is_held = False
-        self._pulse = 0.0
+        self._hold = 0.0  # the end of the grace period, before which no answer counts as missing
+        self._is_held = False  # a grace period was granted, and `may_judge` has not seen it end
+        self._pulse = 0.0  # the next extra tick while verdicts are pending, so that a stall is noticed
         self.quiet_until = 0.0
         """Until this time, this member does not accuse others."""
 

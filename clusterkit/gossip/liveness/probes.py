@@ -56,9 +56,9 @@ class Probes:
     """
 
     def __init__(self) -> None:
-        self._running: dict[int, ActiveProbe] = {}
-        self._own: dict[str, int] = {}
-        self._last = 0
+        self._running: dict[int, ActiveProbe] = {}  # this node's own probes and its relays, by number
+        self._own: dict[str, int] = {}  # for each target, the number of the one own probe in `_running`
+        self._last = 0  # the last number that was used
 
     def __len__(self) -> int:
         return len(self._running)
@@ -152,7 +152,7 @@ class Rotation:
 
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
-        self._order: list[str] = []
+        self._order: list[str] = []  # the same names as `_names`, in the order of this round
         self._at = 0  # the index of the next member
         self._names: dict[str, None] = {}  # a dict, for a stable order
 

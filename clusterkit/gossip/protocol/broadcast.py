@@ -25,11 +25,11 @@ class Broadcast:
 
     def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._spread = Fanout(me, boot, direct)
-        self._changes: list[Change] = []
+        self._spread = Fanout(me, boot, direct)  # numbers the news, and chooses its recipients
+        self._changes: list[Change] = []  # this list and the next two are emptied by `take`
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
-        self._recent: deque[tuple[float, Change]] = deque(maxlen=_MAX_RECENT)
+        self._recent: deque[tuple[float, Change]] = deque(maxlen=_MAX_RECENT)  # own changes, each with its time
 
     # -- collecting
 

@@ -49,9 +49,9 @@ class LargeMessages:
     """
 
     def __init__(self) -> None:
-        self._sending: deque[list[Piece]] = deque()
-        self._came: list[bytes] = []
-        self._count = 0
+        self._sending: deque[list[Piece]] = deque()  # the first message is in transit, and the others wait
+        self._came: list[bytes] = []  # the pieces of the incoming message so far
+        self._count = 0  # how many pieces that message has; 0 if there is none
 
     @staticmethod
     def fits(packed: bytes) -> bool:

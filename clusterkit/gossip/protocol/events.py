@@ -253,10 +253,10 @@ class Effects:
     def __init__(self, linked: Container[str]) -> None:
         self._linked = linked
         self._effects: list[Effect] = []
-        self._last: list[Effect] = []
+        self._last: list[Effect] = []  # those that follow all of `_effects`, whenever they were added
 
     def add(self, *effects: Effect) -> None:
-        """Add effects."""
+        """Add effects, which are carried out in this order and before those of `add_last`."""
         self._effects += effects
 
     def add_last(self, effect: Effect) -> None:

@@ -37,7 +37,7 @@ class Fanout:
         self._me = me
         self._number = boot  # so that two incarnations use different numbers
         self._direct = direct
-        self._seen: dict[tuple[str, int, int], None] = {}
+        self._seen: dict[tuple[str, int, int], None] = {}  # the origin, number and tree of recent news, oldest first
 
     def next_number(self) -> int:
         """Return the number for a piece of news. Other incarnations of this node use different numbers."""

@@ -36,9 +36,9 @@ class Introductions:
 
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
-        self._waiting: dict[str, None] = {}
+        self._waiting: dict[str, None] = {}  # the members that have not been dialled yet
         self._dialling: dict[str, float] = {}  # when each dial started, earliest first
-        self._limit = _FIRST_DIALS
+        self._limit = _FIRST_DIALS  # simultaneous dials, between `_MIN_DIALS` and `_MAX_DIALS`
 
     @property
     def next_deadline(self) -> float | None:

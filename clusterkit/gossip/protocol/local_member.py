@@ -26,7 +26,7 @@ class LocalMember:
         self._ring = ring
         self._wall = wall
         self._meta = meta
-        self._saved_boot = 0
+        self._saved_boot = 0  # the highest incarnation of this name in the restored state; 0 without one
 
     def restore(self, saved: Full) -> None:
         """Merge the state that an earlier incarnation saved."""
@@ -73,10 +73,10 @@ class LeaveAcks:
     """
 
     def __init__(self) -> None:
-        self.begun = False
+        self.begun = False  # this node has announced that it leaves; never reset
         self.number = 0
         """The number of the news that announces the leave."""
-        self._missing: set[str] = set()
+        self._missing: set[str] = set()  # the members that were alive then, and are still linked and silent
 
     def begin(self, number: int, members: Iterable[str]) -> bool:
         """Wait for these members from now on; return True if there are none."""

@@ -115,7 +115,7 @@ class News:
 
 @dataclass(frozen=True, slots=True)
 class Got:
-    """Acknowledges news."""
+    """Acknowledges the `News` with this number, whose sender asked for that."""
 
     number: int
 

@@ -37,15 +37,16 @@ class ReplicaHistory:
     """
 
     def __init__(self) -> None:
-        self.counts: dict[Actor, int] = {}
-        self.floors: dict[str, int] = {}
+        self.counts: dict[Actor, int] = {}  # an actor's events 1 to n are known, without gaps
+        self.floors: dict[str, int] = {}  # all events of a name's boots below this one count as known
         self.current = Clock(self.counts, self.floors)
         """Counts and floors as a clock that follows their changes."""
+        # the last event of each actor about each name; only actors in `counts`
         self.log: dict[Actor, dict[str, int]] = {}
-        self.forgotten: dict[Actor, int] = {}
-        self.digest = 0
+        self.forgotten: dict[Actor, int] = {}  # the frontier: each actor's highest event dropped from the log
+        self.digest = 0  # the XOR of a hash of each count and floor
         self._about: dict[str, dict[Actor, int]] = {}  # the log, by name
-        self._boots: dict[str, set[int]] = {}
+        self._boots: dict[str, set[int]] = {}  # the keys of `counts`, by name
 
     # -- reading
 

@@ -30,17 +30,17 @@ class RingMap:
     """
 
     def __init__(self, *, fenced: bool = True) -> None:
-        self.digest = 0
-        self.claims_digest = 0
+        self.digest = 0  # the XOR of a hash of each sibling's dot and each fence
+        self.claims_digest = 0  # the XOR of a hash of each claim in `_counted`
         self.view = 0
         self.fences: dict[str, int] = {}
         """In the order in which this replica learned of the removals."""
-        self._siblings: SortedDict[str, Mapping[Dot, Entry]] = SortedDict()
-        self._entries: dict[str, Entry] = {}
-        self._claims: dict[str, Claim] = {}
+        self._siblings: SortedDict[str, Mapping[Dot, Entry]] = SortedDict()  # only visible names; no value is empty
+        self._entries: dict[str, Entry] = {}  # the resolved entry of each name in `_siblings`
+        self._claims: dict[str, Claim] = {}  # the highest claim about each name, even if its boot is outdated
         self._counted: dict[str, Claim] = {}  # the claims in the digest, as `claim` returns them, of visible names
         self._strangers: dict[str, None] = {}  # names with a claim that are not visible, the oldest first
-        self._changed: dict[str, None] = {}
+        self._changed: dict[str, None] = {}  # the names that `take_changed` will return
         self._fenced = fenced
 
     # -- reading

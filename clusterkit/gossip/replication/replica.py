@@ -40,9 +40,9 @@ class Parking:
     """The parked changes of one replica, by their dots."""
 
     def __init__(self) -> None:
-        self._waits_for: dict[Dot, Actor] = {}  # the oldest first
-        self._waiting: dict[Actor, dict[Dot, Change]] = {}
-        self._parts = 0
+        self._waits_for: dict[Dot, Actor] = {}  # the actor that each change waits for, oldest first
+        self._waiting: dict[Actor, dict[Dot, Change]] = {}  # the same changes, by that actor
+        self._parts = 0  # the sum of `_parts` over all changes, at most `_MAX_PARTS`
 
     def __len__(self) -> int:
         return len(self._waits_for)
@@ -104,9 +104,9 @@ class Replica:
     """
 
     def __init__(self, hlc: HybridClock, safeguards: Safeguards) -> None:
-        self.history = ReplicaHistory()
-        self.map = RingMap(fenced=safeguards.fences)
-        self.parking = Parking()
+        self.history = ReplicaHistory()  # which events are known
+        self.map = RingMap(fenced=safeguards.fences)  # the entries, fences and claims that result from them
+        self.parking = Parking()  # the changes that depend on an event which is not known yet
         self.skew = 0.0
         self._hlc = hlc
         self._safe = safeguards

@@ -46,8 +46,8 @@ class RingState(Replica):
     def __init__(self, me: Actor, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
         super().__init__(HybridClock() if clock is None else clock, safeguards)
         self.me = me
-        self._reported: set[str] = set()
-        self._reported_view = 0
+        self._reported: set[str] = set()  # the other members that have reported the same digest as ours
+        self._reported_view = 0  # the `view_hash` for which those reports count
         self._own_change: Change | None = None  # the newest change by this process about itself
 
     # -- reading
