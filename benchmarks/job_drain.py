@@ -98,7 +98,7 @@ async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> Non
         tick()
         return number
 
-    work = job(empty if system.slots else blocking, cluster_concurrency=system.limit or None)
+    work = job(cluster_concurrency=system.limit or None)(empty if system.slots else blocking)
     async with Node("drain", database=url) as node:
         if jobs:
             await node.jobs.enqueue_many(work, [(number,) for number in range(jobs)])
