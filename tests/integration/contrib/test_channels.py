@@ -127,6 +127,22 @@ async def test_messages_and_memberships_expire(make_layer, monkeypatch):
         assert await numbers(layer, channel, 1) == [2]
 
 
+async def test_the_listener_of_a_group_that_was_left_and_joined_again_delivers_nothing(make_layer):
+    layer = make_layer()
+    channel = await layer.new_channel()
+    await layer.group_add("room", channel)
+    own = layer._exchange
+
+    async def publish_while_both_are_subscribed(cluster):
+        members = own._groups["room"].members.copy()
+        own._leave("room", channel)
+        own._groups["room"] = exchange._Group(own._listeners[1], members)
+        cluster.topic("channels/asgi/group/room").publish_nowait(b"\x80")
+        return channel in own.mailboxes
+
+    assert not await layer._access.arun(publish_while_both_are_subscribed)
+
+
 async def test_a_cancelled_reader_loses_nothing(make_layer):
     layer = make_layer()
     for channel in (await layer.new_channel(), "named"):

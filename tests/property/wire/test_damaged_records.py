@@ -78,6 +78,7 @@ def test_a_record_may_be_cut_at_any_position(payload, messages):
             receiver.read(*chunks)
             assert (receiver.messages, receiver.channel.held) == ([*messages, "last"], 0), at
             assert not receiver.channel.inside_record
+            assert receiver.channel.wants_write == (PING in payload)  # the PONG
 
 
 @each_payload

@@ -93,6 +93,16 @@ async def test_the_member_counts_each_failure_once(sim, client, on, monkeypatch)
     assert held(sim["a"]) == [(0, 0)]
 
 
+async def test_a_request_with_a_task_is_cancelled_when_its_client_no_longer_waits(sim, client):
+    _, proxy = await start(sim, client, "a")
+    await proxy.write(0)
+    longer_than_the_request = (60, None, "desk", "write", encode([1, 30]), encode({}))
+    with pytest.raises(CallTimeout):
+        await client._parts.kernel.connector.connection.request("call", longer_than_the_request, 1)
+    await asyncio.sleep(0.1)
+    assert held(sim["a"]) == [(0, 0)]
+
+
 async def test_an_invalid_call_fails_alone(sim, client):
     _, proxy = await start(sim, client, "a")
     with pytest.raises(ProtocolError):
