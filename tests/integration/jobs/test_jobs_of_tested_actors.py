@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import clusterkit.sync
-from clusterkit import CallError, Config, GenServer, Node, call, cast, current_job, hooks, job
+from clusterkit import CallCycle, CallError, Config, GenServer, Node, call, cast, current_job, hooks, job
 from clusterkit.testing import IsolatedJobs, isolated
 
 PATIENT = Config(call_timeout=60, drain_timeout=60, watchdog=None)
@@ -305,10 +305,16 @@ async def test_a_job_kills_the_isolated_actor():
         assert await chat.read() == ["question", "killed: True"]
 
 
-@pytest.mark.parametrize("place", ["node", "isolated", pytest.param("without a key", marks=pytest.mark.slow)])
-async def test_an_eager_job_that_a_handler_enqueues_directly_calls_its_actor_after_that_handler(place):
-    async with IsolatedJobs(eager=True) as queue, chat_on(place) as chat:
-        assert await chat.ask_directly("async") == "running"
+async def test_on_a_node_an_eager_job_cannot_call_the_actor_that_waits_for_it():
+    async with IsolatedJobs(eager=True), chat_on("node") as chat:
+        with pytest.raises(CallCycle):
+            await chat.ask_directly("async")
+
+
+@pytest.mark.parametrize("place", ["node", "isolated"])
+async def test_a_collected_job_reaches_the_actor_whose_handler_has_enqueued_it_directly(place):
+    async with IsolatedJobs() as queue, chat_on(place) as chat:
+        assert await chat.ask_directly("async") == "waiting"
         await queue.arun()
         assert await chat.read() == ["question", "answer"]
 
@@ -319,3 +325,67 @@ async def test_a_handler_waits_for_an_eager_job_that_does_not_call_it_and_gets_i
         assert await other.read() == ["answer"]
         with pytest.raises(KeyError):
             await chat.ask_directly("fail")
+
+
+class Parcel(GenServer):
+    is_marked: bool = False
+
+    @call
+    async def send(self, way: str) -> str:
+        handle = await self.node.jobs.enqueue(deliver, self.key, way)
+        return (await handle.info()).state
+
+    @call(concurrent=True)
+    async def send_concurrently(self) -> bool:
+        await self.node.jobs.enqueue(deliver, self.key, "call")
+        return self.is_marked
+
+    @call
+    async def send_from_thread(self) -> str:
+        return await asyncio.to_thread(lambda: shop.jobs.enqueue(deliver, self.key, "call").info().state)
+
+    @call
+    async def mark(self) -> None:
+        self.is_marked = True
+
+    @call(concurrent=True)
+    async def track(self) -> None: ...
+
+
+class Depot(GenServer):
+    @call
+    async def mark(self, key: str) -> None:
+        await self.node.actors(Parcel)[key].mark()
+
+
+@job(retries=0)
+async def deliver(key: str, way: str) -> None:
+    node = current_job().node
+    if way == "other actor":
+        await node.actors(Depot).with_(timeout=60)["north"].mark(key)
+    elif way == "concurrent":
+        await node.actors(Parcel).with_(timeout=60)[key].track()
+    else:
+        await node.actors(Parcel).with_(timeout=60)[key].mark()
+    if way == "fail":
+        raise KeyError(key)
+
+
+@pytest.mark.parametrize("options", [{"key": "ada"}, {}], ids=["with a key", "without a key"])
+async def test_an_isolated_handler_waits_for_an_eager_job_that_calls_its_key_and_gets_its_error(options):
+    async with IsolatedJobs(eager=True), isolated(Parcel(), config=PATIENT, **options) as parcel:
+        assert await parcel.proxy.send("call") == "done"
+        assert await parcel.proxy.send("other actor") == "done"
+        assert await parcel.proxy.send_from_thread() == "done"
+        with pytest.raises(KeyError):
+            await parcel.proxy.send("fail")
+
+
+async def test_the_eager_job_of_a_concurrent_handler_reaches_the_isolated_actor_before_enqueue_returns():
+    async with IsolatedJobs(eager=True), isolated(Parcel(), key="ada", config=PATIENT) as parcel:
+        assert await parcel.proxy.send_concurrently()
+
+
+async def test_on_a_node_a_handler_waits_for_an_eager_job_that_calls_a_concurrent_handler_of_its_key():
+    async with IsolatedJobs(eager=True), Node("shop", config=PATIENT) as node:
+        assert await node.actors(Parcel)["ada"].send("concurrent") == "done"
