@@ -305,8 +305,9 @@ async def test_a_job_kills_the_isolated_actor():
         assert await chat.read() == ["question", "killed: True"]
 
 
-async def test_on_a_node_an_eager_job_cannot_call_the_actor_that_waits_for_it():
-    async with IsolatedJobs(eager=True), chat_on("node") as chat:
+@pytest.mark.parametrize("place", ["node", "isolated"])  # no second `Chat` can be created
+async def test_an_eager_job_cannot_call_the_actor_that_waits_for_it(place):
+    async with IsolatedJobs(eager=True), chat_on(place) as chat:
         with pytest.raises(CallCycle):
             await chat.ask_directly("async")
 
