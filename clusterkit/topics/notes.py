@@ -10,18 +10,19 @@ clocks are compared. A delay on the way makes a note seem later, which can add a
 
 from collections.abc import Mapping
 
-ALL = "*"  # the topic of a note that stands for all topics
+ALL = "*"  # in a note, stands for all topics; after a prefix, for all that begin with it
 _INTRODUCTION = 2.0  # seconds in which the members learn of a node that joins; a join alone must cause no `Lagged`
 _MAX_SIZE = 16 << 10  # bytes, so that all notes fit into one message of the smallest `Config.message_limit`
 _NOTE_COST = 32  # approximate overhead of a note, in bytes
 
 
 class Notes:
-    """The time of the last publication on each topic. Too many notes are replaced by one for `ALL`."""
+    """The time of the last publication on each topic. Too many notes are merged by the prefixes of their topics."""
 
     def __init__(self) -> None:
-        self.times: dict[str, float] = {}  # for each note that was added, its topic or `ALL` has at least its time
+        self.times: dict[str, float] = {}  # for each note that was added, one that covers it has at least its time
         self.size = 0  # at least their packed size in bytes; 0 only without notes
+        self._prefix = 64  # characters that a merge keeps; it only shrinks, so most merges take one pass
 
     def add(self, topic: str, time: float) -> None:
         """Note a publication. This runs for every message."""
@@ -29,10 +30,24 @@ class Notes:
             self.times[topic] = time
             self.size += _NOTE_COST + len(topic.encode())
             if self.size > _MAX_SIZE:
-                self.times = {ALL: max(self.times.values())}
-                self.size = _NOTE_COST + len(ALL)
+                self._merge()
         elif time > self.times[topic]:
             self.times[topic] = time
+
+    def _merge(self) -> None:
+        notes = sorted(self.times.items(), key=lambda note: note[1])  # so that the latest time of each prefix stays
+        while True:
+            self.times = {topic[: self._prefix].rstrip(ALL) + ALL: time for topic, time in notes}
+            self.size = sum(_NOTE_COST + len(topic.encode()) for topic in self.times)
+            if self.size <= _MAX_SIZE // 4:
+                return
+            self._prefix = self._prefix * 3 // 4
+
+
+def overlaps(prefix: str, topic: str) -> bool:
+    """Return whether a topic, or one that matches it as a pattern, can begin with ``prefix``."""
+    head, star, _ = topic.partition(ALL)
+    return head.startswith(prefix) or (bool(star) and prefix.startswith(head))
 
 
 def owed(ages: Mapping[str, float], served: float, time: float) -> list[tuple[str, float]]:

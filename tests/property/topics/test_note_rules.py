@@ -37,6 +37,11 @@ def arriving_notes(chance, published, served_until, longest_delay):
     return [(topic, time - age) for topic, _, age, _ in changes]
 
 
+def covering(topic):
+    """Return the topics of all notes that cover a topic."""
+    return [topic, *(topic[:length] + ALL for length in range(min(len(topic), 64) + 1))]
+
+
 def missed_and_reported(seed, topics, longest_delay):
     """Return the topics in which a subscriber has a gap, and those for which it gets a `Lagged`."""
     chance = Random(seed)
@@ -56,7 +61,7 @@ def test_every_gap_is_reported(topics, seeds):
     gaps = 0
     for seed in seeds:
         missed, reported = missed_and_reported(seed, topics, longest_delay=5)
-        assert ALL in reported or missed <= reported, seed
+        assert all(reported.intersection(covering(topic)) for topic in missed), seed
         gaps += bool(missed)
     assert gaps > len(seeds) / 4
 
@@ -76,7 +81,7 @@ def test_notes_cover_every_publication_and_stay_small_when_packed():
             notes.add(*published[-1])
             assert notes.size <= 16 << 10, seed
         for topic, time in published:
-            assert max(notes.times.get(topic, -inf), notes.times.get(ALL, -inf)) >= time, seed
+            assert max(notes.times.get(note, -inf) for note in covering(topic)) >= time, seed
         outbox = TopicOutbox(1, "b")
         outbox.add_notes(notes.times.items())
         assert len(pack_batch(1, outbox.next(), 1.0)) <= notes.size, seed

@@ -264,3 +264,56 @@ async def test_a_note_that_arrives_after_a_removal_is_owed_however_old_it_is():
         heir.topic.peers.inherit_notes({"news": 26.0}, [])  # as from another removed node, published before "seen"
         await sim.run("c", heir.ring.join(ring_id, [sim.address("a")]))
         assert await unread(news) == ["seen", *GAP]
+
+
+@pytest.mark.parametrize("idle", [0, 10])
+async def test_a_publisher_of_very_many_topics_that_closes_gives_no_lagged_on_unrelated_topics(idle):
+    async with SimCluster(3, config=CONFIG) as sim, sim["c"].topic("alerts").subscribe() as alerts:
+        await asyncio.sleep(3)
+        sim.pause("c")
+        await asyncio.sleep(2)
+        for number in range(500):
+            sim["a"].topic(f"user:{number}").publish_nowait(number)
+        await asyncio.sleep(idle)
+        await sim.stop("a")
+        sim.resume("c")
+        assert await unread(alerts) == []
+
+
+async def test_a_merged_note_reaches_the_subscribers_of_its_topics_and_patterns():
+    async with (
+        SimCluster(2, config=CONFIG) as sim,
+        sim["a"].topic("user:123").subscribe() as user,
+        sim["a"].topic("*:123").subscribe() as pattern,
+    ):
+        await publish_unseen(sim, *(f"user:{number}" for number in range(500)))
+        await sim.stop("new")
+        sim.heal()
+        assert [await unread(user), await unread(pattern)] == [GAP, GAP]
+
+
+@pytest.mark.parametrize("is_missed", [False, True])
+async def test_an_heir_that_meets_a_subscriber_later_reports_only_what_was_missed(is_missed):
+    async with SimCluster(3, config=CONFIG) as sim, sim["c"].topic("news").subscribe() as news:
+        await asyncio.sleep(3)
+        await sim["a"].topic("news").publish("seen")
+        sim.pause("c")
+        await asyncio.sleep(12)
+        await sim.start("d", seeds=["a"])
+        await asyncio.sleep(3)
+        if is_missed:
+            sim["a"].topic("news").publish_nowait("missed")
+        await sim.stop("a")
+        sim.crash("b")  # only d can report
+        sim.resume("c")
+        await sim.run("d", sim["d"].ring.meet(sim.address("c")))
+        assert await unread(news) == ["seen", *GAP * is_missed]
+
+
+async def test_an_heir_still_owes_its_own_notes_to_a_node_that_the_publisher_had_served():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await publish_unseen(sim, "news")
+        await asyncio.sleep(1)
+        sim["new"].topic.peers.inherit_notes({"other": 0.5}, [("a", sim["a"].id.incarnation, 0.0)])
+        sim.heal()
+        assert await unread(news) == GAP

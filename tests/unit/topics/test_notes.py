@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from clusterkit.topics.batch import HEAD, NOTE, pack_batch, unpack_batch
-from clusterkit.topics.notes import ALL, Notes, is_missed, owed
+from clusterkit.topics.notes import ALL, Notes, is_missed, overlaps, owed
 from clusterkit.topics.outbox import OutgoingMessage, TopicOutbox
 
 
@@ -16,13 +16,24 @@ def test_a_topic_keeps_its_latest_time():
     assert notes.times == {"a": 4.0, "b": 2.0}
 
 
-def test_too_many_notes_become_one_with_the_latest_time():
+def test_too_many_notes_are_merged_by_prefix_with_the_latest_time():
     notes = Notes()
-    notes.add("latest", 9.0)
+    notes.add("reply:1:latest", 9.0)
     for number in range(1_000):
         notes.add(f"reply:{number}", 1.0)
-    assert notes.times[ALL] == 9.0
+    assert notes.times["reply:" + ALL] == 9.0
     assert len(notes.times) < 500
+
+
+@pytest.mark.parametrize("topic", ["user:", "user:1", "user:1*", "u*", "*:1"])
+def test_a_prefix_concerns_the_topics_and_patterns_that_can_begin_with_it(topic):
+    assert overlaps("user:", topic)
+    assert overlaps("", topic)
+
+
+@pytest.mark.parametrize("topic", ["user", "alerts", "users:*"])
+def test_a_prefix_concerns_no_other_topic(topic):
+    assert not overlaps("user:", topic)
 
 
 @pytest.mark.parametrize(("served", "topics"), [(-inf, []), (1.0, ["new"]), (4.0, ["new"]), (inf, ["new", "old"])])
