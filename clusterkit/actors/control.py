@@ -19,17 +19,17 @@ class StopRequest(NamedTuple):
 
 
 class Control:
-    """The system messages of one actor."""
+    """The system messages of one actor. A request to stop is first `asked`, and then taken as `stop_request`."""
 
     def __init__(self, mailbox: Inbox, node: NodeId, loop: AbstractEventLoop) -> None:
         self.asked: StopRequest | None = None
-        """The last request to stop that was sent."""
+        """The last request to stop that was sent. Once there is one, the mailbox is shut."""
         self.stop_request: StopRequest | None = None
-        """The last one that the actor has taken."""
+        """The last one that the actor has taken. Once there is one, the actor is never suspended again."""
         self._mailbox = mailbox
         self._node = node
         self._loop = loop
-        self._unconfirmed: list[Future[None]] = []  # futures returned by `hold`
+        self._unconfirmed: list[Future[None]] = []  # of `hold`: taken, but waiting for the end of a turn
 
     # -- the sender's side
 

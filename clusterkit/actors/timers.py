@@ -16,10 +16,10 @@ class Timer:
 
     def __init__(self, timers: "ActorTimers", tag: object, at: float, period: float | None) -> None:
         self.tag = tag
-        self.waits = False  # its TimerFired is in the mailbox
+        self.waits = False  # whether its `TimerFired` is in the mailbox, which never holds two
         self._timers = timers
-        self._at = at
-        self._period = period
+        self._at = at  # the loop time at which it is due next
+        self._period = period  # None if it fires only once
         self._handle: asyncio.TimerHandle | None = None
 
     def __repr__(self) -> str:
@@ -64,7 +64,7 @@ class ActorTimers:
     def __init__(self, loop: asyncio.AbstractEventLoop, fired: Callable[[Timer], None]) -> None:
         self.loop = loop
         self.fired = fired
-        self.live: dict[Timer, None] = {}
+        self.live: dict[Timer, None] = {}  # each stays until it is cancelled, or its only message is taken
 
     def after(self, delay: Duration, tag: object) -> Timer:
         """Fire once after ``delay`` seconds. Raises `ConfigError` for an invalid delay."""

@@ -64,13 +64,13 @@ from clusterkit.errors import ConfigError
 
 
 class ChildState(Enum):
-    """The state of a child."""
+    """The state of a child. Events from any run but its latest are ignored."""
 
-    STOPPED = auto()
-    STARTING = auto()
-    RUNNING = auto()
-    STOPPING = auto()
-    ENDED = auto()  # it exited by itself; the event is queued
+    STOPPED = auto()  # it has no run; only now may a request restart or delete it
+    STARTING = auto()  # after `StartChild`, until `ChildStarted` or `ChildEnded`
+    RUNNING = auto()  # until it exits or is stopped
+    STOPPING = auto()  # after `StopChild`, until `ChildEnded`
+    ENDED = auto()  # it has exited, and the supervisor has not reacted yet
     RESTARTING = auto()  # it will be started after a failed start or a delay
 
 
@@ -93,11 +93,11 @@ class _Child:
     def __init__(self, spec: ChildSpec) -> None:
         self.spec = spec
         self.state = ChildState.STOPPED
-        self.run = 0
+        self.run = 0  # the number of its latest run; 0 before the first
         self.held: int | None = None
-        self.reason = ""
+        self.reason = ""  # why it last exited
         self.backoff = Backoff(*spec.backoff) if spec.backoff is not None else None
-        self.delay: _Delay | None = None  # its own or a sibling's; only while it is RESTARTING
+        self.delay: _Delay | None = None  # the backoff that it waits for, its own or a sibling's; only while RESTARTING
         self.running_since: float | None = None  # None if its last start has not succeeded
 
 
@@ -106,6 +106,10 @@ _Work = Iterable[_Child]  # yields each child whose start or stop it awaits
 
 class Supervision:
     """The state machine of one supervisor. ``children`` are in start order, and ``rng`` adds jitter to delays.
+
+    It is *idle*, or *working* on one event: a generator that pauses at each child whose start or stop it awaits. Other
+    events wait in the backlog meanwhile, except that a shutdown replaces the work. Once it is *closing*, it stops all
+    children, starts none, and answers every request with "closing".
 
     >>> supervision = Supervision(Policy(intensity=1), [ChildSpec("a"), ChildSpec("b")])
     >>> supervision.step(Begun(), now=0.0)
@@ -130,21 +134,21 @@ class Supervision:
     def __init__(self, policy: Policy, children: Iterable[ChildSpec] = (), rng: Rng | None = None) -> None:
         self._policy = policy
         self._rng = rng
-        self._children: dict[Key, _Child] = {}
+        self._children: dict[Key, _Child] = {}  # in start order
         for spec in children:
             self.check(spec)
             if spec.key in self._children:
                 raise ConfigError(f"two children have the name {spec.key!r}")
             self._children[spec.key] = _Child(spec)
         self._now = 0.0
-        self._runs = 0
-        self._restarts: deque[float] = deque()
-        self._closing = False
-        self._effects: list[Effect] = []
+        self._runs = 0  # the starts so far, of all children; it numbers the runs
+        self._restarts: deque[float] = deque()  # the times of the recent restarts that count towards the intensity
+        self._closing = False  # never reset; the backlog is empty from then on
+        self._effects: list[Effect] = []  # of the current step; empty between steps
         self._backlog: deque[Event] = deque()
-        self._work: Iterator[_Child] | None = None
-        self._awaited: _Child | None = None
-        self._request: int | None = None  # answered by the current work
+        self._work: Iterator[_Child] | None = None  # None while it is idle
+        self._awaited: _Child | None = None  # the work continues when this child is neither STARTING nor STOPPING
+        self._request: int | None = None  # the request that the current work has yet to answer
         self._works: dict[type[Event], Callable[[Any], _Work]] = {
             Begun: self._begin,
             ChildEnded: self._react,
