@@ -1,8 +1,9 @@
-"""The exception tree in docs/reference/errors.md matches the classes, and errors carry their attributes."""
+"""The trees in errors.py and docs/reference/errors.md match the classes, and errors carry their attributes."""
 
 import builtins
 import inspect
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,21 @@ CLASSES = {name: kind for name, kind in vars(errors).items() if inspect.isclass(
 
 def test_the_documented_tree_matches_the_class_hierarchy() -> None:
     assert drawn() == {name: tuple(base.__name__ for base in kind.__bases__) for name, kind in CLASSES.items()}
+
+
+def test_the_tree_in_the_module_docstring_matches_the_class_hierarchy() -> None:
+    tree = inspect.cleandoc(errors.__doc__ or "").split("\n\n")[2]
+    listed: list[tuple[str, str]] = []
+    path = ["Exception"]
+    for line in textwrap.dedent(tree).splitlines():
+        depth = (len(line) - len(line.lstrip())) // 4
+        del path[depth + 1 :]
+        head, _, subclasses = line.strip().rpartition(":")
+        if head:
+            listed.append((head, path[-1]))
+            path.append(head)
+        listed += [(name, path[-1]) for name in re.findall(r"\w+", subclasses)]
+    assert sorted(listed) == sorted((name, kind.__bases__[0].__name__) for name, kind in CLASSES.items())
 
 
 def test_every_error_has_a_row_with_its_cause_and_remedy() -> None:
