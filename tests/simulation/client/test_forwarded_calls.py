@@ -1,11 +1,24 @@
 """A member forwards a client's ordinary call without a task. The call behaves like every other request."""
 
 import asyncio
+from random import Random
 
 import pytest
 
-from clusterkit import CallTimeout, GenServer, Mailbox, NodeDown, NoSuchServer, ProtocolError, call, cast, connect
+from clusterkit import (
+    CallTimeout,
+    GenServer,
+    Mailbox,
+    MailboxFull,
+    NodeDown,
+    NoSuchServer,
+    ProtocolError,
+    call,
+    cast,
+    connect,
+)
 from clusterkit.client import connector
+from clusterkit.client.gateway import Gateway
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from clusterkit.values.payload import encode
@@ -38,8 +51,12 @@ async def sim():
 
 @pytest.fixture
 async def client(sim):
-    async with connect([sim.address("a")], cookie=COOKIE, network=sim.world.network("script")) as client:
+    async with client_of(sim) as client:
         yield client
+
+
+def client_of(sim):
+    return connect([sim.address("a")], cookie=COOKIE, network=sim.world.network("script"))
 
 
 async def start(sim, client, on, cls=Desk):
@@ -66,6 +83,38 @@ async def test_a_call_does_not_pass_an_earlier_request(sim, client, on):
     desk, proxy = await start(sim, client, on)
     await asyncio.gather(*((proxy.write if number % 3 else proxy.note)(number) for number in range(60)))
     assert desk.seen == list(range(60))
+
+
+@here_and_there
+@pytest.mark.parametrize("overflow", ["reject", "drop_oldest", "block"])
+async def test_bursts_are_handled_and_answered_as_if_each_call_had_a_task(on, overflow, monkeypatch):
+    async def outcome():
+        chance, ended = Random(0), []
+
+        async def send(number, method, *arguments):
+            try:
+                ended.append((number, await method(number, *arguments)))
+            except MailboxFull:
+                ended.append((number, "full"))
+
+        async with SimCluster("ab") as sim, client_of(sim) as client:
+            small = type("Small", (Desk,), {"mailbox": Mailbox(2, overflow=overflow)})
+            desk, proxy = await start(sim, client, on, small)
+            kinds = [(proxy.write,)] * 4 + [(proxy.write, 0.01), (proxy.note,)]
+            for _ in range(20):
+                await asyncio.gather(*(send(number, *chance.choice(kinds)) for number in range(8)))
+                await asyncio.sleep(1)
+        return desk.seen, ended
+
+    forwarded = await outcome()
+    monkeypatch.setattr(Gateway, "_take", take_with_a_task)
+    assert forwarded == await outcome()
+
+
+def take_with_a_task(gateway, request, woken, take=Gateway._take):
+    take(gateway, request, woken)
+    client = gateway._clients[request.link]
+    gateway._start_tasks(client, client.burst)
 
 
 @pytest.mark.parametrize("overflow", ["reject", "drop_newest", "block"])
@@ -132,7 +181,7 @@ async def test_a_member_that_stops_waits_for_its_forwarded_calls_and_no_longer(s
 
 async def test_requests_that_give_up_while_they_wait_leave_every_place_free(sim, monkeypatch):
     monkeypatch.setattr(connector, "_MAX_REQUESTS", 2)
-    async with connect([sim.address("a")], cookie=COOKIE, network=sim.world.network("script")) as client:
+    async with client_of(sim) as client:
         desk, proxy = await start(sim, client, "a")
 
         async def cancel_the_next_as_it_gets_its_place():
