@@ -5,6 +5,7 @@ from asyncio import get_running_loop
 from threading import get_ident
 
 from clusterkit.errors import UsageError
+from clusterkit.introspection.loops import task_of
 from clusterkit.system.forks import check_may_open, give_up_in_children
 
 
@@ -33,14 +34,18 @@ class Home:
         give_up_in_children(self)
 
     def check(self) -> None:
-        """Raise `UsageError` if the node is closed, or if the caller runs in another loop, thread or process.
-
-        Senders skip this check if `thread` is their own thread and a task of the loop is running. That is cheaper than
-        `get_running_loop`, which makes a system call for the process id each time before Python 3.12.
-        """
+        """Raise `UsageError` if the node is closed, or if the caller runs in another loop, thread or process."""
         if self.is_closed:
             raise UsageError(f"node {self._name} is closed")
         self.check_loop()
+
+    def check_sender(self) -> None:
+        """Like `check`, but trust a task of the loop that runs in `thread`. The kernel's senders have this inline.
+
+        That is cheaper than `get_running_loop`, which makes a system call for the process id before Python 3.12.
+        """
+        if get_ident() != self.thread or task_of(self.loop) is None:
+            self.check()
 
     def check_loop(self) -> None:
         """Raise `UsageError` unless the node's own loop runs, in the node's own process."""

@@ -113,14 +113,13 @@ async def test_bursts_are_handled_and_answered_as_if_each_call_had_a_task(on, ov
 
 def take_with_a_task(gateway, request, woken, take=Gateway._take):
     take(gateway, request, woken)
-    client = gateway._clients[request.link]
-    gateway._start_tasks(client, client.burst)
+    gateway._start_tasks(gateway._clients[request.link])
 
 
 @pytest.mark.parametrize("overflow", ["reject", "drop_newest", "block"])
 async def test_a_burst_does_not_overflow_the_small_mailbox_of_a_quick_actor(sim, client, overflow):
     desk, proxy = await start(sim, client, "a", type("Small", (Desk,), {"mailbox": Mailbox(2, overflow=overflow)}))
-    assert await asyncio.gather(*map(proxy.write, range(10))) == desk.seen == list(range(10))
+    assert await asyncio.gather(*map(proxy.write, range(40))) == desk.seen == list(range(40))
 
 
 async def test_calls_wait_for_a_blocking_mailbox_in_their_order(sim, client):
