@@ -22,6 +22,7 @@ class Heard:
 
     def __init__(self) -> None:
         self.taken: list[bool | None] = []
+        self.is_declined = False
 
     def settle(self, node: str, taken: bool | None, /) -> None:
         assert node == "b"
@@ -102,6 +103,15 @@ def test_each_message_arrives_in_order_or_is_counted(actions: list[tuple[str, st
     assert receiver.subscribers == mine
     assert outbox.arrived == outbox.changed
     assert all(receipt.taken for receipt in waiting)
+
+
+def test_an_answer_marks_only_the_declined_message() -> None:
+    outbox, receipts = TopicOutbox(1, "b"), [Heard() for _ in range(3)]
+    for number, heard in enumerate(receipts):
+        outbox.put(message("x", number, receipt=heard))
+    outbox.next()
+    outbox.answered([-1 - 1, 2])
+    assert [(heard.is_declined, *heard.taken) for heard in receipts] == [(False, True), (True, True), (False, False)]
 
 
 def test_an_answer_names_the_messages_that_no_subscriber_got() -> None:
