@@ -22,7 +22,7 @@ async def app(node: Node) -> None:
 
 
 async def test_a_process_is_killed_and_comes_back() -> None:
-    async with ProcessCluster(2, app=APP) as cluster, cluster.observer() as node:
+    async with ProcessCluster(2, app=APP) as cluster, cluster.observer(ready=False) as node:
         greeter = node.ref(Greeter, "greeter", on="b")
         cluster["b"].kill()  # SIGKILL; stop() and resume() are SIGSTOP and SIGCONT
         with pytest.raises(CallError):

@@ -105,9 +105,14 @@ class ProcessCluster:
         }
 
     @asynccontextmanager
-    async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
-        """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
-        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, environ={}) as node:
+    async def observer(
+        self, name: str = "observer", config: Config | None = None, *, ready: bool = True
+    ) -> AsyncIterator[Node]:
+        """Start a member of the ring in this process, to call the other nodes from. It knows all of them.
+
+        It does not run the app. With ``ready=False``, ``ring.find(key, alive=True)`` never chooses it.
+        """
+        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, ready=ready, environ={}) as node:
             node.locks.place.default = partial(node.locks.place.open_file, find_folder(self._environment))
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):

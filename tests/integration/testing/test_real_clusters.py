@@ -71,6 +71,13 @@ async def test_processes_meet_and_are_called_from_an_observer() -> None:
         assert [each["ran"] for each in cluster["b"].reports if "ran" in each] == [0, 1, 2]
 
 
+@pytest.mark.parametrize(("options", "owners"), [({}, {"a", "observer"}), ({"ready": False}, {"a"})])
+async def test_keys_are_routed_to_an_observer_only_if_it_is_ready(options: dict[str, bool], owners: set[str]) -> None:
+    async with asyncio.timeout(DEADLINE), ProcessCluster(1, app=APP) as cluster, cluster.observer(**options) as node:
+        assert {node.ring.find(str(key), alive=True).name for key in range(200)} == owners
+        assert await node.ref(Witness, "witness", on="a").call(Witness.run, 1) == 1
+
+
 async def test_a_restarted_process_keeps_its_port_with_a_new_incarnation() -> None:
     async with asyncio.timeout(DEADLINE), ProcessCluster(2, app=APP) as cluster, cluster.observer() as node:
         before = node.ring.get("b")
