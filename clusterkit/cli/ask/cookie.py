@@ -21,6 +21,7 @@ from clusterkit.wire.proof import MAX_COOKIES, prepare_cookies
 _SIZE = 32
 _OWNER_ONLY = 0o600
 _KEYGEN = "use `clusterkit keygen FILE` to create one"
+_GIVE_ONE = f"set CLUSTERKIT_COOKIE, or give --cookie-file FILE; {_KEYGEN}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,13 +38,13 @@ class Cookies:
         return list(dict.fromkeys(_checked(read_cookie_file(Path(file)), file) for file in self.files))
 
 
-def find_cookies(files: Sequence[str], environ: Mapping[str, str]) -> Cookies:
+def find_cookies(files: Sequence[str], environ: Mapping[str, str], *, hint: str = _GIVE_ONE) -> Cookies:
     """Look in ``--cookie-file``, CLUSTERKIT_COOKIE and CLUSTERKIT_COOKIE_FILE, in that order. No file is read."""
     if not files and (given := environ.get("CLUSTERKIT_COOKIE")):
         return Cookies(value=SecretBytes(os.fsencode(given)))
     files = files or cookie_files(environ)
     if not files:
-        raise _refused("no cookie was given", f"set CLUSTERKIT_COOKIE, or give --cookie-file FILE; {_KEYGEN}")
+        raise _refused("no cookie was given", hint)
     if len(files) > MAX_COOKIES:
         raise usage(f"{len(files)} cookie files were given: the maximum is {MAX_COOKIES}")
     return Cookies(tuple(files))

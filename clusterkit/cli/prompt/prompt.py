@@ -44,6 +44,8 @@ from clusterkit.core.text import one_line
 _ASKED = 1.0  # seconds allowed for a completion query
 _ADDRESS = click.Argument(["address"], required=False, metavar="[NAME@HOST:PORT]")
 _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar="ID", show_default=True)
+_COOKIE_FILE = click.Option(["--cookie-file"], multiple=True, metavar="FILE", help="File with the cluster's cookie.")
+_NO_COOKIE = "add --cookie-file FILE to start_cluster or join_cluster; for a new cluster, type `keygen FILE` first"
 _IRIDIUM_PORT = 2254  # its users follow !start_cluster with !join_cluster 127.0.0.1 2254
 _AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
 _KEPT = 1_000
@@ -240,7 +242,7 @@ class Prompt:
             if not self.hosts:
                 self._look_at(self.settings)
                 return
-            find_cookies(self.settings.cookie_file, os.environ)
+            find_cookies(self.settings.cookie_file, os.environ, hint=_NO_COOKIE)
         except Failure as failure:
             self._refuse(failure)
         if self._is_terminal and self.hosts:
@@ -306,40 +308,46 @@ class Prompt:
     # -- the node of the prompt
 
     def _start_cluster(self, words: Sequence[str], port: int = PORT) -> int:
-        given = parse("start_cluster", words, [_ADDRESS, _RING])
-        host = self._hosting()
+        given = parse("start_cluster", words, [_ADDRESS, _RING, _COOKIE_FILE])
+        host = self._hosting(given["cookie_file"])
         node = self.background.do(host.start(given["address"], given["ring"], port))
         me, ring = node.id, node.ring.id
-        self._host_it(host)
+        self._host_it(host, given["cookie_file"])
         click.echo(f"{me} is the first member of ring {ring}")
         click.echo(f"  next: join_cluster {me.host} {me.port} at another prompt")
         return ExitCode.OK
 
     def _join_cluster(self, words: Sequence[str]) -> int:
         where = [click.Argument(["ip"]), click.Argument(["port"], type=click.IntRange(1, 65535))]
-        given = parse("join_cluster", words, where)
-        host = self._hosting()
+        given = parse("join_cluster", words, [*where, _COOKIE_FILE])
+        host = self._hosting(given["cookie_file"])
         node = self.background.do(host.join(given["ip"], given["port"]))
-        self._host_it(host)
+        self._host_it(host, given["cookie_file"])
         names = ", ".join(member.name for member in node.ring.nodes)
         click.echo(f"{node.id} joined ring {node.ring.id}: {len(node.ring)} members: {names}")
         return ExitCode.OK
 
-    def _hosting(self) -> HostedNode:
+    def _hosting(self, cookie_files: tuple[str, ...]) -> HostedNode:
         """Return the host of the prompt's node, also before it runs; raises `Failure`."""
         if not self.hosts:
             hint = "use `join` or `meet` to put that node into a ring, or open a prompt without -H, -p or a context"
             raise usage("this prompt is connected to a node that runs elsewhere", hint)
         if self._host is not None:
+            if cookie_files and cookie_files != self.settings.cookie_file:
+                raise usage("the node of this prompt already has a cookie", "omit --cookie-file, or open a new prompt")
             return self._host
-        cookies = find_cookies(self.settings.cookie_file, os.environ).read()
-        return HostedNode(cookies, target_of(self.settings).tls, self.settings.timeout, self.settings.node_alias)
+        settings = replace(self.settings, cookie_file=cookie_files or self.settings.cookie_file)
+        cookies = find_cookies(settings.cookie_file, os.environ, hint=_NO_COOKIE).read()
+        return HostedNode(cookies, target_of(settings).tls, settings.timeout, settings.node_alias)
 
-    def _host_it(self, host: HostedNode) -> None:
-        """Address the node of the prompt from now on."""
+    def _host_it(self, host: HostedNode, cookie_files: tuple[str, ...]) -> None:
+        """Address the node of the prompt from now on, with the cookie that it was started with."""
         if self._host is None and host.node is not None:
             self._host, me = host, host.node.id
             origins = self.settings.origins | {"host": "this prompt", "port": "this prompt"}
+            if cookie_files:
+                self.settings = replace(self.settings, cookie_file=cookie_files)
+                origins["cookie_file"] = "--cookie-file"
             self._look_at(replace(self.settings, host=me.host, port=me.port, origins=origins), me.name)
 
     def leave(self) -> None:

@@ -12,8 +12,8 @@ import click
 from clusterkit.cli.ask.failure import usage
 
 BUILT_IN: Mapping[str, str] = {
-    "start_cluster": "Start a node in this prompt: start_cluster [NAME@HOST:PORT].",
-    "join_cluster": "Join the ring of another node: join_cluster IP PORT.",
+    "start_cluster": "Start a node in this prompt: start_cluster [NAME@HOST:PORT] [--cookie-file FILE].",
+    "join_cluster": "Join the ring of another node: join_cluster IP PORT [--cookie-file FILE].",
     "cluster_members": "List the members of the ring.",
     "help": "Show the usage of a command: help COMMAND.",
     "exit": "Close the prompt. Its node leaves the ring.",

@@ -380,9 +380,31 @@ async def test_a_node_that_cannot_be_hosted_says_why(terminal: Terminals) -> Non
         assert await prompt.ends() == 0
 
 
+async def test_the_advice_about_a_missing_cookie_works_in_the_prompt(terminal: Terminals, tmp_path: Path) -> None:
+    file = tmp_path / "cookie"
+    one, two = terminal("--node-alias=one", cookie=None), terminal("--node-alias=two", cookie=None)
+    await one.sees("clusterkit>")
+    await one.enters("!start_cluster")
+    await one.sees("no cookie was given", "--cookie-file FILE", "`keygen FILE`")
+    await one.enters(f"!start_cluster --cookie-file {file}")
+    await one.sees("cannot read the cookie file")
+    await one.enters(f"keygen {file}")
+    await one.sees("wrote a new cookie")
+    await one.enters(f"!start_cluster one@127.0.0.1:0 --cookie-file {file}")
+    await one.sees("is the first member of ring cluster", "next: ")
+    join = (await one.sees(" at another prompt")).removesuffix(" at another prompt")
+    await two.sees("clusterkit>")
+    await two.enters(f"{join} --cookie-file {file}")
+    await two.sees("joined ring cluster: 2 members: one, two")
+    await two.enters("cluster_members")
+    await two.sees("2 members: 2 alive, as two sees it")
+    await two.enters(f"{join} --cookie-file another")
+    await two.sees("already has a cookie")
+
+
 async def test_a_missing_cookie_gives_an_error_with_a_hint(terminal: Terminals) -> None:
     prompt = terminal(cookie=None)
-    await prompt.sees("no cookie was given", "hint: set CLUSTERKIT_COOKIE, or give --cookie-file FILE", "clusterkit>")
+    await prompt.sees("no cookie was given", "hint: add --cookie-file FILE", "clusterkit>")
     await prompt.enters("start_cluster")
     await prompt.sees("no cookie was given", "hint: ", "clusterkit>")
     await prompt.enters("keygen")
