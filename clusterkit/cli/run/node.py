@@ -54,6 +54,7 @@ class StartPlan:
     seeds: tuple[str, ...] = ()
     app: App | None = None
     app_name: str = ""
+    command: str = "start"  # the command that is suggested for the next node
     join_timeout: float = 10.0
     state_dir: str | None = None
     database: str | None = field(default=None, repr=False)  # it may have a password
@@ -331,7 +332,8 @@ def _print_joined(node: Node, plan: StartPlan, say: Callable[[str], None] = say)
         say(f"joined ring {plan.ring}: {len(node.ring)} members: {names}")
     else:
         say(f"ring {plan.ring} has one member so far: {names}")
-        say(f"  next: clusterkit start NAME@{format_host_port(me.host, 0)} --ring {plan.ring} --seed {me.address}")
+        address = format_host_port(me.host, 0)
+        say(f"  next: clusterkit {plan.command} NAME@{address} --ring {plan.ring} --seed {me.address}")
     say(f"  look: clusterkit -I {me.name} -H {me.host} -p {me.port} members")
 
 

@@ -122,6 +122,20 @@ def test_a_non_owning_http_server_gets_values_from_four_owners(start: Starter) -
             assert [answer.headers["x-cache"] for answer in answers] == ["load", "peer"]
 
 
+@pytest.mark.parametrize(
+    ("options", "groups"),
+    [
+        (["--group", LOADS, "--group", BLOCKS], f"--group {LOADS} --group {BLOCKS}"),
+        (["--group", "scores", "--no-own"], "--group scores=MODULE:LOADER"),
+    ],
+    ids=["owner", "no-own"],
+)
+def test_the_suggested_next_node_serves_the_same_groups(start: Starter, options: list[str], groups: str) -> None:
+    first = start("one", *options)
+    _, seed = first.seed
+    assert first.says("next: ") == f"clusterkit cache serve {groups} NAME@127.0.0.1:0 --ring test --seed {seed}"
+
+
 def test_several_groups_are_served_and_max_bytes_is_respected(start: Starter) -> None:
     node = start("a", "--group", LOADS, "--group", LOADS.replace("scores", "more"), "--max-bytes", "100000", *HTTP)
     assert node.says("caches ") == "scores, more"
