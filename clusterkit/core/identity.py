@@ -164,6 +164,7 @@ class NodeId:
     """One run of one node: its name, address and incarnation (0 if unknown).
 
     Two ids are equal if all four fields are equal. The hash ring and the ring of members identify nodes by ``name``.
+    The incarnation changes when a node restarts, and when it rejoins after it left or was removed.
 
     >>> node = NodeId.parse("foo@127.0.0.1:7022")
     >>> node.name, node.host, node.port, node.incarnation
