@@ -315,8 +315,18 @@ class Process:
         if isinstance(message, Goodbye):
             self._goodbyes[peer] = message.left
         elif not self.left:
-            self.world.counts[type(message).__name__] += 1
+            if not self._is_reminder(message):
+                self.world.counts[type(message).__name__] += 1
             self.step(MessageReceived(*proven, message))
+
+    def _is_reminder(self, message: RingMessage) -> bool:
+        """Whether a message only tells this removed process that it is down.
+
+        If its removal was lost with the member that made it, the others still list it, and keep asking it to refute.
+        """
+        if self.membership.stopped is None or not isinstance(message, News) or message.changes:
+            return False
+        return [accusation.name for accusation in message.accusations] == [self.me.name]
 
     def lost(self, peer: str, now: float) -> None:
         self._end(peer)

@@ -6,15 +6,15 @@ As in `membership_scenarios`, each scenario is a function that runs one seed and
 from itertools import pairwise
 
 from clusterkit.gossip.protocol.events import SetReady
-from clusterkit.gossip.replication.frames import Verdict
 from tests.simulation.membership.member_process import Process
 from tests.simulation.membership.membership_scenarios import (
     HOUR,
+    Removal,
     Scenario,
     a_cluster,
-    back_in,
     change,
     changes,
+    check_then_rejoin,
     some_of,
 )
 
@@ -91,10 +91,14 @@ def two_of_one_name(seed: int) -> list[str]:
         one = [each for each in world.members if each.me.name != original.me.name]
         world.split(one, [original])
         world.run(chance.choice([1.0, 20.0]))
-        world.start(original.me.name, lambda: [each.address for each in one])
+        rival = world.start(original.me.name, lambda: [each.address for each in one])
         world.run(5.0)
         world.heal()
-    return [*found, *world.rest()]
+        found += world.rest(out=[clone], either=[original, rival])
+        if original.is_in == rival.is_in:
+            found.append(f"clone: exactly one of {original} and {rival} should be in the ring")
+        return found
+    return [*found, *world.rest(out=[clone])]
 
 
 def islands_meet(seed: int) -> list[str]:
@@ -116,25 +120,7 @@ def islands_meet(seed: int) -> list[str]:
         by, node = chance.choice(here), chance.choice(there).me
         world.insert(by, node if chance.random() < 0.5 else node.with_incarnation(0))
         world.run(chance.choice([0.0, 0.01, 3.0]))
-    return back_in(world)
-
-
-def removed_and_inserted_again(seed: int) -> list[str]:
-    """Live members are removed, and another member inserts them again, which acts as an invitation."""
-    world = a_cluster(seed, 3, 8)
-    chance = world.chance
-    for _ in range(4):
-        if len(world.members) < 2:
-            break
-        by, target = chance.sample(world.members, 2)
-        other = chance.choice([each for each in world.members if each is not target])
-        target.excused = float("inf")
-        world.remove(by, target.me.name)
-        world.run(chance.choice([0.0, 0.002, 0.5, 3.0]))
-        world.insert(other, target.me.with_incarnation(0))
-        world.run(chance.choice([0.01, 1.0, 8.0]))
-    found = back_in(world)
-    return [*found, *(f"superseded: {each}" for each in world.running if each.membership.stopped is Verdict.SUPERSEDED)]
+    return world.rest()
 
 
 def readiness_changes(seed: int) -> list[str]:
@@ -174,7 +160,7 @@ def an_old_copy_is_restored(seed: int) -> list[str]:
     world.again(process, moves=chance.random() < 0.5)
     world.run(2.0)
     found = [f"back: {victim} is in again" for each in world.members if victim.me.name in each.membership.members]
-    return [*found, *back_in(world)]
+    return [*found, *world.rest(out=[victim])]
 
 
 def leaves_in_trouble(seed: int) -> list[str]:
@@ -204,14 +190,16 @@ def leaves_in_trouble(seed: int) -> list[str]:
     found = [
         f"left: {each} still lists {leaver}" for each in world.members if leaver.me.name in each.membership.members
     ]
-    return [*found, *world.rest()]
+    return [*found, *world.rest(out=[leaver])]
 
 
-def goers_and_comers(seed: int) -> list[str]:  # noqa: C901 - one line each thing that happens
+def goers_and_comers(seed: int) -> list[str]:
     """Everything at once: joins, leaves, crashes, removals, inserts, stalls, flaps and splits in random order."""
     world = a_cluster(seed)
     chance = world.chance
     gone: list[Process] = []
+    left: list[Process] = []
+    removals: list[Removal] = []
     for number in range(chance.randint(6, 14)):
         members = world.members
         match chance.choice(
@@ -226,12 +214,17 @@ def goers_and_comers(seed: int) -> list[str]:  # noqa: C901 - one line each thin
                 if all(each.me.name != process.me.name for each in members):
                     world.again(process, remembers=chance.random() < 0.5, moves=chance.random() < 0.5)
             case "leave" if len(members) > 2:
-                chance.choice(members).leave()
+                leaver = chance.choice(members)
+                leaver.leave()
+                left.append(leaver)
             case "join":
                 world.start(f"j{number:02}", world.some(), skew=chance.choice([0.0, 0.0, HOUR, -HOUR]))
             case "remove" if len(members) > 2:
                 by, target = chance.sample(members, 2)
                 target.excused = float("inf")
+                listed = by.membership.members.get(target.me.name)
+                if listed is not None and listed.node == target.me:  # it may know only an earlier incarnation
+                    removals.append(Removal(by, target))
                 world.remove(by, target.me.name)
             case "stall":
                 world.pause(chance.choice(members), chance.choice([0.5, 2.0, 4.0]))
@@ -243,11 +236,7 @@ def goers_and_comers(seed: int) -> list[str]:  # noqa: C901 - one line each thin
                 change(world, chance.choice(members))
         world.run(chance.choice([0.0, 0.01, 0.3, 2.0, 7.0]))
     world.run(6.0)
-    for process in world.running:
-        is_out = process.left or (process.membership.stopped is not None and not process.refused)
-        if is_out and all(each.me.name != process.me.name for each in world.members):
-            process.join_again()
-    return world.rest()
+    return check_then_rejoin(world, removals, left)
 
 
 COMINGS: tuple[Scenario, ...] = (
@@ -257,7 +246,6 @@ COMINGS: tuple[Scenario, ...] = (
     many_boots,
     two_of_one_name,
     islands_meet,
-    removed_and_inserted_again,
     readiness_changes,
     an_old_copy_is_restored,
     leaves_in_trouble,

@@ -4,9 +4,10 @@ A scenario derives the number of members and all other choices from its seed. Sc
 leave are in `membership_changes`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from random import Random
+from typing import NamedTuple
 
 from clusterkit.core.identity import NodeId
 from clusterkit.testing.message_net import Delivery
@@ -15,6 +16,11 @@ from tests.simulation.membership.memberships import Memberships
 
 HOUR = 3600.0
 Scenario = Callable[[int], list[str]]
+
+
+class Removal(NamedTuple):
+    by: Process
+    target: Process
 
 
 def a_cluster(seed: int, least: int = 3, most: int = 10, *, direct: int = 128, skewed: bool = False) -> Memberships:
@@ -65,6 +71,21 @@ def changes(world: Memberships, seconds: float, often: float = 1.0) -> None:
         change(world, world.chance.choice(world.members))
 
 
+def check_then_rejoin(world: Memberships, removals: Collection[Removal], left: Collection[Process] = ()) -> list[str]:
+    """Check that exactly the right processes are out of the ring. If so, let them join, and check that all are in.
+
+    A removal may be lost if the member that made it has itself stopped, left or been removed.
+    """
+    departed = [*left, *(removal.target for removal in removals)]
+    removed = [removal.target for removal in removals if removal.by.running and removal.by not in departed]
+    if found := world.rest(out=[*left, *removed], either=departed):
+        return found
+    for process in world.running:
+        if not process.is_in:
+            process.join_again()
+    return world.rest()
+
+
 # -- the scenarios -----------------------------------------------------------------------
 
 
@@ -112,41 +133,36 @@ def split_with_changes(seed: int) -> list[str]:
     other = [each for each in world.members if each not in one]
     world.split(one, other, silent=world.chance.random() < 0.5)
     chance = world.chance
+    removals = []
     for _ in range(6):
         for side in (one, other):
             by = chance.choice([each for each in side if each.is_in] or world.members)
             if chance.random() < 0.2:
-                world.remove(by, chance.choice(list(by.membership.members)))
+                name = chance.choice(list(by.membership.members))
+                world.remove(by, name)
+                removals += [Removal(by, target) for target in world.running if target.me.name == name != by.me.name]
             else:
                 change(world, by)
         world.run(chance.choice([0.1, 2.0, 10.0]))
     world.heal()
-    return back_in(world)
-
-
-def back_in(world: Memberships) -> list[str]:
-    """Let the removed members rejoin, and wait for convergence."""
-    world.run(8.0)
-    for process in world.running:
-        if process.membership.stopped is not None and not process.refused:
-            process.join_again()
-    return world.rest()
+    return check_then_rejoin(world, removals)
 
 
 def removed_while_cut_off(seed: int) -> list[str]:
-    """A member is cut off and removed. It learns of that when it returns, and rejoins."""
+    """A member is cut off and removed. It learns of that when it returns, and stays out until it joins."""
     world = a_cluster(seed)
     one = world.chance.choice(world.members)
     others = [each for each in world.members if each is not one]
     world.split([one], others, silent=world.chance.random() < 0.5)
     world.run(world.chance.choice([0.5, 8.0, 20.0]))
     change(world, one)
-    world.remove(world.chance.choice(others), one.me.name)
+    by = world.chance.choice(others)
+    world.remove(by, one.me.name)
     world.run(world.chance.choice([0.0, 2.0]))
     world.heal()
     world.run(7.0)
     found = [] if one.membership.stopped is not None else [f"removed: {one} does not know it"]
-    return [*found, *back_in(world)]
+    return [*found, *check_then_rejoin(world, [Removal(by, one)])]
 
 
 def one_that_reaches_only_its_seed(seed: int) -> list[str]:

@@ -15,7 +15,7 @@ Violations are recorded in ``wrong`` as they happen, as sentences that begin wit
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
@@ -371,8 +371,29 @@ class Memberships:
             self.net.run(min(step, end - self.net.now))
             self.look()
 
-    def rest(self, within: float = 80.0) -> list[str]:
-        """Wait until all members agree and nothing changes, and return all violations of the run."""
+    def misplaced(self, out: Collection[Process], either: Collection[Process]) -> list[str]:
+        """List the running processes that are in the ring but should be out, and the reverse."""
+        found = []
+        for process in self.running:
+            if process in out:
+                if process.is_in:
+                    found.append(f"in: {process} should be out of the ring")
+            elif not process.is_in and process not in either:
+                found.append(f"out: {process} should be in the ring")
+            for member in self.members:
+                listed = member.membership.members.get(process.me.name)
+                if process in out and listed is not None and listed.node == process.me:
+                    found.append(f"in: {member} still lists {process}")
+        return found
+
+    def rest(
+        self, within: float = 80.0, *, out: Collection[Process] = (), either: Collection[Process] = ()
+    ) -> list[str]:
+        """Wait until all members agree and nothing changes, and return all violations of the run. Nothing is repaired.
+
+        The processes in ``out`` must be out of the ring, and a race decides about those in ``either``. Every other
+        running process must be a member.
+        """
         end = self.net.now + within
         self.net.delivery = replace(self.net.delivery, breaks=0.0)
         while self.differences() and self.net.now < end and not self.wrong:
@@ -383,7 +404,7 @@ class Memberships:
             self.counts.clear()
             self.run(3.0, step=3.0)
             calm = calm + 1 if before == [(each.membership.digests, len(each.events)) for each in self.members] else 0
-        found = [*self.wrong, *self.differences(), *self.lost()]
+        found = [*self.wrong, *self.misplaced(out, either), *self.differences(), *self.lost()]
         if calm < 2:
             found.append("it does not come to rest")
         chatter = {

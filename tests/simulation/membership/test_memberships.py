@@ -177,7 +177,7 @@ def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
         (what_waits_is_not_asked_for, scenarios.news_comes_out_of_order, "still waits for a change"),
         (digests_are_not_compared, scenarios.one_way_loss, "has other digests"),
         (closed_boots_get_no_answer, scenarios.removed_while_cut_off, "does not know it"),
-        (goodbye_comes_before_the_removal, comings.removed_and_inserted_again, "down: "),
+        (goodbye_comes_before_the_removal, comings.an_old_copy_is_restored, "down: "),
         (nothing_is_refuted, scenarios.split_with_changes, "sees Member"),
         (nothing_is_retired, comings.many_boots, "clock: "),
         (a_stale_file_outbids_nobody, comings.many_boots, "down: "),
