@@ -6,7 +6,7 @@
     async def test_my_cluster():
         async with SimCluster(3, app=start_actors) as sim:      # nodes a, b and c, in one ring
             sim.partition("a", ["b", "c"])
-            await asyncio.sleep(600)                            # ten minutes, in milliseconds
+            await asyncio.sleep(600)                            # ten minutes of virtual time
             sim.heal()
             await sim.settle()
             assert await sim["a"].ref(Counter, "counter", on="c").call(Counter.total) == 10
@@ -18,19 +18,23 @@ Rules:
   `SimCluster.run` runs a coroutine as the node's code.
 - A crashed node does nothing until the block exits. Then it is cleaned up, without the other nodes noticing.
   Tasks that its handlers and jobs have started are cancelled too, since they would have died with the process.
+- A crashed node keeps its open files and their locks, so its state directory is replaced by a copy at the crash.
 - A node also packs messages to its own actors, so payloads are the same wherever an actor runs.
 - Locks are kept in memory, whichever backend ``config`` names. Nodes on the larger side of a network split can use
   them.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+import shutil
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from clusterkit.config import Config
 from clusterkit.core.checks import Duration, to_seconds
+from clusterkit.core.contexts import contextmanager
 from clusterkit.errors import ClusterError, JoinTimeout, UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import now, uninterrupted
@@ -78,6 +82,7 @@ class _Incarnation:
         self.network = network
         self.machine = network.machine = machine
         self.node: Node | None = None
+        self.files: Path | None = None  # where its state directory was moved when it crashed
         self.leaving = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
         self.crashed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -93,7 +98,8 @@ class SimCluster:
     """A ring of simulated nodes. Raises `UsageError` outside a simulation.
 
     Inside the block, all nodes know each other. ``app(node)`` is awaited for each node before it joins, and starts its
-    actors. ``conditions`` describe the network, and ``config`` applies to every node.
+    actors. ``conditions`` describe the network, and ``config`` applies to every node. With ``state_dir``, each node
+    has a state directory of its name in that folder, and finds it again after a stop or a crash.
     """
 
     def __init__(
@@ -104,6 +110,7 @@ class SimCluster:
         ring: str = "simulation",
         config: Config | None = None,
         conditions: Conditions | None = None,
+        state_dir: str | Path | None = None,
     ) -> None:
         self.loop = running_simulation()
         self.world = World(conditions)
@@ -112,6 +119,9 @@ class SimCluster:
         self._app = app
         self._ring = ring
         self._config = config and replace(config, voters=(), etcd="")
+        self._folder = None if state_dir is None else Path(state_dir).resolve()
+        if self._folder is not None:
+            self._folder.mkdir(exist_ok=True)
         self._locks = LockService()
         self._lives: dict[str, _Incarnation] = {}
         self._dead: list[_Incarnation] = []
@@ -181,6 +191,9 @@ class SimCluster:
         self.world.crash(name, reset=reset)
         life.crashed.set_result(None)
         self._dead.append(life)
+        if self._folder is not None and (directory := self._folder / name).exists():
+            life.files = directory.rename(self._folder / f"{name}@crash-{len(self._dead)}")
+            shutil.copytree(life.files, directory)
 
     # -- starting and stopping ---------------------------------------------------------
 
@@ -206,7 +219,9 @@ class SimCluster:
 
     async def _live(self, life: _Incarnation, seeds: list[str], ready: "asyncio.Future[Node]") -> None:
         address = f"{life.name}@{life.network.host}:{PORT}"
-        async with Node(address, cookie=COOKIE, config=self._config, network=life.network, environ={}) as node:
+        directory = self._folder and self._folder / life.name
+        node = Node(address, cookie=COOKIE, config=self._config, state_dir=directory, network=life.network, environ={})
+        async with node:
             look_remote(node)
             self._locks.attach(node, partial(self._is_with_majority, life))
             if self._app is not None:
@@ -331,15 +346,35 @@ class SimCluster:
             if not gently and life.task is not None:
                 life.task.cancel()
         failed = await _ended(living)
+        await self._clean_up([life for life in self._dead if life.files is None])
         for life in self._dead:
+            if life.files is not None:
+                with _moved_back(life.files, life.files.with_name(life.name)):
+                    await self._clean_up([life])
+        if gently and failed:
+            raise failed[0]
+
+    async def _clean_up(self, dead: list[_Incarnation]) -> None:
+        for life in dead:
             self.loop.resume(life.machine)
             if life.task is not None and not life.leaving.is_set():  # a node that was stopping continues to stop
                 life.task.cancel()
-        await _ended(self._dead)
-        if loose := [task for life in self._dead for task in list(life.machine.loose_tasks) if task.cancel()]:
+        await _ended(dead)
+        if loose := [task for life in dead for task in list(life.machine.loose_tasks) if task.cancel()]:
             await asyncio.wait(loose, timeout=_CLEAN_UP)
-        if gently and failed:
-            raise failed[0]
+
+
+@contextmanager
+def _moved_back(files: Path, directory: Path) -> Iterator[None]:
+    """Put the files of a crashed node in place while it closes them, and then discard them."""
+    directory.mkdir(mode=0o700, exist_ok=True)  # the test may have removed it
+    current = directory.rename(f"{directory}@current")
+    files.rename(directory)
+    try:
+        yield
+    finally:
+        shutil.rmtree(directory)
+        current.rename(directory)
 
 
 async def _ended(lives: list[_Incarnation]) -> list[BaseException]:
