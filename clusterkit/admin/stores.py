@@ -91,6 +91,8 @@ class StoreCommands:
         answer = {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
         if isinstance(backend, RingBackend) and status.may_fail is not None:
             answer["should_survive"] = backend.failures_to_survive()
+        if isinstance(backend, RingBackend) and backend.has_left(status.waiting_for):
+            answer["has_left"] = True
         return answer if is_counted else answer | {"more_keys": True}
 
     async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Answer:

@@ -130,6 +130,16 @@ def parse_seed(text: str) -> Seed:
     return seed
 
 
+def parse_peer(node: NodeLike) -> Seed:
+    """Parse the address of a node to meet; raises `AddressError`."""
+    try:
+        return parse_seed(str(node))
+    except AddressError:
+        if isinstance(node, NodeId | str):
+            raise
+    raise AddressError(f"an address is a str like 'host:port', or a node's `id`, not {type(node).__name__}: {node!r}")
+
+
 def check_seeds(seeds: Seeds) -> Seeds:
     """Return the seeds, a sequence as a tuple; raises the errors of `parse_seed`."""
     if callable(seeds):

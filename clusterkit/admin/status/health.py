@@ -336,7 +336,8 @@ def _problem(node: str, what: str, why: str = "") -> Fields:
 def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
     """List the members that are not up, not ready, or silent."""
     if not ring:
-        alone = _problem(name, "use `clusterkit join RING`") | {"remedy": "join a ring, or ask a member of one"}
+        alone = _problem(name, "use `clusterkit join RING --seed HOST:PORT`")
+        alone |= {"remedy": "join a ring, or ask a member of one"}
         return _row("members", "fail", f"{name} is not in a ring", [alone])
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
@@ -404,6 +405,8 @@ def _of_stores(copies: Fields, database: Fields | None) -> Fields:
     row = _row("stores", *judge_copies(copies))
     if row["state"] == "ok" and database is not None and database["state"] == "fail":
         return _row("stores", "warn", "they are in the database, which has a problem")
+    if copies.get("has_left"):
+        return row | {"remedy": "join that ring with a member as the seed, or use `clusterkit meet` if it has joined"}
     return row | {"remedy": LATE_ANSWER} if is_late(copies) else row
 
 

@@ -74,6 +74,8 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
     """Return the state of the replicas, and a sentence that explains it."""
     if database := silent_database(data):
         return "fail", f"the database {database} did not answer in time"
+    if data.get("has_left"):
+        return "fail", f"unavailable here: this node is no longer in the ring of {', '.join(data['waiting_for'])}"
     if is_late(data):
         late = ", ".join(data.get("slow", ())) or "their leaders"
         return "fail", f"{counted(data['unavailable'], 'partition')} unavailable: no answer from {late} in time"

@@ -140,7 +140,7 @@ _ANSWERS: tuple[tuple[type[Exception], ExitCode, str, str], ...] = (  # the firs
     (VersionMismatch, ExitCode.WRONG, "wrong-protocol", _SAME_PROTOCOL),
     (ProtocolError, ExitCode.WRONG, "wrong-protocol", _OTHER_PROTOCOL),
     (NoQuorum, ExitCode.TIMEOUT, "no-quorum", "a key needs a majority of its replicas; see `clusterkit members`"),
-    (JoinTimeout, ExitCode.TIMEOUT, "timeout", "the node keeps trying, so it may still succeed"),
+    (JoinTimeout, ExitCode.TIMEOUT, "timeout", "the node keeps trying after a join, but not after a meet"),
     (TimeoutError, ExitCode.TIMEOUT, "timeout", "it may still succeed; use -t SECONDS to wait longer"),
     (NodeDown, ExitCode.UNREACHABLE, "unreachable", "`clusterkit members` shows how long it has been down, and why"),
     (OSError, ExitCode.UNREACHABLE, "unreachable", _REACHABLE_FROM_NODE),

@@ -294,7 +294,8 @@ def _judge_node(reply: Mapping[str, Any], before: float, after: float) -> Iterat
     elif reply["ring"]:
         yield Finding("ring", "ok", str(reply["ring"]))
     else:
-        yield Finding("ring", "warn", f"{reply['name']} is not in a ring", "use `clusterkit join RING` to join one")
+        advice = "use `clusterkit join RING --seed HOST:PORT` to join one"
+        yield Finding("ring", "warn", f"{reply['name']} is not in a ring", advice)
     if "at" in reply:
         yield _judge_clock(reply["at"], before, after)
 

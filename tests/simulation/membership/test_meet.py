@@ -1,9 +1,11 @@
 """What a node knows when `ring.meet` returns."""
 
 import asyncio
+from itertools import permutations
 
 import pytest
 
+from clusterkit import AddressError, JoinTimeout
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.protocol.messages import Pull
 from clusterkit.testing import SimCluster
@@ -46,3 +48,26 @@ async def test_meet_succeeds_if_the_other_node_stalls_after_accepting():
         sim.pause("a")
         await asyncio.wait_for(meeting, 5)
         sim.resume("a")
+
+
+@pytest.mark.simulation(seeds=5)
+async def test_nodes_that_dial_each_other_all_meet():
+    async def meet(one, other, delay):
+        await asyncio.sleep(delay)
+        await one.ring.meet(other.id)
+        assert other.id in one.ring
+
+    async with SimCluster([]) as sim:
+        pairs = permutations([await sim.start(name, seeds=[]) for name in "abcd"], 2)
+        await asyncio.gather(*(meet(*pair, index % 5 * 0.003) for index, pair in enumerate(pairs)))
+
+
+@pytest.mark.simulation
+async def test_meet_says_why_it_cannot_work():
+    async with SimCluster(2) as sim:
+        with pytest.raises(AddressError, match="`id`, not Node"):
+            await sim["a"].ring.meet(sim["b"])
+        await sim["a"].ring.remove("b")
+        await asyncio.sleep(1)
+        with pytest.raises(JoinTimeout, match=r"was removed.*insert"):
+            await sim["a"].ring.meet(sim["b"].id)

@@ -22,7 +22,8 @@ async def test_a_removed_node_stays_out_and_its_warning_says_what_to_do(is_autom
         await asyncio.sleep(60)
         (warning,) = [line for line in caplog.messages if line.startswith("node c was removed")]
         assert ("down for too long" in warning) == is_automatic
-        assert all(remedy in warning for remedy in ("restart", "ring.join", "MemberRemoved"))
+        assert all(remedy in warning for remedy in ("restart", "ring.join", "seed", "ring.insert", "MemberRemoved"))
+        assert ("rejoin=True" in warning) == is_automatic
         assert ([event.member.name for event in removals], len(sim["a"].ring)) == (["c"], 2)
         await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
         await sim.settle()

@@ -615,6 +615,23 @@ def test_removed_member_answers_absent_and_accepts_an_invitation() -> None:
     assert mesh.hear("b", A, Invite()) == []
 
 
+def test_a_linked_node_that_has_answered_absent_is_greeted_once_when_it_is_inserted() -> None:
+    mesh = Mesh("a")
+    mesh.start("b")
+    mesh.link("a", "b")
+    mesh.on_the_way.clear()
+    assert mesh.hear("a", B, Absent(10, True)) == []
+    assert [name for name, _ in sent(mesh.step("a", Insert(node_of("b", 0))), Hello)] == ["b"]
+    assert not sent(mesh.step("a", SetWeight("b", 2)), Hello)
+
+
+def test_a_node_is_not_greeted_on_the_link_that_its_removal_is_closing() -> None:
+    """Release 0.8.0 answers nobody any more if that link is gone when it follows an invitation."""
+    mesh = Mesh("a", "b")
+    mesh.step("a", Remove("b"))
+    assert not sent(mesh.step("a", Insert(node_of("b", 0))), Hello)
+
+
 def test_inserted_member_that_answers_absent_is_invited() -> None:
     mesh = Mesh("a")
     mesh.start("b")

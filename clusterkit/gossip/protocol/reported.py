@@ -1,0 +1,49 @@
+"""What the program has been told about the other members, across all of its node's stays in a ring.
+
+Each run begins with an empty view, so the view cannot show who has gone while this node was outside the ring. The end
+of a member is reported only on evidence: a fence, another incarnation, or this node's move to another ring. A name that
+is just missing may be in a state that has yet to arrive.
+"""
+
+from dataclasses import replace
+
+from clusterkit.gossip.members import Member, MemberEvent, MemberLeft, MemberRemoved, State, replaced
+
+
+class ReportedMembers:
+    """The other members that the program knows from events."""
+
+    def __init__(self) -> None:
+        self.ring_id = ""  # the ring of the current or last run
+        self.left_behind: set[str] = set()  # the names that a move has reported as having left
+        self._members: dict[str, tuple[Member, str]] = {}  # each with its ring, until it is reported as gone
+
+    def is_up(self, name: str) -> bool:
+        """Return whether a member was up when it was last reported."""
+        return name in self._members and not self._members[name][0].is_out
+
+    def update(self, name: str, before: Member | None, after: Member | None, fence: int) -> list[MemberEvent]:
+        """Record a change of this run's view, and return the missed event that precedes those of the change."""
+        former, ring_id = self._members.pop(name, (None, ""))
+        if after is not None and after.state is not State.LEFT:
+            self._members[name] = after, self.ring_id
+        if former is None or former is before or (before is not None and after is None):
+            return []  # the change itself says everything
+        if ring_id != self.ring_id:
+            return [self._leave_behind(former)]
+        is_fenced = fence >= max(former.node.incarnation, 1)
+        if after is None and is_fenced:
+            return [MemberRemoved(replace(former, ready=False))]
+        if after is not None and (after.node.incarnation or is_fenced):
+            return [] if after.node.incarnation == former.node.incarnation else replaced(former)
+        self._members[name] = former, ring_id  # an insertion proves nothing: the member may still run as it did
+        return []
+
+    def joined(self) -> list[MemberEvent]:
+        """Record that a join has succeeded, and return the events for the members of other rings."""
+        gone = [name for name, (_, ring_id) in self._members.items() if ring_id != self.ring_id]
+        return [self._leave_behind(self._members.pop(name)[0]) for name in gone]
+
+    def _leave_behind(self, member: Member) -> MemberLeft:
+        self.left_behind.add(member.name)
+        return MemberLeft(replace(member, state=State.LEFT, ready=False))
