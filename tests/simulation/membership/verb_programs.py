@@ -148,6 +148,10 @@ class Program:
             steps += [self.cut_off_for_long] * 4
         if place in (HOME, REMOVED) and not setup.has_services:
             steps += [self.race] + [self.move] * 3 * setup.has_second_ring
+        if place == HOME and len(others) > 1 and not (setup.has_services or setup.removes_automatically):
+            steps += [self.miss_changes] * 2
+        if place == HOME and setup.has_directories:
+            steps += [self.restore_after_removal]
         if place == REMOVED and len(others) > 1 and not setup.has_services:
             steps += [self.insert_and_die]
         return steps
@@ -230,6 +234,7 @@ class Program:
 
     async def cancel_leave(self, name, by):
         ring, timeout = self.sim[name].ring, self.chance.uniform(0, 12) * self.setup.latency
+        timeout += self.chance.choice([0, 0.05, 0.05])  # a leave waits that long for late requests
         self.note(f"{name} leaves, and cancels that after {timeout:.4f} s")
         with suppress(TimeoutError):
             await self.sim.run(name, asyncio.wait_for(ring.leave(), timeout))
@@ -290,6 +295,12 @@ class Program:
         await self.kill(name, by)
         await self.join(name, by)
 
+    async def restore_after_removal(self, name, by):
+        await self.update(name, by)
+        await self.check()
+        await self.remove(name, by)
+        await self.restart(name, by)
+
     async def outage(self, name, meanwhile):
         await eventually(self.law.is_settled)
         if self.chance.random() < 0.5:
@@ -314,6 +325,24 @@ class Program:
                 if self.chance.random() < 0.5:
                     await self.call(by, "insert", self.address(name))
                     self.model.insert(name)
+
+        await self.outage(name, meanwhile)
+
+    async def miss_changes(self, name, by):
+        """Another member goes and is inserted again, and the node learns both at once."""
+        other = self.chance.choice([other for other in self.others(name) if other != by])
+
+        async def meanwhile():
+            await asyncio.sleep(self.chance.choice([0, 9]))
+            if self.chance.random() < 0.5:
+                await self.leave(other, by)
+            else:
+                await self.call(by, "remove", other)
+                self.removed(other)
+            await self.heard(by)
+            await self.call(by, "insert", self.address(other), weight=3)
+            self.model.insert(other, 3)
+            await asyncio.sleep(self.chance.choice([0, 9]))
 
         await self.outage(name, meanwhile)
 

@@ -53,7 +53,9 @@ def kinds(events: list[MemberEvent]) -> list[type[MemberEvent]]:
         (LEFT, NEXT, [MemberJoined, MemberUp]),
         (BY_HAND, NEXT, [MemberUp]),
         (BY_HAND, replace(BY_HAND, state=State.DOWN), [MemberDown]),
-        (ALIVE, BY_HAND, [MemberDown]),  # removed, and inserted anew, in one delta
+        (ALIVE, BY_HAND, [MemberDown, MemberUpdated]),  # removed, and inserted anew, in one delta
+        (DOWN, BY_HAND, [MemberUpdated]),
+        (replace(BY_HAND, state=State.DOWN), BY_HAND, [MemberUpdated]),  # its claim has arrived before its entry
         (ALIVE, replace(ALIVE, weight=2), [MemberUpdated]),
         (ALIVE, replace(ALIVE, ready=False), [MemberUpdated]),
         (ALIVE, replace(ALIVE, meta={"zone": "b"}), [MemberUpdated]),
