@@ -71,3 +71,15 @@ async def test_meet_says_why_it_cannot_work():
         await asyncio.sleep(1)
         with pytest.raises(JoinTimeout, match=r"was removed.*insert"):
             await sim["a"].ring.meet(sim["b"].id)
+
+
+@pytest.mark.simulation(seeds=3)
+async def test_meet_continues_when_an_outdated_state_directory_makes_the_node_start_again(tmp_path):
+    async with SimCluster(3, state_dir=tmp_path) as sim:
+        await asyncio.sleep(2)  # the ring is saved
+        sim.crash("c", reset=True)
+        await sim["a"].ring.remove("c")
+        await sim.settle()
+        node = await sim.start("c", seeds=[])
+        await asyncio.gather(node.ring.meet(sim.address("a")), sim["b"].ring.meet(node.id))
+        assert all(member.ring.get("c") == node.id for member in sim.running)

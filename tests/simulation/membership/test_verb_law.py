@@ -1,0 +1,66 @@
+"""Generated programs of the ring's verbs on whole nodes, and planted bugs that the quick seeds must find."""
+
+import logging
+
+import pytest
+
+from clusterkit.gossip.join import JoinedRing
+from clusterkit.gossip.protocol.events import Effects
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import Invite
+from clusterkit.gossip.protocol.reported import ReportedMembers
+from clusterkit.testing import simulate
+from tests.simulation.membership.verb_programs import Program
+from tests.support.marks import with_long
+
+
+def drop_invitations(effects, name, message, send=Effects.send):
+    if not isinstance(message, Invite):
+        send(effects, name, message)
+
+
+def forget_absent_seeds(membership, name, message, receive=Membership._receive_absent):
+    if name in membership.members:
+        receive(membership, name, message)
+
+
+async def stop_halfway(ring, timeout):
+    await ring._hand_over(timeout)
+    await ring._part(timeout)
+
+
+async def do_nothing(*_):
+    pass
+
+
+BUGS = {  # each with a seed that finds it
+    "invitations are dropped": (1, Effects, "send", drop_invitations),
+    "a removed seed is not invited": (10, Membership, "_receive_absent", forget_absent_seeds),
+    "a former weight returns": (19, Membership, "_has_removed_state", lambda *_: False),
+    "missed events are not reported": (1, ReportedMembers, "update", lambda *_: []),
+    "a move is not reported": (3, ReportedMembers, "joined", lambda _: []),
+    "a cancelled leave stops halfway": (25, JoinedRing, "_leave", stop_halfway),
+    "no node rejoins": (5, JoinedRing, "_rejoin", do_nothing),
+}
+QUICK = {4, 27, 56, *(seed for seed, *_ in BUGS.values())}  # services, a group, and both
+
+
+def run(seed, folder):
+    async def main():
+        await Program(seed, folder).run()
+
+    simulate(main, seed=seed)
+
+
+@pytest.mark.parametrize("seed", with_long(range(1_000), set(range(1_000)) - QUICK))
+def test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog):
+    run(seed, tmp_path)
+    assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_quick_seed_finds_a_planted_bug(bug, tmp_path, monkeypatch):
+    seed, *replacement = BUGS[bug]
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(AssertionError):
+        run(seed, tmp_path)
