@@ -121,7 +121,7 @@ class SimCluster:
         self._config = config and replace(config, voters=(), etcd="")
         self._folder = None if state_dir is None else Path(state_dir).resolve()
         if self._folder is not None:
-            self._folder.mkdir(exist_ok=True)
+            self._folder.mkdir(parents=True, exist_ok=True)
         self._locks = LockService()
         self._lives: dict[str, _Incarnation] = {}
         self._dead: list[_Incarnation] = []

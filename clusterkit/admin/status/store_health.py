@@ -75,7 +75,7 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
     if database := silent_database(data):
         return "fail", f"the database {database} did not answer in time"
     if data.get("has_left"):
-        return "fail", f"unavailable here: this node is no longer in the ring of {', '.join(data['waiting_for'])}"
+        return "fail", "this node is no longer in the ring of the replicas: join it through a seed, or meet a member"
     if is_late(data):
         late = ", ".join(data.get("slow", ())) or "their leaders"
         return "fail", f"{counted(data['unavailable'], 'partition')} unavailable: no answer from {late} in time"

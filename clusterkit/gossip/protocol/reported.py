@@ -1,4 +1,4 @@
-"""What the program has been told about the other members, across all of its node's stays in a ring.
+"""The other members as events have described them to the program, across all of its node's stays in a ring.
 
 Each run begins with an empty view, so the view cannot show who has gone while this node was outside the ring. The end
 of a member is reported only on evidence: a fence, another incarnation, or this node's move to another ring. A name that
@@ -18,12 +18,17 @@ class ReportedMembers:
         self.left_behind: set[str] = set()  # the names that a move has reported as having left
         self._members: dict[str, tuple[Member, str]] = {}  # each with its ring, until it is reported as gone
 
-    def is_up(self, name: str) -> bool:
-        """Return whether a member was up when it was last reported."""
-        return name in self._members and not self._members[name][0].is_out
+    @property
+    def up(self) -> set[str]:
+        """The members that were up when they were last reported."""
+        return {name for name, (member, _) in self._members.items() if not member.is_out}
+
+    def is_replaced(self, name: str, incarnation: int) -> bool:
+        """Return whether the program knows an earlier incarnation of a name."""
+        return name in self._members and 0 < self._members[name][0].node.incarnation < incarnation
 
     def update(self, name: str, before: Member | None, after: Member | None, fence: int) -> list[MemberEvent]:
-        """Record a change of this run's view, and return the missed event that precedes those of the change."""
+        """Record a change of this run's view, and return the missed event, which precedes the change's own events."""
         former, ring_id = self._members.pop(name, (None, ""))
         if after is not None and after.state is not State.LEFT:
             self._members[name] = after, self.ring_id
@@ -32,7 +37,7 @@ class ReportedMembers:
         if ring_id != self.ring_id:
             return [self._leave_behind(former)]
         is_fenced = fence >= max(former.node.incarnation, 1)
-        if after is None and is_fenced:
+        if is_fenced and before is None and (after is None or former.node.incarnation):
             return [MemberRemoved(replace(former, ready=False))]
         if after is not None and (after.node.incarnation or is_fenced):
             return [] if after.node.incarnation == former.node.incarnation else replaced(former)

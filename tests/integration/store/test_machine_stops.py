@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from clusterkit import NoQuorum
 from clusterkit.store.replication import handover
 from tests.integration.support.group_workers import (
     TIMEOUT,
@@ -34,6 +35,15 @@ async def test_the_directory_does_not_pass_to_a_worker_that_begins_to_close_a_mo
         await asyncio.sleep(0.1)
         await asyncio.gather(closing, sibling.aclose())
         assert not member.machine.duties
+
+
+async def test_a_holder_that_has_left_the_ring_advises_joining(workers):
+    holder, sibling = await workers.on("a", call_timeout=2), await workers.on("a")
+    await sibling.store("carts").put("ada", 1)
+    await holder.ring.leave()
+    await eventually(lambda: holds_directory(sibling))
+    with pytest.raises(NoQuorum, match="this node is no longer in the ring"):
+        await holder.store("carts").get("ada")
 
 
 async def test_without_leave_on_close_a_reload_leaves_no_member_down(workers):

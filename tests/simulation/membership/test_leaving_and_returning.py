@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from clusterkit import Config, NoQuorum, UnknownNode
+from clusterkit import Config, MemberDown, MemberRemoved, NoQuorum, UnknownNode
 from clusterkit.admin.status.store_health import judge_copies
 from clusterkit.admin.stores import StoreCommands
 from clusterkit.gossip.join import JoinedRing
@@ -75,6 +75,22 @@ async def test_an_invitation_counts_although_its_link_is_gone(monkeypatch):
         await sim["a"].ring.insert(sim["b"].id)
         await asyncio.sleep(5)
         assert [len(node.ring.alive) for node in sim.running] == [2, 2]
+
+
+async def test_a_returning_node_tells_a_deploy_from_a_crash_even_of_its_seed():
+    async with SimCluster(4) as sim:
+        ring, ends = sim["a"].ring, {}
+        await ring.leave()
+        for name in "bc":
+            await sim.stop(name)
+            await sim.start(name)
+        await sim.restart("d")
+        await asyncio.sleep(1)
+        for kind in (MemberDown, MemberRemoved):
+            ring.on(kind, lambda event: ends.setdefault(event.member.name, type(event)))
+        await ring.join("simulation", [sim.address("b"), sim.address("d")])
+        assert ends == {"b": MemberRemoved, "c": MemberRemoved, "d": MemberDown}
+        assert len(ring) == 4
 
 
 async def test_remove_skips_a_member_that_a_move_has_reported_as_having_left():

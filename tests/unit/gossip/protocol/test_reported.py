@@ -1,10 +1,14 @@
 """The events that a node has missed outside its ring."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
 from clusterkit.gossip.members import Member, MemberDown, MemberLeft, MemberRemoved, State
+from clusterkit.gossip.protocol.events import Insert, LinkOpened, MessageReceived, Started
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.protocol.messages import HelloAck
 from clusterkit.gossip.protocol.reported import ReportedMembers
 from tests.unit.gossip.memberships import node_of
 
@@ -31,7 +35,8 @@ def kinds(events):
         (None, 9, []),
         (INSERTED, 9, []),
         (None, 10, [MemberRemoved]),
-        (INSERTED, 10, [MemberDown]),
+        (INSERTED, 10, [MemberRemoved]),
+        (RESTARTED, 10, [MemberRemoved]),
         (RESTARTED, 0, [MemberDown]),
     ],
 )
@@ -48,10 +53,24 @@ def test_a_member_that_this_node_inserts_is_judged_when_it_answers(reported, aft
 
 @pytest.mark.parametrize("after", [None, replace(FORMER, state=State.LEFT), replace(FORMER, state=State.DOWN)])
 def test_an_end_that_the_node_has_seen_is_not_repeated(reported, after):
-    assert reported.is_up("b")
+    assert reported.up == {"b"}
+    assert [reported.is_replaced("b", incarnation) for incarnation in (10, 11)] == [False, True]
     assert reported.update("b", FORMER, after, 0) == []
-    assert not reported.is_up("b")
+    assert not reported.up
     assert reported.update("b", None, RESTARTED, 0) == []
+
+
+@pytest.mark.parametrize("event", [MessageReceived("b", 20, HelloAck(None)), Insert(INSERTED.node)])
+def test_a_joining_node_lists_a_restarted_member_once_it_is_accepted_or_inserts_it(reported, event):
+    seed = Membership(RESTARTED.node, Random(1), float)
+    seed.step(Started(None, False), 0.0)
+    [greeting] = seed.step(LinkOpened("a"), 0.0)
+    joining = Membership(node_of("a"), Random(1), float, reported=reported)
+    for earlier in (Started(None, True), LinkOpened("b"), MessageReceived("b", 20, greeting.message)):
+        joining.step(earlier, 0.0)
+    assert "b" not in joining.members
+    joining.step(event, 0.0)
+    assert joining.members["b"].node == RESTARTED.node
 
 
 def test_a_move_ends_the_members_of_the_former_ring(reported):
