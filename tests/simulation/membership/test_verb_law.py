@@ -42,7 +42,8 @@ BUGS = {  # each with a seed that finds it
     "a cancelled leave stops halfway": (25, JoinedRing, "_leave", stop_halfway),
     "no node rejoins": (5, JoinedRing, "_rejoin", do_nothing),
 }
-QUICK = {4, 27, 56, *(seed for seed, *_ in BUGS.values())}  # services, a group, and both
+# The first four have services, a group, both, and crossed dials that break a handshake.
+QUICK = {4, 27, 56, 497, *(seed for seed, *_ in BUGS.values())}
 
 
 def run(seed, folder):
