@@ -41,7 +41,7 @@ def test_suggested_start_command_has_a_parsable_ipv6_address(capfd: pytest.Captu
     me = NodeId("a", "fe80::1%eth0", 7022, 1)
     ring = type("Ring", (), {"nodes": [me], "__len__": lambda _: 1})()
     node: Any = SimpleNamespace(id=me, ring=ring)
-    _print_joined(node, SimpleNamespace(ring="demo"))  # type: ignore[arg-type]
+    _print_joined(node, SimpleNamespace(ring="demo", command="start"))  # type: ignore[arg-type]
     told = "".join(capfd.readouterr())
     assert "start NAME@[fe80::1%eth0]:0 --ring demo --seed [fe80::1%eth0]:7022" in told
     assert str(NodeId.parse("NAME@[fe80::1%eth0]:0")) in told
