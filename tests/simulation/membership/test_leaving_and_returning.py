@@ -53,6 +53,19 @@ async def test_a_cancelled_leave_loses_no_only_copy(timeout, has_left):
         assert [await stores[0].get(key) for key in keys] == [1] * len(keys)
 
 
+async def test_a_cancelled_leave_lets_a_slow_service_finish_its_hand_over():
+    async def hand_over(deadline):
+        await asyncio.sleep(5)
+        reached.extend(node.name for node in ring.alive)
+
+    async with SimCluster(2) as sim:
+        ring, reached = sim["b"].ring, []
+        ring.own_metadata.before_leave(hand_over)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(ring.leave(30), 1)
+        assert (reached, ring.id) == (["a", "b"], "")
+
+
 async def test_a_cancelled_leave_does_not_wait_for_a_member_that_hangs():
     async with SimCluster(3) as sim:
         sim.pause("b")

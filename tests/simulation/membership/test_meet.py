@@ -6,6 +6,7 @@ from itertools import permutations
 import pytest
 
 from clusterkit import AddressError, JoinTimeout
+from clusterkit.errors import CrossedDials
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.protocol.messages import Pull
 from clusterkit.testing import SimCluster
@@ -60,6 +61,33 @@ async def test_nodes_that_dial_each_other_all_meet():
     async with SimCluster([]) as sim:
         pairs = permutations([await sim.start(name, seeds=[]) for name in "abcd"], 2)
         await asyncio.gather(*(meet(*pair, index % 5 * 0.003) for index, pair in enumerate(pairs)))
+
+
+@pytest.mark.simulation
+async def test_meet_repeats_a_dial_that_is_refused_as_crossed(monkeypatch):
+    async def refuse_first(*address):
+        if refusals:
+            raise refusals.pop()
+        return await dial(*address)
+
+    async with SimCluster(1) as sim:
+        node = await sim.start("b", seeds=[])
+        dial, refusals = node.kernel.links.dial_seed, [CrossedDials("a is dialling too")] * 5
+        monkeypatch.setattr(node.kernel.links, "dial_seed", refuse_first)
+        await node.ring.meet(sim.address("a"))
+        assert (refusals, len(node.ring)) == ([], 2)
+
+
+@pytest.mark.simulation
+async def test_meet_dials_again_if_the_other_node_takes_a_new_incarnation():
+    async with SimCluster(2) as sim:
+        await sim["a"].ring.remove("b")
+        await asyncio.sleep(1)
+        meeting = asyncio.create_task(sim["a"].ring.meet(sim.address("b")))
+        await asyncio.sleep(0.5)
+        await sim["b"].ring.join("simulation")
+        await meeting
+        assert sim["a"].ring.get("b") == sim["b"].id
 
 
 @pytest.mark.simulation
