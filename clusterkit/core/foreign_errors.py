@@ -89,6 +89,15 @@ def set_cause(error: BaseException, cause: BaseException | None) -> None:
     _BASE["__cause__"].__set__(error, cause)
 
 
+def copy_history(source: BaseException, target: BaseException) -> None:
+    """Give an exception the dictionary, notes, cause, context and traceback of another."""
+    dict_of(target).update(dict_of(source))
+    if _NOTES in dict_of(source):
+        dict_of(target)[_NOTES] = notes_of(source)  # a list of its own
+    for name in ("__cause__", "__context__", "__suppress_context__", "__traceback__"):
+        _BASE[name].__set__(target, _BASE[name].__get__(source))
+
+
 def notes_of(error: BaseException) -> list[str]:
     """Return the notes of an exception that are strings."""
     notes = dict_of(error).get(_NOTES)

@@ -14,11 +14,13 @@ errors, nested up to four levels deep. The message and the traceback are each cu
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any
+from operator import is_
+from typing import Any, TypeVar, cast
 
 from clusterkit.core.foreign_errors import (
     add_note,
     args_of,
+    copy_history,
     dict_of,
     is_own_name,
     module_of,
@@ -29,12 +31,14 @@ from clusterkit.core.foreign_errors import (
     trace_of,
 )
 from clusterkit.core.module_names import shared_name
-from clusterkit.errors import CallError, RemoteError
+from clusterkit.errors import CallError, OperationError, RemoteError
 from clusterkit.importing.moved import FORMER_ERRORS
-from clusterkit.values.exceptions.classes import Description, builtin_base, describe, make, stand_in
+from clusterkit.values.exceptions.classes import Description, builtin_base, describe, group_fields, make, stand_in
 from clusterkit.values.exceptions.tags import Placeholder, add_tags, is_exact, is_payload, remove_tags
 from clusterkit.values.loaded_classes import exception_at
 from clusterkit.values.payload import PayloadError, decode, decode_without_messages, encode
+
+E = TypeVar("E", bound=BaseException)
 
 _TEXT_LIMIT = 16 << 10
 _MAX_GROUPED, _MAX_DEPTH = 64, 4  # how many errors of a group are sent, and how many levels of nested groups
@@ -199,17 +203,36 @@ def _short(text: str) -> str:
 
 
 def raised_here(error: BaseException) -> BaseException:
-    """Return the exception for a local caller: the same object, unless a caller cannot raise it."""
+    """Return the exception for a local caller: the same object, unless a caller cannot raise it or would misread it."""
     if not issubclass(type(error), Exception) or issubclass(type(error), ALWAYS_REMOTE):
         return RemoteError(name_of(error), text_of(error))
-    mark_maybe_executed(error)
-    return error
+    return as_inner_call(error)
 
 
-def mark_maybe_executed(error: BaseException) -> None:
-    """Set ``executed`` to "maybe" on an error from a nested call, because the outer handler did run."""
-    if issubclass(type(error), CallError | TypeError) and "executed" in dict_of(error):
-        dict_of(error)["executed"] = "maybe"
+def as_inner_call(error: E) -> E:
+    """Apply `after_start` to the error of a nested call only, so that no caller takes it for that of its own call."""
+    return after_start(error) if issubclass(type(error), CallError | TypeError) else error
+
+
+def after_start(error: E) -> E:
+    """Return the error of a handler that has begun, for its caller: neither it nor a part says ``executed="no"``.
+
+    An error that says so is copied, because the handler or others may still read it.
+    """
+    kind: Any = type(error)
+    if group := group_fields(error):
+        members = [after_start(member) for member in group["exceptions"]]
+        if all(map(is_, members, group["exceptions"])):
+            return error
+        own = make(kind, (group["message"], members), state_of(error))
+    elif issubclass(kind, OperationError | TypeError) and dict_of(error).get("executed") == "no":
+        own = make(kind, args_of(error), state_of(error))
+    else:
+        return error
+    copy_history(error, own)
+    if "executed" in dict_of(own):
+        dict_of(own)["executed"] = "maybe"
+    return cast("E", own)
 
 
 # -- the receiver's side
