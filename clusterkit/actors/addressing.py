@@ -8,7 +8,7 @@ from clusterkit.actors.ref import Ref
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.members import Member
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.address import Address, as_chosen
 from clusterkit.kernel.kernel import Kernel
 
 A = TypeVar("A", bound=GenServer)
@@ -21,7 +21,9 @@ def named_ref(kernel: Kernel, cls: type[A], name: str, on: NodeId | str | None) 
         raise ConfigError(f"node.ref takes GenServer or a subclass of it, not {cls!r}")
     if not isinstance(name, str):
         raise ConfigError(f"actor name must be a str, not {type(name).__name__}: {name!r}")
-    return Ref(kernel, cls, Address(None if on is None else peer_id(kernel, on), name))
+    if on is None:
+        return Ref(kernel, cls, Address(None, name))
+    return Ref(kernel, cls, as_chosen(Address(peer_id(kernel, on), name)))
 
 
 def peer_id(kernel: Kernel, which: NodeId | str) -> NodeId | None:

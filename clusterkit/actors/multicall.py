@@ -1,6 +1,7 @@
 """`Replies`: the results and errors of a message sent to actors on several nodes."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,7 +14,10 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.ref import Ref
 from clusterkit.core.checks import check_type
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ArgumentError
+from clusterkit.errors import ArgumentError, MessageTooLarge, UnsupportedPayload
+from clusterkit.system.logs import warn_once
+
+logger = logging.getLogger("clusterkit.actors")
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
@@ -51,6 +55,16 @@ async def to_many(
 def _in_order(asked: list[NodeId], came: dict[NodeId, R]) -> dict[NodeId, R]:
     """Sort results in the order of the nodes that were asked."""
     return {node: came[node] for node in asked if node in came}
+
+
+def log_unsendable(replies: Replies[None], name: str, method: Any) -> None:
+    """Warn of a value that an `abcast` could not send. Programs seldom read its result, as a cast has none."""
+    for error in replies.failed.values():
+        if isinstance(error, UnsupportedPayload | MessageTooLarge):
+            target = f"{name}.{getattr(method, '__name__', method)}"
+            text = "an abcast to %s did not reach all of its nodes: %s (the `failed` of its result has the errors)"
+            warn_once(logger, text, target, str(error), key=target)
+            return
 
 
 def check_handler(method: Any, kind: str) -> None:

@@ -15,7 +15,7 @@ from clusterkit.actors.ref import Ref
 from clusterkit.actors.streams.ends import seen_from
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.address import Address, as_chosen
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.loaded_classes import class_at, home_of
 from clusterkit.values.message_types import MessageType
@@ -65,7 +65,7 @@ class _RefType(MessageType):
         address = Address(NodeId(*sent.node), sent.to, pinned=isinstance(sent.to, int))
         if (kernel := RECEIVER.get()) is None:
             return Ref(_NoKernel(), cls, address)  # type: ignore[arg-type]
-        return Ref(kernel, cls, seen_from(kernel, address))
+        return Ref(kernel, cls, as_chosen(seen_from(kernel, address)))
 
 
 _RefType(_SentRef, REF_NAME).stand_for(Ref)

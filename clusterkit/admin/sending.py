@@ -44,7 +44,8 @@ async def call_actor(
     IS_OPERATOR.set(True)
     started = now()
     ref: Any = node.ref(GenServer, server, on=on).with_(timeout=timeout)
-    here = node.whereis(server) if ref.address.node is None else None
+    is_shared = ref.address.node is None and not node.kernel.config.copy_messages
+    here = node.whereis(server) if is_shared else None
     try:
         value = await ref.call(event, *args, **kwargs)
         value = value if here is None else plain_result(here, event, value)

@@ -41,6 +41,19 @@ class OneWayAddress(Address):
     __slots__ = ()
 
 
+class ChosenAddress(Address):
+    """A local address whose node the program has named, so that it could have been another one. See `own_node`."""
+
+    __slots__ = ()
+
+
+def as_chosen(address: Address) -> Address:
+    """Return an address with a named node as a `ChosenAddress`, if it is that of a program's local actor by name."""
+    if address.node is None and isinstance(address.to, str) and not address.to.startswith("clusterkit."):
+        return ChosenAddress(None, address.to)
+    return address
+
+
 def missing(to: str | int, node: str) -> str:
     """Return the error message for a missing actor. Serial numbers are never reused, so such an actor has exited.
 

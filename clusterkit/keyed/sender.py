@@ -49,7 +49,7 @@ from clusterkit.wire.messages import Code
 _MAX_ROUTES = 200_000
 _ROUTE_IDLE = 120.0  # seconds after which an unused route is dropped; by default its actor has stopped by then
 _MAX_QUEUE = 10_000  # messages that wait for one key
-_MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # in flight; ten senders fit into a mailbox of the default size
+_MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # in flight; this bounds the excess of a mailbox, which accepts them all
 _LIFETIME = 3_600.0  # seconds in which a cast must be handled
 _SEARCH, _SEARCH_SHARE = 2.0, 0.2  # for members to say whether they run a key: seconds, and the part of the time left
 

@@ -14,7 +14,6 @@ from typing import Any
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import Down, Exit, TimerFired
 from clusterkit.actors.supervisor import Supervisor
-from clusterkit.errors import MessageTooLarge
 from clusterkit.gossip.members import Lagged, MemberDown, MemberUp
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address
@@ -22,16 +21,14 @@ from clusterkit.kernel.calls import Call
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
+from clusterkit.kernel.own_node import pack_request, pack_result
+from clusterkit.kernel.request import INFO, Request
 from clusterkit.node import Node
-from clusterkit.values.payload import encode_wide
 from clusterkit.values.signatures import UNTYPED, Signature
 from clusterkit.wire.channel import OVERHEAD
-from clusterkit.wire.messages import Code, Op
-from clusterkit.wire.pieces import LargeMessage
+from clusterkit.wire.messages import Code
 
 _SIGNALS = (Down, Exit, TimerFired, MemberUp, MemberDown, Lagged)  # a test may send them to a ``handle_info``
-_WIDEST_CALL_NUMBER = 1 << 32  # the widest call number that a long-running node uses
 
 
 def _supervises(inbox: Inbox | None) -> bool:
@@ -85,11 +82,7 @@ class PackingKernel(Kernel):
 
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
         if not request.packed and not self._stays_here(address, request):
-            size = LargeMessage(self._pack(address, request)).size
-            target = f"{address.to}.{request.handler}"
-            self._check_size(size, f"a message of {size} bytes to {address}", target)
-            if size > self._max_body:
-                request.__class__ = LargeRequest
+            pack_request(self, address, request, self._signature)
         return super()._put_here(address, request, call)
 
     def _stays_here(self, address: Address, request: Request) -> bool:
@@ -98,39 +91,17 @@ class PackingKernel(Kernel):
             return isinstance(request.args[0], _SIGNALS)
         return request.handler in Supervisor.__handlers__ and _supervises(self.find(address.to))
 
-    def _pack(self, address: Address, request: Request) -> tuple[Any, ...]:
-        """Pack the payload of a request; return the elements of the message that would carry it."""
-        to, handler, args, kwargs = address.to, request.handler, request.args, request.kwargs
-        request.packed = True
-        if request.kind == INFO:
-            request.args, request.kwargs = encode_wide(args[0], "info"), None
-            return INFO, to, request.args
-        request.args = encode_wide(args, "args", self._signature.arguments)
-        request.kwargs = encode_wide(kwargs, "kwargs", self._signature.named) if kwargs else None
-        head = (CALL, _WIDEST_CALL_NUMBER, to, handler, 1_000) if request.kind == CALL else (CAST, to, handler)
-        return (*head, request.args, request.kwargs) if kwargs else (*head, request.args)
-
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call with the value as a remote caller would receive it."""
         if request.link is not None or not request.expects_reply or _asks_supervisor(request):
             super().reply(request, value)
             return
-        payload = encode_wide(value, "reply", request.result)
-        size = LargeMessage((int(Op.REPLY), _WIDEST_CALL_NUMBER, payload)).size
-        self._check_size(size, f"a reply of {size} bytes", "reply")
+        payload = pack_result(self, request, value)
         request.expects_reply = False
         request.call.finish((True, True, payload))
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
         """Fail a call with the error that a remote caller would rebuild."""
         if request.link is None and isinstance(error, BaseException):
-            error = unpack_exception(pack_exception(error, self._max_body))
+            error = unpack_exception(pack_exception(error, self.config.message_limit - OVERHEAD))
         super().fail(request, code, error, maybe=maybe)
-
-    def _check_size(self, size: int, what: str, target: str) -> None:
-        if size > self.max_message:
-            raise MessageTooLarge(f"{what}: the maximum is {self.max_message}", node=self.id, target=target)
-
-    @property
-    def _max_body(self) -> int:
-        return self.config.message_limit - OVERHEAD

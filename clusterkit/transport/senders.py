@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from enum import Enum
 from typing import Generic, TypeVar
 
@@ -14,7 +14,7 @@ class Room(Enum):
 
     TAKEN = "taken"  # the message is queued
     FULL = "full"  # there was no room until the deadline
-    CHANGED = "changed"  # the link went down or is closing: the sender must check it again
+    CHANGED = "changed"  # the link went down or is closing, or the receiver is full: the sender must check again
 
 
 class Senders(Generic[T]):
@@ -47,6 +47,12 @@ class Senders(Generic[T]):
                     return
                 answer.set_result(Room.TAKEN)
             del self.waiting[answer]
+
+    def recall(self, messages: Container[T]) -> None:
+        """Wake the senders of these messages with `Room.CHANGED`. The others keep their places."""
+        for answer, message in self.waiting.items():
+            if message in messages and not answer.done():
+                answer.set_result(Room.CHANGED)
 
     def turn_away(self) -> None:
         """Wake all senders with `Room.CHANGED`."""

@@ -211,6 +211,7 @@ WHEN = {
     "etcd_cert": "the etcd runs with `--client-cert-auth`",
     "copies": "5, to [survive the loss of two](../operations/state-directories.md#from-three-machines-to-five) machines",
     "zone": "several hosts fail together, or one machine has several addresses",
+    "copy_messages": "the program chooses its nodes with `ring.find`",
     "rejoin": "nodes with addresses set `auto_remove_after`",
     "etcd_key": "with `etcd_cert`",
     "drain_timeout": "handlers take longer to finish; let systemd or Kubernetes [wait long enough](../guides/stopping.md#process-managers)",
@@ -219,7 +220,8 @@ WHEN = {
     "watchdog": "shorter stalls matter, or no thread may run",
 }
 GROUPS = {
-    "Calls and queues": "call_timeout mailbox message_limit value_limit outbox_messages outbox_size tracebacks watchdog",
+    "Calls and queues": "call_timeout mailbox copy_messages message_limit value_limit outbox_messages outbox_size"
+    " tracebacks watchdog",
     "Members and replicas": "timers auto_remove_after rejoin expected_machines discovery zone copies",
     "Stopping": "drain_timeout job_drain_timeout leave_on_close",
     "Locks": "lock_lease voters etcd etcd_user etcd_password etcd_ca etcd_cert etcd_key",

@@ -8,6 +8,7 @@ import pytest
 
 from clusterkit import Config, GenServer, Mailbox, MailboxFull, Ref, call, cast
 from clusterkit.kernel import inbound
+from clusterkit.kernel.flow import admission
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -122,14 +123,16 @@ async def test_a_limit_of_the_program_is_exact_and_the_log_has_every_loss(
     assert len(on_receiver + on_sender) <= 14
 
 
-async def test_the_limit_in_bytes_holds(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_sender_with_a_far_larger_outbox_is_refused_beyond_four_of_ours(caplog, monkeypatch) -> None:
+    monkeypatch.setattr(admission, "OUTBOX", admission.Load())
     async with SimCluster(2) as sim:
         ref = await start(sim, writer := Writer(), suspended=True)
         sim["b"].kernel.find("writer").max_bytes = 100_000
+        sim["b"].kernel.outbox = admission.Load(1_000, 2_500)
         returned = await send(ref, [bytes(1_000)] * 120)
         await asyncio.sleep(1)
         await sim.run("b", sim["b"].resume("writer"))
-    assert (len(returned), len(writer.rows), sum(logged(caplog, "writer.write"))) == (120, 100, 20)
+    assert (len(returned), len(writer.rows), sum(logged(caplog, "writer.write"))) == (120, 110, 10)
 
 
 async def test_a_sender_that_cannot_be_stopped_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

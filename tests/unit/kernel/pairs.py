@@ -28,6 +28,9 @@ class Ears:
     def is_held_by(self, request: Request) -> bool:
         return False
 
+    def is_cast(self, request: Request) -> bool:
+        return False
+
     def give_up(self, link: Link | None, number: int, call: Call | None) -> None:
         raise AssertionError("nobody gives up here")
 

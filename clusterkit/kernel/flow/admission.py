@@ -1,0 +1,127 @@
+"""The law of casts, and the rules by which a full mailbox admits a message. This module is pure.
+
+**The law.** While both nodes and the actor stay up, a cast to a default or blocking mailbox that has returned is
+handled once, in order. Otherwise it has raised. The same holds for info messages.
+
+**The bound.** The mailbox holds at most its ``bytes``, plus about one outbox for each node that sends to it.
+
+A remote cast returns when it is in the outbox, before the mailbox could refuse it. So these two kinds of mailbox accept
+what is under way as an *excess* over their limits, and the senders are stopped instead. An excess can take long to
+drain. Meanwhile those who wait for a blocking mailbox take turns, in *steps* of one message.
+
+`clusterkit.kernel.mailbox` applies these rules to its queue. `clusterkit.kernel.flow.bursts` stops the senders of a
+default mailbox, and `clusterkit.kernel.flow.pushback` paces those of a blocking one.
+"""
+
+from collections.abc import Callable
+from enum import Enum
+from functools import partial
+from typing import NamedTuple
+
+
+class Policy(Enum):
+    """The kinds of mailbox."""
+
+    DEFAULT = "default"  # the program has set no limit
+    BLOCKING = "blocking"
+    EXACT = "exact"  # it rejects or drops at a limit that the program has set
+
+
+class Rule(Enum):
+    """What a full mailbox does with a message."""
+
+    EXCEED = "exceed"  # take it, within the allowance of its node
+    EXCEED_SHARED = "exceed shared"  # take it, within one outbox for all nodes
+    WAIT = "wait"  # its sender waits for room, or for a step
+    LET_RUN = "let run"  # take it if an idle actor empties the mailbox, and nothing overtakes it
+    REFUSE = "refuse"
+
+
+def rule_for(policy: Policy, *, is_local: bool, is_call: bool, has_returned: bool) -> Rule:
+    """Return the rule for a message. A remote cast ``has_returned``, and so has any cast to an actor by key."""
+    if policy is Policy.EXACT:
+        return Rule.REFUSE
+    if policy is Policy.BLOCKING and is_local:
+        return Rule.WAIT
+    if has_returned:
+        return Rule.EXCEED
+    if policy is Policy.BLOCKING:
+        return Rule.EXCEED_SHARED
+    return Rule.LET_RUN if is_local and not is_call else Rule.REFUSE
+
+
+class Load(NamedTuple):
+    """A number of messages, and their bytes. As the excess of a mailbox, a negative number is its room."""
+
+    messages: int = 0
+    size: int = 0
+
+
+OUTBOX = Load(32_768, 16 << 20)  # by default
+_OUTBOXES = 4  # for each node; only a sender of an earlier release, or with a far larger outbox, gets this far
+
+
+def is_beyond_bytes(excess: Load) -> bool:
+    """Return whether nobody may add to an excess, not even the casts that already wait for an outbox or a step."""
+    return excess.size >= 0
+
+
+def takes_anyway(excess: Load) -> bool:
+    """Return whether `Rule.EXCEED_SHARED` takes a message. That rule also holds for those that a starting node kept."""
+    return excess.messages < OUTBOX.messages and excess.size < OUTBOX.size
+
+
+def may_queue_offline(sent: Load, confirmed: Load, outbox: Load) -> bool:
+    """Return whether a cast that would wait for a blocking mailbox may enter the outbox of a disconnected link.
+
+    ``sent`` counts the casts beyond the windows, and ``confirmed`` those after which the mailbox has had room again.
+    All outages together may put a node one outbox ahead, so that a link which often breaks keeps the bound.
+    """
+    return sent.messages - confirmed.messages <= outbox.messages and sent.size - confirmed.size <= outbox.size
+
+
+class Admission:
+    """The nodes that have exceeded one mailbox, and the senders that wait for a step."""
+
+    def __init__(self, policy: Policy) -> None:
+        self.steps: dict[object, Callable[[], None]] = {}  # by sender, in order of arrival; each lets one message in
+        self.policy = policy
+        self._nodes: set[str] = set()  # those that have added to an excess
+        self._invited: set[str] = set()  # the nodes whose large messages have got their step, and not used it yet
+        self._has_stepped = False  # the last place that was freed has let a message in
+
+    def takes_cast(self, node: str, excess: Load, outbox: Load) -> bool:
+        """Return whether `Rule.EXCEED` takes a cast of ``node``. ``outbox`` has the limits of our own outboxes."""
+        self._nodes.add(node)
+        outboxes = _OUTBOXES * len(self._nodes)
+        if self.policy is Policy.BLOCKING and excess.messages >= outboxes * max(outbox.messages, OUTBOX.messages):
+            return False
+        return excess.size < outboxes * max(outbox.size, OUTBOX.size)
+
+    def takes_large(self, node: str) -> bool:
+        """Return whether a node may send a message in pieces to the full mailbox. If not, it will ask again."""
+        if self.policy is not Policy.BLOCKING:
+            return True
+        if node in self._invited:
+            self._invited.remove(node)
+            return True
+        self.steps[node] = partial(self._invited.add, node)
+        return False
+
+    def next_steps(self, excess: Load, *, is_empty: bool) -> list[Callable[[], None]]:
+        """Return the steps that are due, now that a message has left the mailbox.
+
+        One message comes in for every two that leave, so an excess drains, and no sender waits for all of it.
+        """
+        if is_empty:  # nothing else will leave
+            return self.all_steps()
+        is_full = excess.messages >= 0
+        self._has_stepped = not (is_beyond_bytes(excess) or (is_full and self._has_stepped))
+        if not (self._has_stepped and self.steps):
+            return []
+        return [self.steps.pop(next(iter(self.steps)))]
+
+    def all_steps(self) -> list[Callable[[], None]]:
+        """Remove and return all steps."""
+        steps, self.steps = self.steps, {}
+        return list(steps.values())
