@@ -75,7 +75,7 @@ class Flood:
         self.handled = [[] for _ in plan.homes]
         self.errors = Counter()
         self.nodes = sorted(set(plan.homes) - {"a"})
-        self.peak_size = self.peak_messages = 0
+        self.peak_size = 0
         self.is_slow = self.has_faults = True
 
     def actor(self):
@@ -86,16 +86,12 @@ class Flood:
 
             @cast
             async def take(self, sender: int, number: int, data: bytes) -> None:
-                flood.measure()
+                flood.peak_size = max(flood.peak_size, flood.inbox.size)
                 flood.handled[sender].append(number)
                 if plan.handler and flood.is_slow:
                     await asyncio.sleep(plan.handler)
 
         return Sink()
-
-    def measure(self):
-        self.peak_size = max(self.peak_size, self.inbox.size)
-        self.peak_messages = max(self.peak_messages, self.inbox.messages)
 
     async def run(self):
         plan, scale = self.plan, self.plan.scale
@@ -132,8 +128,7 @@ class Flood:
         try:
             await sink.cast("take", sender, number, bytes(plan.sizes[number % len(plan.sizes)]))
         except CallError as error:
-            assert (type(error), error.executed) in {(MailboxFull, "no"), (LinkFull, "no"), (NodeDown, "no")}
-            self.errors[type(error).__name__] += 1
+            self.errors[type(error), error.executed] += 1
             return False
         self.returned[sender].append(number)
         return True
@@ -184,6 +179,7 @@ class Flood:
             assert sorted(handled) == sorted(returned), f"the handled casts are not those that returned: {plan}"
             ordered = self.without_overtaken(handled)
             assert ordered == sorted(ordered), f"the order has changed: {plan}"
+        assert set(self.errors) <= {(MailboxFull, "no"), (LinkFull, "no"), (NodeDown, "no")}
         outboxes = len(self.nodes) * (1 + scale.slack)
         bound = scale.mailbox_size + outboxes * scale.outbox_size + scale.message_limit
         assert self.peak_size <= bound, f"the mailbox has exceeded its bound: {plan}"

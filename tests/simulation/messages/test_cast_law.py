@@ -1,0 +1,49 @@
+"""A cast that has returned is handled once and in order: generated floods, and bugs that the quick seeds must find."""
+
+import pytest
+
+from clusterkit.kernel import inbound
+from clusterkit.kernel.flow import admission, bursts, pushback
+from clusterkit.testing import simulate
+from tests.simulation.messages.floods import FULL, SMALL, Flood, draw
+from tests.support.marks import with_long
+
+
+def as_one_node(rules, _, *rest, takes_cast=admission.Admission.takes_cast):
+    return takes_cast(rules, "all", *rest)
+
+
+BUGS = {  # each with a seed that finds it
+    "all nodes share one allowance": (383, admission.Admission, "takes_cast", as_one_node),
+    "waiting casts are not stopped": (8, bursts, "is_beyond_bytes", lambda _: False),
+    "casts stay in line for the outbox": (3, pushback.Flow, "look_again", lambda flow: flow.line.turn_away()),
+    "each outage adds an outbox": (137, pushback, "may_queue_offline", lambda *_: True),
+    "a split ends the requests for room": (168, inbound, "RoomRequest", type("Other", (), {})),
+    "nobody takes steps": (77, pushback.Pushback, "_ask_step", lambda *_: None),
+}
+# The first three have large casts, gathered casts that wait for both the actor and the outbox, and every fault.
+QUICK = {14, 9, 19, *(seed for seed, *_ in BUGS.values())}
+
+
+def run(seed, scale, monkeypatch):
+    monkeypatch.setattr(admission, "OUTBOX", admission.Load(scale.outbox_messages, scale.outbox_size))
+    simulate(Flood(draw(seed, scale), seed).run, seed=seed)
+
+
+@pytest.mark.parametrize("seed", with_long(range(600), set(range(600)) - QUICK))
+def test_floods_of_several_outboxes_obey_the_law(seed, monkeypatch):
+    run(seed, SMALL, monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", with_long([8, 47, 54, 41, 33, 82], {54, 41, 33, 82}))
+def test_the_law_holds_with_the_default_limits(seed, monkeypatch):
+    run(seed, FULL, monkeypatch)
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_quick_seed_finds_a_planted_bug(bug, monkeypatch):
+    seed, *replacement = BUGS[bug]
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(AssertionError):
+        run(seed, SMALL, monkeypatch)
