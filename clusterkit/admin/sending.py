@@ -13,6 +13,7 @@ from clusterkit.admin.replies import CallReport
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import Refused
+from clusterkit.kernel.exceptions import after_start
 from clusterkit.kernel.failed_calls import IS_OPERATOR
 from clusterkit.kernel.flow.pushback import ROOM
 from clusterkit.kernel.inbound import COMMAND_SERVER
@@ -48,7 +49,10 @@ async def call_actor(
     here = node.whereis(server) if is_shared else None
     try:
         value = await ref.call(event, *args, **kwargs)
-        value = value if here is None else plain_result(here, event, value)
+        try:
+            value = value if here is None else plain_result(here, event, value)
+        except CallError as unsendable:
+            raise after_start(unsendable) from None
         answer: CallReport = {"ok": True, "value": _refs_as_text(value)}
     except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
         answer = describe_failure(error)

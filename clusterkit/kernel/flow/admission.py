@@ -3,7 +3,9 @@
 **The law.** While both nodes and the actor stay up, a cast to a default or blocking mailbox that has returned is
 handled once, in order. Otherwise it has raised. The same holds for info messages.
 
-**The bound.** The mailbox holds at most its ``bytes``, plus about one outbox for each node that sends to it.
+**The bound.** The mailbox holds at most its ``bytes``, plus about one outbox for each node that sends to it. A node
+that has found the mailbox's node down may add a second one: it queues casts for a restart, and cannot tell a death from
+a network split.
 
 A remote cast returns when it is in the outbox, before the mailbox could refuse it. So these two kinds of mailbox accept
 what is under way as an *excess* over their limits, and the senders are stopped instead. An excess can take long to
@@ -71,13 +73,15 @@ def takes_anyway(excess: Load) -> bool:
     return excess.messages < OUTBOX.messages and excess.size < OUTBOX.size
 
 
-def may_queue_offline(sent: Load, confirmed: Load, outbox: Load) -> bool:
+def may_queue_offline(sent: Load, confirmed: Load, outbox: Load, *, is_down: bool) -> bool:
     """Return whether a cast that would wait for a blocking mailbox may enter the outbox of a disconnected link.
 
     ``sent`` counts the casts beyond the windows, and ``confirmed`` those after which the mailbox has had room again.
-    All outages together may put a node one outbox ahead, so that a link which often breaks keeps the bound.
+    All outages count together, so that a link which often breaks keeps the bound.
     """
-    return sent.messages - confirmed.messages <= outbox.messages and sent.size - confirmed.size <= outbox.size
+    outboxes = 2 if is_down else 1
+    ahead = Load(sent.messages - confirmed.messages, sent.size - confirmed.size)
+    return ahead.messages <= outboxes * outbox.messages and ahead.size <= outboxes * outbox.size
 
 
 class Admission:

@@ -11,8 +11,6 @@ Rules:
 - A peer that answers `FULL` with an error, as earlier releases do, would never stop. Its further messages are refused.
 """
 
-from functools import partial
-
 from clusterkit.errors import NodeDown
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Outcome, Question
@@ -75,23 +73,23 @@ class Bursts:
             return
         if (link, to) not in self.full:
             self.full.add((link, to))
-            self._pushback.ask(link, Address(link.peer, to), partial(self._has_room, link, to), is_for_room=True)
+            self._pushback.ask(link, Address(link.peer, to), lambda _: self._release(link, to), is_for_room=True)
         if kind == _BYTES:
-            self._pushback.overfull.add((link, to))
+            self._pushback.overfull.setdefault((link, to), None)
             if to in link.flows:
                 link.flows[to].look_again()
 
-    def _has_room(self, link: Link, to: str | int, _: Outcome) -> None:
+    def _release(self, link: Link, to: str | int) -> None:
         self.full.discard((link, to))
-        self._pushback.overfull.discard((link, to))
+        self._pushback.overfull.pop((link, to), None)
 
     def check(self, link: Link, address: Address, handler: str) -> None:
         """Raise `MailboxFull` if an actor has no room. While the link is not open, only a lack of bytes counts."""
-        if (link, address.to) in (self.full if link.open else self._pushback.overfull):
+        if (link.open and (link, address.to) in self.full) or self._pushback.is_overfull(link, address.to):
             raise self._pushback.no_room(link, address, handler)
 
     def forget(self, link: Link) -> None:
         """Forget the peer's session."""
         self._unaware.discard(link)
-        self.full -= {entry for entry in self.full if entry[0] is link}
-        self._pushback.overfull &= self.full
+        for to in [to for other, to in self.full if other is link]:
+            self._release(link, to)

@@ -178,3 +178,11 @@ async def test_a_local_caller_gets_a_whole_copy_of_an_error_that_says_no(kind):
     assert "fail" in [entry.name for entry in caught.traceback]
     assert (original.executed, original.__notes__) == ("no", ["first"])
     assert unchanged.value is error
+
+
+@pytest.mark.parametrize("on", "ab")
+async def test_an_operator_learns_that_a_handler_with_an_unsendable_result_has_run(on):
+    async with shards() as cluster:
+        await cluster[on].ref(Shard, "shard").call(Shard.keep, object())
+        report = await asyncio.create_task(call_actor(cluster["a"], on, "shard", "read", [], {}, 30))
+    assert (report["error"], report["executed"]) == ("UnsupportedPayload", "maybe")

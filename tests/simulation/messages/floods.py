@@ -180,7 +180,8 @@ class Flood:
             ordered = self.without_overtaken(handled)
             assert ordered == sorted(ordered), f"the order has changed: {plan}"
         assert set(self.errors) <= {(MailboxFull, "no"), (LinkFull, "no"), (NodeDown, "no")}
-        outboxes = len(self.nodes) * (1 + scale.slack)
+        may_seem_down = not set(plan.faults) <= {"reset"}
+        outboxes = len(self.nodes) * (1 + may_seem_down + scale.slack)
         bound = scale.mailbox_size + outboxes * scale.outbox_size + scale.message_limit
         assert self.peak_size <= bound, f"the mailbox has exceeded its bound: {plan}"
         assert not (plan.must_not_raise and self.errors), f"a blocked loop has raised {self.errors}: {plan}"

@@ -17,7 +17,7 @@ BUGS = {  # each with a seed that finds it
     "all nodes share one allowance": (383, admission.Admission, "takes_cast", as_one_node),
     "waiting casts are not stopped": (8, bursts, "is_beyond_bytes", lambda _: False),
     "casts stay in line for the outbox": (3, pushback.Flow, "look_again", lambda flow: flow.line.turn_away()),
-    "each outage adds an outbox": (137, pushback, "may_queue_offline", lambda *_: True),
+    "each outage adds an outbox": (137, pushback, "may_queue_offline", lambda *_, **__: True),
     "a split ends the requests for room": (168, inbound, "RoomRequest", type("Other", (), {})),
     "nobody takes steps": (77, pushback.Pushback, "_ask_step", lambda *_: None),
 }

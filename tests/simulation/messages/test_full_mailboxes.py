@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import Config, GenServer, Mailbox, MailboxFull, NodeDown, call, cast
+from clusterkit import Config, GenServer, LinkFull, Mailbox, MailboxFull, NodeDown, call, cast
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -67,32 +67,34 @@ async def test_large_casts_get_in_behind_the_excess_of_small_ones():
     assert writer.rows == list(range(600))
 
 
-async def test_a_sender_that_is_an_outbox_ahead_does_not_wait_for_a_node_that_is_down():
+@pytest.mark.parametrize(("kind", "size"), [(Writer, 500_000), (Blocking, 1_000)])
+@pytest.mark.parametrize("resets", [0, 1])
+async def test_casts_are_queued_for_the_restart_of_a_node_that_died_overloaded(kind, size, resets):
     async def fill():
         with suppress(MailboxFull):
             for _ in range(400):
-                await ref.cast(Writer.write, 0, bytes(1_000))
+                await ref.cast(Writer.write, 0, bytes(size))
 
     async with SimCluster(2, config=Config(outbox_messages=200)) as sim:
-        ref = await start(sim, Blocking())
-        await sim["a"].suspend("writer")
+        ref = await start(sim, kind(1))
         await fill()
-        sim.world.reset("a", "b")
-        await fill()
-        await asyncio.sleep(5)
+        for _ in range(resets):
+            sim.world.reset("a", "b")
+            await fill()
+        await asyncio.sleep(1)
         sim.crash("a", reset=True)
         await asyncio.sleep(10)
-        began = asyncio.get_running_loop().time()
-        with pytest.raises(MailboxFull):
-            for _ in range(20):
-                await ref.cast(Writer.write, 0)
+        began, queued = asyncio.get_running_loop().time(), []
+        with pytest.raises(LinkFull, match="cannot be reached"):
+            for number in range(1, 400):
+                await ref.cast(Writer.write, number)
+                queued.append(number)
         assert asyncio.get_running_loop().time() == began
         await sim.start("a")
-        await start(sim, writer := Blocking())
+        await start(sim, writer := kind())
         await sim.settle()
-        await ref.cast(Writer.write, "afterwards")
-        await sim.settle()
-    assert writer.rows[-1] == "afterwards"
+    assert len(queued) > 100
+    assert writer.rows == queued
 
 
 async def test_a_waiting_cast_to_one_run_does_not_reach_the_next_incarnation():

@@ -50,11 +50,12 @@ def test_each_node_adds_to_the_allowance_of_casts(policy):
     assert rules.takes_cast("b", Load(4 * OUTBOX.messages, 4 * OUTBOX.size), small)
 
 
-def test_a_disconnected_sender_gets_one_outbox_ahead():
-    outbox, confirmed = Load(10, 100), Load(7, 70)
-    assert may_queue_offline(Load(17, 170), confirmed, outbox)
-    assert not may_queue_offline(Load(18, 170), confirmed, outbox)
-    assert not may_queue_offline(Load(17, 171), confirmed, outbox)
+@pytest.mark.parametrize(("is_down", "outbox"), [(False, Load(10, 100)), (True, Load(5, 50))])
+def test_a_disconnected_sender_gets_one_outbox_ahead_or_two_of_a_node_that_is_down(is_down, outbox):
+    confirmed = Load(7, 70)
+    assert may_queue_offline(Load(17, 170), confirmed, outbox, is_down=is_down)
+    assert not may_queue_offline(Load(18, 170), confirmed, outbox, is_down=is_down)
+    assert not may_queue_offline(Load(17, 171), confirmed, outbox, is_down=is_down)
 
 
 def test_a_large_message_uses_one_step():
