@@ -13,6 +13,7 @@ from clusterkit.errors import MessageTooLarge
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
+from clusterkit.values.codecs.base import SCALARS
 from clusterkit.values.payload import encode_wide
 from clusterkit.values.signatures import Signature
 from clusterkit.wire.channel import OVERHEAD
@@ -67,7 +68,7 @@ class SharedCast(Request):
     def watch(cls, request: Request) -> None:
         """Turn a request into one of this class, if it has such an argument."""
         for value in (*request.args, *request.kwargs.values()):
-            if issubclass(type(value), (list, dict, set)):
+            if type(value) not in SCALARS and issubclass(type(value), (list, dict, set)):
                 if type(request) is not cls:
                     request.__class__, request.outlines = cls, []
                 request.outlines.append((value, *_outline(value)))

@@ -39,15 +39,19 @@ class Rule(Enum):
     REFUSE = "refuse"
 
 
+# Most casts of a flood exceed the limit, and looking up an enum member costs 100 ns.
+_BLOCKING, _EXACT, EXCEED = Policy.BLOCKING, Policy.EXACT, Rule.EXCEED
+
+
 def rule_for(policy: Policy, *, is_local: bool, is_call: bool, has_returned: bool) -> Rule:
     """Return the rule for a message. A remote cast ``has_returned``, and so has any cast to an actor by key."""
-    if policy is Policy.EXACT:
+    if policy is _EXACT:
         return Rule.REFUSE
-    if policy is Policy.BLOCKING and is_local:
+    if policy is _BLOCKING and is_local:
         return Rule.WAIT
     if has_returned:
-        return Rule.EXCEED
-    if policy is Policy.BLOCKING:
+        return EXCEED
+    if policy is _BLOCKING:
         return Rule.EXCEED_SHARED
     return Rule.LET_RUN if is_local and not is_call else Rule.REFUSE
 
@@ -98,13 +102,13 @@ class Admission:
         """Return whether `Rule.EXCEED` takes a cast of ``node``. ``outbox`` has the limits of our own outboxes."""
         self._nodes.add(node)
         outboxes = _OUTBOXES * len(self._nodes)
-        if self.policy is Policy.BLOCKING and excess.messages >= outboxes * max(outbox.messages, OUTBOX.messages):
+        if self.policy is _BLOCKING and excess.messages >= outboxes * max(outbox.messages, OUTBOX.messages):
             return False
         return excess.size < outboxes * max(outbox.size, OUTBOX.size)
 
     def takes_large(self, node: str) -> bool:
         """Return whether a node may send a message in pieces to the full mailbox. If not, it will ask again."""
-        if self.policy is not Policy.BLOCKING:
+        if self.policy is not _BLOCKING:
             return True
         if node in self._invited:
             self._invited.remove(node)

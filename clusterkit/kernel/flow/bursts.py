@@ -42,13 +42,12 @@ class Bursts:
     # -- the receiver's side
 
     def stop_sender(self, link: Link, to: str | int, inbox: Inbox) -> bool:
-        """Stop a node that casts to a full default mailbox. Returns False if it cannot be stopped."""
-        if inbox.is_default and not inbox.closing:
-            if link in self._unaware:
-                return False
-            kind = _BYTES if is_beyond_bytes(inbox.excess) else ""
-            if (link, to, kind) not in self._telling:
-                self._tell(link, to, kind)
+        """Stop a node that casts to a full default mailbox. Returns False if its casts must be refused."""
+        if inbox.closing or link in self._unaware:
+            return False
+        kind = _BYTES if is_beyond_bytes(inbox.excess) else ""
+        if (link, to, kind) not in self._telling:
+            self._tell(link, to, kind)
         return True
 
     def _tell(self, link: Link, to: str | int, kind: str) -> None:
