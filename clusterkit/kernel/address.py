@@ -48,7 +48,7 @@ class ChosenAddress(Address):
 
 
 def as_chosen(address: Address) -> Address:
-    """Return an address with a named node as a `ChosenAddress`, if it is that of a program's local actor by name."""
+    """Return an address with a named node as a `ChosenAddress`, if it refers to a program's local actor by name."""
     if address.node is None and isinstance(address.to, str) and not address.to.startswith("clusterkit."):
         return ChosenAddress(None, address.to)
     return address

@@ -210,7 +210,7 @@ def raised_here(error: BaseException) -> BaseException:
 
 
 def as_inner_call(error: E) -> E:
-    """Apply `after_start` to the error of a nested call only, so that no caller takes it for that of its own call."""
+    """Apply `after_start` to the error of a nested call only, which a caller could mistake for its own call's error."""
     return after_start(error) if issubclass(type(error), CallError | TypeError) else error
 
 

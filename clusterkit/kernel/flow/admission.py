@@ -12,7 +12,7 @@ what is under way as an *excess* over their limits, and the senders are stopped 
 drain. Meanwhile those who wait for a blocking mailbox take turns, in *steps* of one message.
 
 `clusterkit.kernel.mailbox` applies these rules to its queue. `clusterkit.kernel.flow.bursts` stops the senders of a
-default mailbox, and `clusterkit.kernel.flow.pushback` paces those of a blocking one.
+default mailbox, and `clusterkit.kernel.flow.pushback` paces the senders of a blocking one.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ class Policy(Enum):
 
 
 class Rule(Enum):
-    """What a full mailbox does with a message."""
+    """The ways in which a full mailbox treats a message."""
 
     EXCEED = "exceed"  # take it, within the allowance of its node
     EXCEED_SHARED = "exceed shared"  # take it, within one outbox for all nodes

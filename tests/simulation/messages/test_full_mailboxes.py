@@ -8,6 +8,7 @@ import pytest
 
 from clusterkit import Config, GenServer, LinkFull, Mailbox, MailboxFull, NodeDown, call, cast
 from clusterkit.testing import SimCluster
+from clusterkit.transport.senders import Senders
 
 pytestmark = pytest.mark.simulation(seed=1)
 LARGE = bytes(1_200_000)  # it travels in pieces
@@ -56,6 +57,46 @@ async def test_no_task_starves_beside_endless_loops(delay):
         with suppress(asyncio.CancelledError):
             await feeding
     assert min(counts[name] for name in names) >= 10
+
+
+async def test_gathered_casts_are_not_all_woken_for_each_window(monkeypatch):
+    waits = []
+    monkeypatch.setattr(Senders, "wait", lambda *args, wait=Senders.wait: waits.append(None) or wait(*args))
+    async with SimCluster(2) as sim:
+        ref = (await start(sim, writer := Blocking(0.01))).with_(timeout=60)
+        await asyncio.gather(*(ref.cast(Writer.write, number, bytes(1_000)) for number in range(1_000)))
+        await sim.settle()
+    assert writer.rows == list(range(1_000))
+    assert len(waits) < 3_000
+
+
+async def test_each_outage_has_the_whole_outbox_if_the_actor_has_caught_up():
+    async with SimCluster(2, config=Config(outbox_messages=400)) as sim:
+        ref, clock = await start(sim, writer := Blocking()), asyncio.get_running_loop().time
+        for _ in range(4):
+            sim.partition("a", "b", reset=True)
+            await asyncio.sleep(0.1)
+            began = clock()
+            for _ in range(300):
+                await ref.cast(Writer.write, 0, bytes(10_000))
+            assert clock() == began
+            sim.heal()
+            await sim.settle()
+    assert len(writer.rows) == 1_200
+
+
+async def test_a_sender_that_is_an_outbox_ahead_waits_until_the_node_is_found_down():
+    async with SimCluster(2, config=Config(outbox_messages=200)) as sim:
+        ref = (await start(sim, Blocking(1_000))).with_(timeout=60)
+        casts = [asyncio.ensure_future(ref.cast(Writer.write, 0, bytes(20_000))) for _ in range(350)]
+        await asyncio.sleep(1)
+        sim.world.reset("a", "b")
+        await asyncio.sleep(1)
+        sim.partition("a", "b", reset=True)
+        await asyncio.sleep(0.1)
+        assert not casts[-1].done()
+        async with asyncio.timeout(10):
+            await asyncio.gather(*casts)
 
 
 async def test_large_casts_get_in_behind_the_excess_of_small_ones():
