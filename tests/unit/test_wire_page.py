@@ -25,7 +25,7 @@ from clusterkit.admin.views import package_version
 from clusterkit.config import Config, Timers
 from clusterkit.gossip.protocol.messages import pack
 from clusterkit.gossip.replication.history import hash64
-from clusterkit.kernel import mailbox, monitors, turns
+from clusterkit.kernel import admission, monitors, turns
 from clusterkit.kernel.flow import pushback
 from clusterkit.node import Node
 from clusterkit.runtime import in_thread
@@ -506,9 +506,9 @@ VALUES = {
     "6.4": [turns._MAX_CHAIN],
     "6.6": [signals._LONGEST, monitors._MAX_MONITORS, signals.NORMAL, signals.KILLED, monitors.NOPROC],
     "6.7": [
-        *(pushback.ROOM, int(pushback._FOREVER * 1000), pushback.MESSAGE_COST, mailbox._AHEAD),
+        *(pushback.ROOM, int(pushback._FOREVER * 1000), pushback.MESSAGE_COST, admission.OUTBOX.messages),
         *kib(pushback._FIRST, pushback._UNSURE, pushback.WINDOW, pushback._AGAIN),
-        *(f"{size >> 20} MiB" for size in (pushback._SELDOM, mailbox._AHEAD_SIZE)),
+        *(f"{size >> 20} MiB" for size in (pushback._SELDOM, admission.OUTBOX.size)),
     ],
     "9.1": [
         *(proof_of.OPENING_SIZE, proof_of.MAX_COOKIES, Outbox().control, session._MAX_ELEMENTS, channel._MAX_PONGS),

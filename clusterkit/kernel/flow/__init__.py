@@ -1,1 +1,1 @@
-"""Flow control, and the reports of messages that another node refuses. Read `admission`, then `pushback`."""
+"""Flow control, and the reports of messages that another node refuses. Read `pushback` first."""

@@ -1,6 +1,6 @@
 """Lets the default mailbox take a burst from another node without losing a cast that has returned to its sender.
 
-The mailbox accepts the casts that are under way (`clusterkit.kernel.flow.admission`), and tells their node that it is
+The mailbox accepts the casts that are under way (`clusterkit.kernel.admission`), and tells their node that it is
 full (`FULL`). That node asks for room as it would ask a mailbox that blocks (`clusterkit.kernel.flow.pushback`), and
 until the answer comes its new casts raise `MailboxFull`. Beyond the mailbox's bytes, so do the casts that wait for the
 outbox, and those that are made while the link is not open.
@@ -13,9 +13,9 @@ Rules:
 
 from clusterkit.errors import NodeDown
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.admission import is_beyond_bytes
 from clusterkit.kernel.calls import Outcome, Question
 from clusterkit.kernel.endpoint import Endpoint
-from clusterkit.kernel.flow.admission import is_beyond_bytes
 from clusterkit.kernel.flow.pushback import Pushback, parse_request
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link

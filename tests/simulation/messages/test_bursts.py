@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, GenServer, Mailbox, MailboxFull, Ref, call, cast
-from clusterkit.kernel import inbound
-from clusterkit.kernel.flow import admission
+from clusterkit.kernel import admission, inbound
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)

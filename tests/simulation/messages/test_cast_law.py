@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.kernel import inbound
-from clusterkit.kernel.flow import admission, bursts, pushback
+from clusterkit.kernel import admission, inbound
+from clusterkit.kernel.flow import bursts, pushback
 from clusterkit.testing import simulate
 from tests.simulation.messages.floods import FULL, SMALL, Flood, draw
 from tests.support.marks import with_long

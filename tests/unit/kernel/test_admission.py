@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from clusterkit.kernel.flow.admission import (
+from clusterkit.kernel.admission import (
     OUTBOX,
     Admission,
     Load,
