@@ -3,7 +3,7 @@
 The mailbox accepts the casts that are under way (`clusterkit.kernel.admission`), and tells their node that it is
 full (`FULL`). That node asks for room as it would ask a mailbox that blocks (`clusterkit.kernel.flow.pushback`), and
 until the answer comes its new casts raise `MailboxFull`. Beyond the mailbox's bytes, so do the casts that wait for the
-outbox, and those that are made while the link is not open.
+outbox, and those that are made while the link is not open, unless the peer is down for the first time since then.
 
 Rules:
 
