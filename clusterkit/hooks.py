@@ -12,14 +12,17 @@ Rules:
 """
 
 import inspect
+import logging
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from clusterkit.errors import ConfigError, UsageError
+
+logger = logging.getLogger("clusterkit.jobs")
 
 MAX_HEADERS: Final = 16
 MAX_HEADER_BYTES: Final = 2_048
@@ -185,8 +188,10 @@ def failing(work: Work, error: BaseException) -> AbstractContextManager[Any]:
     """
     stack = ExitStack()
     for adapter in tuple(FAILING):
-        with suppress(Exception):  # the outcome must be recorded anyway
+        try:
             stack.enter_context(adapter(work, error))
+        except Exception:  # the outcome must be recorded anyway
+            logger.exception("the failure of a job could not be reported to %s", adapter.__module__)
     return stack
 
 

@@ -93,6 +93,8 @@ class StoreCommands:
             answer["should_survive"] = backend.failures_to_survive()
         if isinstance(backend, RingBackend) and backend.has_left(status.waiting_for):
             answer["has_left"] = True
+        if isinstance(backend, RingBackend) and (failed := backend.failed_holders(status.waiting_for)):
+            answer["failed"] = failed
         return answer if is_counted else answer | {"more_keys": True}
 
     async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Answer:

@@ -179,7 +179,7 @@ class OneMachine:
 
     async def aclose(self) -> None:
         """Close the file."""
-        await self._threads.run(self._close)
+        await self._threads.run_or_here(self._close)
         self._threads.close()
 
     def _close(self) -> None:

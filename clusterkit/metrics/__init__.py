@@ -5,7 +5,7 @@
     import clusterkit.metrics
 
     clusterkit.metrics.serve(node, port=9400)                   # http://127.0.0.1:9400/metrics, until the node closes
-    app.mount("/metrics", clusterkit.metrics.app(node))         # any ASGI application
+    app.add_route("/metrics", clusterkit.metrics.app(node))     # Starlette or FastAPI
     REGISTRY.register(clusterkit.metrics.NodeCollector(node))   # alongside your own metrics
 
 It needs the extra ``metrics``. docs/reference/metrics.md lists the metrics; dashboard.json in this folder shows them

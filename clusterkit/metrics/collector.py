@@ -55,7 +55,7 @@ class NodeCollector:
 
     def describe(self) -> list[Any]:
         """Return the metrics without values, because a registry asks for them before the node is open."""
-        return to_families({})
+        return all_families()
 
     def collect(self) -> list[Any]:
         """Read all nodes."""
@@ -100,6 +100,11 @@ def _ask(node: Node) -> Reading:
         return run_on(node.kernel.loop, read(), READ_TIMEOUT)
     except TimeoutError:
         return SILENT
+
+
+def all_families() -> list[Any]:
+    """Return every metric without values. A scrape with ``?name[]=`` finds only those that a collector describes."""
+    return [_to_family(metric, {}) for metric in (*METRICS, *TASK_METRICS, *CACHE_METRICS)]
 
 
 def to_families(readings: Mapping[str, Reading]) -> list[Any]:

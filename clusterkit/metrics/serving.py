@@ -21,7 +21,15 @@ from clusterkit.admin.server import metrics_of
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
 from clusterkit.kernel.inbound import COMMAND_SERVER
-from clusterkit.metrics.collector import READ_TIMEOUT, SILENT, NodeCollector, Reading, is_open, to_families
+from clusterkit.metrics.collector import (
+    READ_TIMEOUT,
+    SILENT,
+    NodeCollector,
+    Reading,
+    all_families,
+    is_open,
+    to_families,
+)
 from clusterkit.node import Node
 from clusterkit.runtime import Daemon, in_thread, machine_time, uninterrupted
 from clusterkit.system.forks import keep_from_children
@@ -190,7 +198,7 @@ class MetricsServer(GenServer):
 
 
 def app(node: Node | Callable[[], Node | None] | None = None, *, workers: bool = False) -> "MetricsApp":
-    """Return an ASGI application that serves a node's metrics: ``app.mount("/metrics", clusterkit.metrics.app())``.
+    """Return an ASGI application that serves a node's metrics: ``app.add_route("/metrics", metrics.app())``.
 
     Without ``node``, it uses ``app.state.node``, which `clusterkit.web.lifespan` sets. ``node`` may also be a function
     that returns the node, or None while there is none. Without an open node, the response is a 503.
@@ -238,6 +246,10 @@ class _Collected:
 
     def __init__(self, readings: Mapping[str, Reading]) -> None:
         self._readings = readings
+
+    def describe(self) -> list[Any]:
+        """Return the metrics without values."""
+        return all_families()
 
     def collect(self) -> list[Any]:
         """Return the metrics."""

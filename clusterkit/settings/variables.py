@@ -42,7 +42,13 @@ def warn_of_settings(message: str) -> None:
 
 
 def report_unknown(environ: Mapping[str, str]) -> None:
-    """Warn about each CLUSTERKIT_* variable that nothing reads. Its value is not shown, because it may be a secret."""
+    """Warn about each path that ends with a blank, and each CLUSTERKIT_* variable that nothing reads.
+
+    The blank is not removed, because there may be data at that path. An unknown value is not shown: it may be a secret.
+    """
+    for name in (_PREFIX + name for name in (*_PATHS, "LOCAL_DIR")):
+        if (path := environ.get(name, "")).strip() and path != path.rstrip():
+            warn_of_settings(f"{name} ends with a blank, so it names {path!r} and not {path.rstrip()!r}")
     for name in sorted(name for name in environ if name.upper().startswith(_PREFIX) and name not in KNOWN):
         is_of_service = _OF_SERVICE.fullmatch(name) or _SERVICE_URL.fullmatch(environ[name])
         if environ[name].strip() and not is_of_service and not name.startswith("CLUSTERKIT_TEST_"):

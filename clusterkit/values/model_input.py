@@ -24,12 +24,16 @@ class ModelInput:
             choices = getattr(field.validation_alias, "choices", [field.validation_alias])
             if (alias := next((choice for choice in choices if type(choice) is str), name)) != name:
                 self._aliases[name] = alias
-            with suppress(Exception):  # a name is not defined, or the annotation works only in its model
+            try:
                 if any(map(_is_decoder, _parts_of(field))):
                     adapter = sys.modules["pydantic"].TypeAdapter
                     self._encoders[name] = adapter(
                         GenericAlias(tuple, (_hint_of(field),)), config={"arbitrary_types_allowed": True}
                     )
+            except OSError:  # pydantic could not import a module, which the next use tries again
+                raise
+            except Exception:  # noqa: BLE001, S112 - a name is not defined, or the annotation works only in its model
+                continue
 
     def validate(self, values: dict[str, Any]) -> Any:
         """Return the model. Raises whatever its validation raises."""

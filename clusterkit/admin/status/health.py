@@ -15,7 +15,7 @@ from clusterkit.admin.status.problems import LATE_ANSWER, REMEDIES, Thresholds, 
 from clusterkit.admin.status.store_health import is_late, judge_copies, late_members, with_suspects
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import counted, span
-from clusterkit.errors import ConfigError, NoSuchMethod, RemoteError
+from clusterkit.errors import ClusterError, ConfigError, NoSuchMethod, RemoteError
 from clusterkit.jobs.model.django_tasks import PREFIX as DJANGO_TASKS
 from clusterkit.runtime import now, until
 
@@ -84,19 +84,21 @@ async def ask_status(
     is_django = any(reply.get("django") for reply in reports)
     jobs = _of_jobs(counts or [], outboxes or [], Thresholds(**thresholds).job, is_django)
     if counts is None and copies is not None and copies.get("unavailable") == 0:  # else the stores' row explains it
-        jobs = _row("jobs", "warn", "unknown: they were not counted in time", jobs["problems"] if jobs else ())
+        jobs = _row("jobs", "warn", "unknown: they could not be counted now", jobs["problems"] if jobs else ())
     return judge(ring, session.name, answered, copies, jobs, options)
 
 
 async def _jobs(session: Session) -> tuple[list[Fields] | None, list[Fields] | None]:
-    """Return the counts of the jobs, and the outboxes; None for an answer that is late."""
+    """Return the counts of the jobs, and the outboxes; None for an answer that is late or has failed."""
 
     async def ask(field: str, *request: Any) -> list[Fields] | None:
         try:
             return list((await until(deadline, session.call_newer(*request)))[field])
-        except TimeoutError:
+        except (NoSuchMethod, ConfigError):
+            return []
+        except (TimeoutError, ClusterError):
             return None
-        except Exception:  # noqa: BLE001 - the row of the stores says why, or it is a ring of an older release
+        except Exception:  # noqa: BLE001 - the command line's error for a ring of an older release
             return []
 
     deadline = now() + min(_ALL, session.left * _PART)
@@ -407,6 +409,8 @@ def _of_stores(copies: Fields, database: Fields | None) -> Fields:
         return _row("stores", "warn", "they are in the database, which has a problem")
     if copies.get("has_left"):
         return row | {"remedy": "join that ring with a member as the seed, or use `clusterkit meet` if it has joined"}
+    if copies.get("failed"):
+        return row | {"remedy": "repair those disks, and restart their members"}
     return row | {"remedy": LATE_ANSWER} if is_late(copies) else row
 
 

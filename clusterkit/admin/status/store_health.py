@@ -81,7 +81,9 @@ def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn",
         return "fail", f"{counted(data['unavailable'], 'partition')} unavailable: no answer from {late} in time"
     if unavailable := data["unavailable"]:
         text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
-        if waiting_for := data.get("waiting_for"):
+        if failed := data.get("failed"):
+            text += f"; the disk of {', '.join(failed)} is full or cannot be used"
+        elif waiting_for := data.get("waiting_for"):
             text += f"; start {', '.join(sorted(waiting_for))}, or see `clusterkit store recover`"
         return "fail", text
     if data["can_stop"]:

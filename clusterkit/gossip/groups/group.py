@@ -28,7 +28,7 @@ from clusterkit.gossip.join import GroupContacts
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.runtime import entropy, in_thread, uninterrupted
+from clusterkit.runtime import entropy, in_thread, in_thread_or_here, uninterrupted
 from clusterkit.transport.own_address import host_name
 
 __all__ = ["FIRST_PORT", "FORGET_AFTER", "Group", "Records", "node_name", "with_port"]
@@ -188,4 +188,4 @@ class Group:
         if self._site is not None:
             self._site.close()
         if self._place is not None:
-            await in_thread(self._place.close)
+            await in_thread_or_here(self._place.close)

@@ -19,7 +19,7 @@ from zlib import crc32
 
 from clusterkit.disk.disposable_file import DisposableFile, Unfit
 from clusterkit.errors import StoreError
-from clusterkit.runtime import environment, in_thread
+from clusterkit.runtime import environment, in_thread, in_thread_or_here
 from clusterkit.store.disposable.table import KEEP, MAX_KEYS, PAGE_KEYS, Row, Table, Value, new_version
 from clusterkit.system.loops import finish
 
@@ -173,4 +173,4 @@ class FileTable(Table):
 
     async def aclose(self) -> None:
         """Close the connections. Unlike the other methods, this one needs an event loop."""
-        await in_thread(self._file.close)
+        await in_thread_or_here(self._file.close)

@@ -47,7 +47,7 @@ class Sweeps:
     async def _run(self) -> None:
         try:
             await self._sweep()
-        except ClusterError as error:
+        except (ClusterError, OSError) as error:
             logger.warning("old entries stay in the disposable store %r for now: %s", self._name, error)
 
     async def aclose(self) -> None:

@@ -17,7 +17,7 @@ from functools import partial
 
 from clusterkit.errors import ClusterError
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.runtime import in_thread, now, until
+from clusterkit.runtime import in_thread_or_here, now, until
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.messages import Survey
@@ -90,7 +90,7 @@ class HandOver:
         member, path = self._member, self._directory.path
         if path is not None and member.file is not None:
             is_continued = any(map(self._keeps_place, member.machine.duties))
-            await in_thread(partial(note_leave, path, member.me, is_continued=is_continued))
+            await in_thread_or_here(partial(note_leave, path, member.me, is_continued=is_continued))
 
     async def _is_relieved(self, deadline: float) -> bool:
         """Return whether another worker of this machine stays to keep the directory.

@@ -75,6 +75,7 @@ _LINEAGE_TABLES = (
 )
 _KIND = DatabaseKind(
     application=0x636B7270,
+    when_removed="save the data with `clusterkit store export FILE`",
     format=2,
     schema=f"""
 CREATE TABLE entry (
@@ -205,6 +206,11 @@ class ReplicaFile:
         if free > max(size // 4, _MAX_REWRITE):
             database.vacuum()
         self.is_untidy = free > _MIN_WASTE or bool(self._pending_deletes())
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether a write has found that the file has no name any more."""
+        return self._database.is_removed
 
     @classmethod
     def open(cls, directory: Path, name: str, new_id: str, wall_time: Callable[[], float]) -> Self:

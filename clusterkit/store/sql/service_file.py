@@ -1,10 +1,14 @@
 """libpq's connection service file: https://www.postgresql.org/docs/current/libpq-pgservice.html."""
 
+import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
 from clusterkit.errors import ConfigError
+from clusterkit.system.logs import warn_once
+
+logger = logging.getLogger("clusterkit.store")
 
 _SYSTEM_FOLDERS = (
     "/etc/postgresql-common",
@@ -33,12 +37,12 @@ def read_service(name: str, files: list[Path]) -> dict[str, str] | None:
             continue
         except OSError as error:
             raise ConfigError(f"cannot read the service file {file}: {error.strerror}") from None
-        if (entries := _section(name, text)) is not None:
+        if (entries := _section(name, text, file)) is not None:
             return entries
     return None
 
 
-def _section(name: str, text: str) -> dict[str, str] | None:
+def _section(name: str, text: str, file: Path) -> dict[str, str] | None:
     lines = [line.strip() for line in text.splitlines()]
     start = next((number for number, line in enumerate(lines) if line.startswith(f"[{name}]")), None)
     if start is None:
@@ -50,6 +54,9 @@ def _section(name: str, text: str) -> dict[str, str] | None:
         key, _, value = map(str.strip, line.partition("="))
         if value:
             entries.setdefault(key, value)
+        if key != key.lower() and key.lower() in {*_KNOWN, "hostaddr"}:  # using it could lead away from the data
+            text = "the key %s of the service %r in %s is not used: write %s"
+            warn_once(logger, text, key, name, file, key.lower())
     if "hostaddr" in entries:
         entries.setdefault("host", entries["hostaddr"])
     return {key: value for key, value in entries.items() if key in _KNOWN}
