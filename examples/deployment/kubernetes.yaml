@@ -47,9 +47,9 @@ spec:
                 fieldRef:
                   fieldPath: status.podIP
             - name: CLUSTERKIT_ADDRESS
-              value: $(POD_NAME)@$(POD_IP):7022
+              value: $(POD_NAME)@$(POD_IP):7022 # with IPv6: "$(POD_NAME)@[$(POD_IP)]:7022"
             - name: CLUSTERKIT_LISTEN
-              value: 0.0.0.0:7022
+              value: 0.0.0.0:7022 # with IPv6: "[::]:7022"
             - name: CLUSTERKIT_RING
               value: counter
             - name: CLUSTERKIT_SEEDS

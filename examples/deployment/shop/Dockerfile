@@ -14,4 +14,5 @@ EXPOSE 8000
 # A single uvicorn worker reports an orderly stop with the status 143, which -e turns into 0.
 ENTRYPOINT ["tini", "-e", "143", "--"]
 # A graceful stop can outlast the 10 s that Docker waits. Run it with --stop-timeout 40, as compose.yaml does.
+# With IPv6, use --host=:: instead.
 CMD ["uvicorn", "app:app", "--host=0.0.0.0", "--timeout-graceful-shutdown=10", "--timeout-worker-healthcheck=60"]
