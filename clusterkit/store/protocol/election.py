@@ -18,6 +18,7 @@ when the refusal names an older term than its own.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from typing import Any
 
 from clusterkit.store.protocol.context import Context
@@ -38,6 +39,7 @@ from clusterkit.store.protocol.transfer import Transfer
 
 _TIMEOUT = 2.0  # seconds for the promises, unless the outstanding ones could still complete a quorum
 _GRACE = 0.01  # seconds for the promises that are not needed, which may bring another branch
+_STALLED = 2.0  # seconds of one transaction on this member's disk, if the other disks take no time
 _SAMPLES = 8  # keys whose expiry times are compared
 _TOLERANCE = 1.0  # seconds by which they may differ
 
@@ -45,11 +47,12 @@ _TOLERANCE = 1.0  # seconds by which they may differ
 class Candidate:
     """One election."""
 
-    def __init__(self, part: int, number: int, seed: Seed, deadline: float, needed: str, *, insist: bool) -> None:
+    def __init__(self, part: int, number: int, seed: Seed, began: float, needed: str, *, insist: bool) -> None:
         self.part = part
         self.number = number
         self.seed = seed
-        self.deadline = deadline
+        self.began = began
+        self.deadline = began + _TIMEOUT
         self.needed = needed
         """A replica of another branch. Its promise is awaited even after a quorum's, or the merge would be left out."""
         self.insist = insist
@@ -81,6 +84,18 @@ class Elections:
         self._on_failure = on_failure
         self._refusals: dict[int, Refusal] = {}  # the highest term that a replica preferred in the last election
         self._unsent: defaultdict[tuple[str, bool], list[Candidate]] = defaultdict(list)
+        self._won_at = -inf  # when other replicas last gave this member enough promises
+        self._promise_time = 0.0  # the seconds that they took to save and send those
+
+    def is_stalled(self, waited: float, usual: float, now: float) -> bool:
+        """Return whether a transaction that has taken ``waited`` seconds shows that this member's disk hangs.
+
+        If all disks are slow, passing elections on would only let the candidates disrupt each other. So it must be far
+        slower than the promises that others have made meanwhile. A repeated promise is quick on any disk, so it must
+        also be far slower than is ``usual`` for this disk.
+        """
+        has_evidence = self._won_at > now - waited - _STALLED
+        return has_evidence and waited > _STALLED + 3 * max(self._promise_time, usual)
 
     def start(self, part: int, seed: Seed, token: Any = None, *, insist: bool = False, needed: str = "") -> None:
         """Start an election, or join the running one. With a ``token`` its end is reported as `Campaigned`."""
@@ -97,7 +112,7 @@ class Elections:
                 # A voter that has missed a whole term would stay loyal to its former leader forever.
                 insist = insist or refusal < context.replica(part).term.ballot
             number = max(known) + 1
-            candidate = Candidate(part, number, seed, context.now + _TIMEOUT, needed, insist=insist)
+            candidate = Candidate(part, number, seed, context.now, needed, insist=insist)
             self.candidates[part] = candidate
         assert candidate is not None
         if token is not None:
@@ -246,6 +261,8 @@ class Elections:
             self._fail(candidate)
             return
         candidate.is_won = True
+        if len(candidate.promises) > 1:
+            self._won_at, self._promise_time = context.now, context.now - candidate.began
         own = context.replica(part).term.branch
         sources = sorted(tally.sources, key=lambda source: tally.sources[source].term.branch != own)
         self._read(candidate, tally, sources, True)

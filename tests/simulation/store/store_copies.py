@@ -32,12 +32,13 @@ class CopiesOperator(Operator):
     releases", it is drawn too, and two members neither publish nor follow the setting, like those of release 0.7.
     """
 
-    def __init__(self, mode: str) -> None:
+    def __init__(self, mode: str, has_sick_disks: bool = False) -> None:
         self._draws = chance = rng("copies")
         choices = [*Operator.ACTIONS, Operator.split, Operator.restart_in_turn, Operator.give_up]
         later = chance.choices([*choices, *[CopiesOperator.lose_two] * 2], k=3)
         kind = chance.choice(("disk", "disk", "disk", "memory", "mixed"))
-        super().__init__(kind, [CopiesOperator.grow_to_five, *later])
+        actions = [CopiesOperator.grow_to_five, *later]
+        super().__init__("disk" if has_sick_disks else kind, actions, has_sick_disks=has_sick_disks)
         self.resized: Counter[str] = Counter()
         """How often a set of more than three replicas has "grown" and "shrunk"."""
         self._numbers_of_copies = {"five": (5,), "drawn": (3, 3, 3, 4, 5, 7), "mixed releases": (3, 5, 5, 5)}[mode]
@@ -78,6 +79,6 @@ class CopiesOperator(Operator):
             return await super().play()
 
 
-async def a_day_with_more_copies(mode: str) -> Operator:
+async def a_day_with_more_copies(mode: str, has_sick_disks: bool = False) -> Operator:
     """Run the scenario for one seed."""
-    return await CopiesOperator(mode).play()
+    return await CopiesOperator(mode, has_sick_disks).play()

@@ -1,6 +1,7 @@
 """A simulated operator who performs routine operations on a ring while clients read and write.
 
-A fifth of the seeds also draw narrow links, which bulk traffic fills.
+A fifth of the seeds also draw narrow links, which bulk traffic fills. In a quarter, disks become slow, hang or fill up
+during the operations.
 
 The checker makes no exception for changing membership. `violations` returns a sentence for each of these that fails:
 
@@ -28,12 +29,21 @@ from clusterkit.store.protocol.leadership import Leadership
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import name_of
 from clusterkit.store.replication.bookkeeper import Bookkeeper
+from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.presence import REPLICA_KEY
 from clusterkit.store.store import key_places
 from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.machine import here
 from clusterkit.testing.sim_cluster import Crashed
-from tests.simulation.store.store_rules import MISSING, Evidence, act, disks_for, not_linearizable, unfinished
+from tests.simulation.store.store_rules import (
+    MISSING,
+    Evidence,
+    act,
+    disks_for,
+    member_of,
+    not_linearizable,
+    unfinished,
+)
 from tests.support.bulk import bulk, draw_load, narrow, serve_files
 
 NAMES = "abcdefg"
@@ -44,7 +54,7 @@ AUTO_REMOVE = 8.0  # seconds
 class Operator:
     """The run for one seed. ``kind`` says which members have disks: "disk", "memory" or "mixed"."""
 
-    def __init__(self, kind=None, actions=None, is_crowded=None) -> None:
+    def __init__(self, kind=None, actions=None, is_crowded=None, has_sick_disks=None) -> None:
         self.chance = chance = rng("operator")
         self.kind = kind or chance.choice(("disk", "disk", "memory", "mixed"))
         self.on_disk = {
@@ -64,6 +74,11 @@ class Operator:
         config = Config(call_timeout=2.0, watchdog=None, auto_remove_after=chance.choice((None, AUTO_REMOVE)))
         self._links = rng("links")
         self.is_crowded = actions is None and self._links.random() < 0.2 if is_crowded is None else is_crowded
+        self._illness = rng("disks")
+        is_drawn = actions is None and self._illness.random() < 0.25
+        self.has_sick_disks = is_drawn if has_sick_disks is None else has_sick_disks
+        self.stalls = 0
+        """How often a member has found its disk stalled in an election."""
         conditions = narrow(self._links.choice((8, 20)), 0.02) if self.is_crowded else Conditions(latency, latency)
         self.sim = SimCluster((), app=self._app, config=config, conditions=conditions)
 
@@ -272,11 +287,41 @@ class Operator:
         async with bulk(node, peers, draw_load(self._links)):
             await asyncio.sleep(3)
 
+    # -- disks
+
+    async def _sicken_disks(self, disks) -> None:
+        """Impose one fault after another on some disks, or on all of them."""
+        chance = self._illness
+        while self.has_sick_disks:
+            await asyncio.sleep(3 * chance.random())
+            if self.is_idle or not (names := [name for name in self.running if name in disks]):
+                continue
+            fault = chance.choices(("hangs", "slow", "is_full"), (5, 3, 1))[0]
+            names = chance.sample(names, min(len(names), chance.choice((1, 1, 1, 2, 2, len(names)))))
+            self.note("disk", fault, *names)
+            for name in names:
+                if fault == "slow":
+                    disks[name].latency = (0.0, chance.choice((0.1, 1.0, 5.0)))
+                else:
+                    setattr(disks[name], fault, True)
+            try:
+                await asyncio.sleep(chance.choice((1.0, 4.0, 8.0, 15.0)))
+            finally:
+                for name in names:
+                    disks[name].heal()
+
+    async def _restart_failed(self) -> None:
+        """Restart the members whose disks have been full, as the manual says."""
+        for name in self.running:
+            if self.sim[name].store.holding() is not None and member_of(self.sim[name]).failure is not None:
+                await self.stop(name)
+                await self.start(name)
+
     # -- the story
 
     async def play(self) -> "Operator":
         actions = self._actions or self.chance.choices([*self.ACTIONS * 3, Operator.give_up], k=len(KEYS))
-        with disks_for(self.on_disk), self._observed():
+        with disks_for(self.on_disk) as disks, self._observed():
             async with self.sim, asyncio.TaskGroup() as clients:
                 first = NAMES[: self.chance.choice((1, 2, 3, 3, 3, 4, 5))]
                 for name in first:
@@ -285,10 +330,16 @@ class Operator:
                 for name in NAMES:
                     clients.create_task(self._serve(name))
                 clients.create_task(self._crowd_links())
+                illness = clients.create_task(self._sicken_disks(disks))
                 for number, action in enumerate(actions):
                     await self.wait(2.0)
                     self.evidence.keys = KEYS[: number + 1]  # so partitions are created at all times
                     await action(self)
+                    await self._restart_failed()
+                illness.cancel()
+                if self.has_sick_disks:
+                    await asyncio.sleep(6.0)  # for the transactions that have begun
+                    await self._restart_failed()
                 await self._bring_back()
                 self.evidence.is_over = True
         return self
@@ -312,7 +363,11 @@ class Operator:
 
     @contextmanager
     def _observed(self) -> Iterator[None]:
-        note_loss, reconfigure = Bookkeeper._note_loss, Leadership.reconfigure
+        note_loss, reconfigure, is_stalled = Bookkeeper._note_loss, Leadership.reconfigure, StoreMember.is_stalled
+
+        def counted(member):
+            self.stalls += (answer := is_stalled.fget(member))
+            return answer
 
         def noted(bookkeeper, forced):
             self.forced.append(forced)
@@ -331,6 +386,7 @@ class Operator:
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(Bookkeeper, "_note_loss", noted)
             patched.setattr(Leadership, "reconfigure", reconfigured)
+            patched.setattr(StoreMember, "is_stalled", property(counted))
             yield
 
     def _may_lose(self, replica: str) -> bool:
@@ -348,6 +404,6 @@ class Operator:
         return [*(f"{key} is not linearizable" for key in wrong), *self.problems]
 
 
-async def an_ordinary_day(kind=None, actions=None, is_crowded=None) -> Operator:
+async def an_ordinary_day(kind=None, actions=None, is_crowded=None, has_sick_disks=None) -> Operator:
     """Run the scenario for one seed."""
-    return await Operator(kind, actions, is_crowded).play()
+    return await Operator(kind, actions, is_crowded, has_sick_disks).play()

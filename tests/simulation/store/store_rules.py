@@ -17,12 +17,13 @@ from random import Random
 
 import pytest
 
-from clusterkit import ClusterError, Config, Conflict, Node
-from clusterkit.runtime import now, rng
+from clusterkit import ClusterError, Config, Conflict, Node, StoreError
+from clusterkit.runtime import in_thread, now, rng
 from clusterkit.store import ring
 from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Header
 from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication.journal import Journal, _error_of
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.store import Store
 from clusterkit.testing.history import History, Operation
@@ -38,13 +39,26 @@ MISSING = -1
 
 
 class SimDisk:
-    """What a member has on disk, which outlives it."""
+    """What a member has on disk, which outlives it. A test can make it slow, let it hang, or fill it up."""
 
     def __init__(self, name: str) -> None:
         self.replica = f"{name}/d0000{ord(name[0]):04x}"
         self.clock = 0.0
         self.entries: dict[tuple[int, str], StoreEntry] = {}
         self.headers: dict[int, Header] = {}
+        self.latency = (0.0, 0.0)
+        """The least and the most seconds that a transaction takes."""
+        self.hangs = self.is_full = False
+
+    def heal(self) -> None:
+        self.latency, self.hangs, self.is_full = (0.0, 0.0), False, False
+
+    async def take_time(self) -> None:
+        """Wait for as long as half of a transaction takes. A crash may come before or after the write."""
+        if self.latency[1]:
+            await asyncio.sleep(rng("latency").uniform(*self.latency) / 2)
+        while self.hangs:
+            await asyncio.sleep(0.1)
 
     def load(self) -> dict[int, Replica]:
         """Return the copies as they were written last."""
@@ -60,6 +74,8 @@ class SimDisk:
         self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> None:
         """Write atomically."""
+        if self.is_full:
+            raise StoreError(f"no space left for {self.replica}", reason="full")
         for place, entry in entries.items():
             if entry is None:
                 self.entries.pop(place, None)
@@ -159,9 +175,15 @@ def _cluster(chance: Random, names: str) -> SimCluster:
 
 
 @contextmanager
-def disks_for(names: Iterable[str]) -> Iterator[None]:
-    """Give the simulated members of these names a disk that outlives them."""
+def disks_for(names: Iterable[str]) -> Iterator[dict[str, SimDisk]]:
+    """Give the simulated members of these names a disk that outlives them. Yield the disks that have been opened."""
     disks: dict[str, SimDisk] = {}
+
+    async def write(journal: Journal, transaction: Callable[[], object]) -> None:
+        await journal._disk.take_time()
+        error = await in_thread(partial(_error_of, transaction))
+        await journal._disk.take_time()
+        journal._ended(error)
 
     async def open_disk(_: object, name: str) -> SimDisk | None:
         return disks.setdefault(name, SimDisk(name)) if name in names else None
@@ -169,7 +191,8 @@ def disks_for(names: Iterable[str]) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(ring, "open_disk", open_disk)
         patched.setattr(ring, "has_file", lambda _: here().name in disks)
-        yield
+        patched.setattr(Journal, "_simulate", write)
+        yield disks
 
 
 def member_of(node: Node) -> StoreMember:
