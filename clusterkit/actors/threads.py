@@ -23,7 +23,7 @@ from clusterkit.errors import UsageError
 from clusterkit.introspection.loops import running_loop
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 from clusterkit.kernel.in_context import InContext
-from clusterkit.runtime import Tasks, Threads
+from clusterkit.runtime import NoThread, Tasks, Threads
 
 S = TypeVar("S")
 P = ParamSpec("P")
@@ -68,6 +68,8 @@ async def _run(work: Callable[[], T], shown: str) -> T:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if bridge.asked.done():
                 await InContext(bridge.context, Observed(bridge.serve()))
+        if isinstance(error := thread.exception(), NoThread):  # callers of earlier releases do not know this class
+            raise RuntimeError(*error.args)  # noqa: TRY004
         value = thread.result()
         return await value if isawaitable(value) else value
     finally:

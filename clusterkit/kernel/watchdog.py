@@ -126,11 +126,17 @@ class Watchdog:
         self._expect()
         self._daemon = Daemon(f"clusterkit/{self._node}/watchdog", self._watch)
 
+    def _take_over(self) -> None:
+        try:
+            self._begin()
+        except RuntimeError:  # the system allows no more threads
+            self._timer.call_later(1.0, self._take_over)
+
     def close(self) -> None:
         """Stop the thread, handing over to the next node on the loop, if any. May be called more than once."""
         others = tuple(watchdog for watchdog in self._all if watchdog is not self)
-        if self._daemon is not None and others:
-            others[0]._begin()
+        if others and self._all[0] is self:
+            others[0]._take_over()
         self._share(others)
         self._timer.cancel()
         if self._daemon is not None:

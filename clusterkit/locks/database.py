@@ -132,7 +132,7 @@ class DatabaseRegisters:
             with FileErrors().explained(files.folder):
                 return work()
 
-        return await self._thread.run(explain)
+        return await self._thread.run_or_here(explain)
 
 
 async def open_registers(database: Database) -> tuple[Registers, str]:

@@ -19,7 +19,7 @@ from clusterkit.errors import ArgumentError, LockLost, UsageError
 from clusterkit.introspection.bytecode import starts_tasks
 from clusterkit.introspection.frames import places_of
 from clusterkit.locks.lock import Lock
-from clusterkit.runtime import Tasks, Threads
+from clusterkit.runtime import NoThread, Tasks, Threads
 from clusterkit.system.logs import warn_once
 
 Job: TypeAlias = Callable[[], object] | Callable[[Lock], object]
@@ -106,7 +106,7 @@ def _warn_of_loop(function: str) -> None:
 async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks, *, is_chosen: bool) -> object:
     """Call a job in its own thread. A thread cannot be cancelled, so it keeps the lock if the caller is cancelled."""
     work = partial(contextvars.copy_context().run, _outcome_of, job)
-    running = tasks.spawn(Threads(1, "clusterkit/once").run(work), "job")
+    running = tasks.spawn(_outcome_in_thread(work), "job")
     try:
         result, error = await asyncio.shield(running)
     except asyncio.CancelledError:
@@ -129,6 +129,13 @@ def _is_for_lack_of_a_loop(error: RuntimeError) -> bool:
     """Return whether an error is the one that `asyncio.get_running_loop` or `asyncio.get_event_loop` raises."""
     is_asyncios = places_of(error)[-1].name == "get_event_loop"
     return type(error) is RuntimeError and (is_asyncios or error.args == ("no running event loop",))
+
+
+async def _outcome_in_thread(work: Callable[[], _Outcome]) -> _Outcome:
+    try:
+        return await Threads(1, "clusterkit/once").run(work)
+    except NoThread as error:  # the caller gets it, so it is no failure of the task
+        return None, error
 
 
 def _outcome_of(job: Callable[[], object]) -> _Outcome:

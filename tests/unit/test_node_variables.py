@@ -180,3 +180,13 @@ async def test_test_clusters_ignore_the_variables_of_a_developer(monkeypatch, tm
 def test_an_empty_database_variable_gets_a_warning_unless_the_program_has_chosen(database, warnings, caplog):
     resolve_settings("shop", database=database, environ=environ(DATABASE=" "))
     assert sum("CLUSTERKIT_DATABASE is empty" in message for message in caplog.messages) == warnings
+
+
+@pytest.mark.parametrize("name", ["STATE_DIR", "LOCAL_DIR"])
+@pytest.mark.parametrize("blank", [" ", "\r"])
+def test_a_blank_at_the_end_of_a_path_is_kept_and_gets_a_warning(name, blank, caplog):
+    variables = environ(**{"STATE_DIR": "/my data", name: f"/my data{blank}"})
+    assert resolve_settings(A, environ=variables).state_dir == variables["CLUSTERKIT_STATE_DIR"]
+    [message] = caplog.messages
+    assert name in message
+    assert repr(f"/my data{blank}") in message

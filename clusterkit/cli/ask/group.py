@@ -16,6 +16,10 @@ from clusterkit.disk.local_group import running_groups, running_nodes
 from clusterkit.errors import ClusterError, ConfigError, StateError
 from clusterkit.runtime import now
 
+_REFUSES = (
+    "the node is running, but cannot be reached at the address that it announces: check that the port is published,"
+    " and that listen= fits. Without expected_machines it may serve a separate store. Use -H and -p for its inner port"
+)
 _MAX_NAMED = 12
 
 
@@ -42,7 +46,8 @@ async def find_node(group: str, given: Mapping[str, Any], other: bytes | None, t
             failure.__cause__ = error
     assert failure is not None
     message = f"no node of group {group!r} answers; the last error: {failure.message}"
-    raise Failure(failure.exit_code, failure.code, message, failure.hint) from failure
+    hint = _REFUSES if isinstance(failure.__cause__, ConnectionRefusedError) else failure.hint
+    raise Failure(failure.exit_code, failure.code, message, hint) from failure
 
 
 def _running(group: str, name: str | None) -> tuple[list[NodeId], bytes]:

@@ -75,7 +75,7 @@ _LINEAGE_TABLES = (
 )
 _KIND = DatabaseKind(
     application=0x636B7270,
-    when_removed="save the data with `clusterkit store export FILE`",
+    when_removed="first run `clusterkit store export FILE`",
     format=2,
     schema=f"""
 CREATE TABLE entry (

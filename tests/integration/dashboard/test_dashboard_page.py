@@ -7,16 +7,18 @@ import re
 import signal
 import sys
 from asyncio.subprocess import PIPE
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 
 import httpx
 import pytest
 
 from clusterkit import Config, JobFailed
+from clusterkit.runtime import Tasks
 from clusterkit.testing import ProcessCluster
 from tests.integration.support.browser import CHROMIUM, TIMEOUT, chromium
 from tests.support import forked
 from tests.support.dashboard_app import Cart
+from tests.support.nodes import COOKIE
 
 pytestmark = [
     pytest.mark.slow,
@@ -128,6 +130,20 @@ async def test_an_operator_uses_the_page(tmp_path):
         await stop_with_ctrl_c(process)
         await shows(page, "server does not answer", ".outage")
         assert await page.run("errors") == []
+
+
+async def test_the_checks_name_a_task_that_has_died(start_node, tmp_path):
+    async def run_out_of_memory():
+        raise MemoryError
+
+    node, tasks = await start_node("a"), Tasks("node/a")
+    await asyncio.wait([tasks.spawn(run_out_of_memory(), "cookies")])
+    async with (
+        aclosing(tasks),
+        command("-p", str(node.id.port), "dashboard", CLUSTERKIT_COOKIE=COOKIE) as (_, url, _),
+        chromium(tmp_path) as browser,
+    ):
+        await shows(await opened(browser, url), "node/a/cookies", ".checks")
 
 
 async def requests_without_the_token_are_refused(url):

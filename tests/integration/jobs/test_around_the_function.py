@@ -334,3 +334,10 @@ async def test_a_thread_that_outlives_its_job_warns_and_a_direct_call_does_not(n
     go_on.set()
     late.join()
     assert len(warnings_in(caplog)) == 1
+
+
+def test_an_adapter_that_cannot_report_a_failure_is_logged(monkeypatch, caplog):
+    monkeypatch.setattr(hooks, "FAILING", {lambda _work, _error: 1 / 0})
+    with hooks.failing(hooks.Work("job", "plain"), KeyError()):
+        pass
+    assert [record.exc_info[0] for record in caplog.records] == [ZeroDivisionError]

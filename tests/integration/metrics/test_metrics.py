@@ -18,14 +18,16 @@ from urllib.request import urlopen
 
 import httpx
 import pytest
+import yaml
+from fastapi import FastAPI
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 import clusterkit.metrics
-from clusterkit import ConfigError, Conflict, GenServer, ListenError, Node, NoSuchMethod, UsageError, call
+from clusterkit import CacheGroup, ConfigError, Conflict, GenServer, ListenError, Node, NoSuchMethod, UsageError, call
 from clusterkit.admin import metrics as reading
-from clusterkit.admin.metrics_table import METRICS
+from clusterkit.admin.metrics_table import CACHE_METRICS, METRICS
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.run.node import read_metrics
 from clusterkit.runtime import in_thread
@@ -136,10 +138,45 @@ def expressions() -> dict[str, tuple[str, str]]:
     found = {f"{title} {each['refId']}": (each["expr"], each["legendFormat"]) for title, each in targets}
     for variable in board["templating"]["list"][1:]:
         found[variable["name"]] = variable["definition"], ""
+    [group] = yaml.safe_load(documented_alerts())["groups"]
+    assert len(group["rules"]) == 5
+    for rule in group["rules"]:
+        found[rule["alert"]] = rule["expr"], rule["annotations"]["summary"].replace("$labels.", "")
+    return found
+
+
+def documented_alerts() -> str:
     page = (ROOT / "docs/operations/telemetry.md").read_text(encoding="utf-8")
-    alerts = re.findall(r"- alert: (\w+)\n +expr: (.+)\n(?: +for: .+\n) +annotations:\n +summary: (.+)\n", page)
-    assert len(alerts) == 4
-    return found | {name: (query, summary.replace("$labels.", "")) for name, query, summary in alerts}
+    return re.findall(r"```yaml\n(groups:.*?)```", page, re.DOTALL)[0]
+
+
+@pytest.mark.parametrize(
+    ("values", "minute", "fires"),
+    [
+        ("0x200", 100, False),
+        ("0x99 1x100", 110, True),
+        ("_x100 3x100", 110, True),  # a new node has lost writes before its first scrape
+        ("_x100 3x100", 170, False),
+        ("3x99 stale _x9 3x100", 165, False),  # an hour after some failed scrapes
+    ],
+)
+def test_the_alert_for_lost_writes_fires_for_an_hour(values: str, minute: int, fires: bool, tmp_path: Path) -> None:
+    (tmp_path / "rules.yml").write_text(documented_alerts())
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": 'clusterkit_store_forced_partitions_total{node="a"}', "values": values}],
+        "promql_expr_test": [
+            {
+                "expr": 'count(ALERTS{alertname="ClusterkitStoreMayHaveLostWrites", alertstate="firing"})',
+                "eval_time": f"{minute}m",
+                "exp_samples": [{"labels": "{}", "value": 1}] if fires else [],
+            }
+        ],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    command = [find_promtool(), "test", "rules", tmp_path / "test.yml"]
+    checked = subprocess.run(command, capture_output=True, text=True, timeout=SOON, check=False)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
 async def test_the_dashboard_and_alerts_use_only_existing_metrics_and_labels(
@@ -354,6 +391,20 @@ async def test_a_route_answers_for_one_node_or_for_all_workers(start_node: NodeF
     assert await nodes(clusterkit.metrics.app(lambda: a, workers=True)) == {"a", "b"}
     async with httpx.AsyncClient(transport=httpx.ASGITransport(clusterkit.metrics.app())) as client:
         assert (await client.get("http://web/metrics")).status_code == 503
+
+
+async def test_the_documented_route_needs_no_redirect_and_a_scrape_can_select_metrics(start_node: NodeFactory) -> None:
+    app = FastAPI()
+    node = app.state.node = await start_node("a")
+    await CacheGroup(node, "rows", str.encode).get("ada")
+    app.add_route("/metrics", clusterkit.metrics.app(workers=True))
+    app.get("/{path:path}")(lambda path: path)
+    names = {"clusterkit_node_up", next(metric.name for metric in CACHE_METRICS if metric.kind == "gauge")}
+    query = "&".join(f"name[]={name}" for name in names)
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://web") as client:
+        assert families((await client.get("/metrics")).text).keys() > names
+        assert families((await client.get(f"/metrics?{query}")).text).keys() == names
+    assert families(await scrape(f"{clusterkit.metrics.serve(node, port=0).url}?{query}")).keys() == names
 
 
 @pytest.mark.timeout(5 * SOON)

@@ -133,7 +133,7 @@ class Operator:
     def spare(self, limit: int = 9) -> list[str]:
         """Members that may stop. If all that know a store in memory end, nobody is left to report its loss."""
         knowing = [name for name in self.running if self._knows_store(self.sim[name])]
-        witness = self.chance.choice(knowing) if knowing else ""
+        witness = self.chance.choice(knowing) if knowing else min(self.running, default="")
         return self.some([name for name in self.running if name != witness], limit)
 
     # -- what an operator does
@@ -334,6 +334,8 @@ class Operator:
                 for number, action in enumerate(actions):
                     await self.wait(2.0)
                     self.evidence.keys = KEYS[: number + 1]  # so partitions are created at all times
+                    if self.has_sick_disks:
+                        await asyncio.sleep(6 * self._illness.random())  # so that faults overlap with those elections
                     await action(self)
                     await self._restart_failed()
                 illness.cancel()

@@ -348,4 +348,12 @@ def not_linearizable(history: Iterable[Operation]) -> list[str]:
         by_key[key].append(
             Operation(each.client, name, each.argument, each.called, each.returned, result, each.outcome, each.error)
         )
-    return [key for key, each in by_key.items() if not linearizable(each, Register(MISSING))]
+    return [key for key, each in by_key.items() if not _is_linearizable(each)]
+
+
+def _is_linearizable(history: list[Operation]) -> bool:
+    """Check one key. Each unknown outcome doubles the search, so first suppose that those nobody saw had no effect."""
+    history = [one for one in history if not (one.unknown and one.name == "read")]
+    seen = {one.result for one in history if one.name == "read"}
+    likely = [one for one in history if not (one.unknown and one.name == "write" and one.argument not in seen)]
+    return linearizable(likely, Register(MISSING)) or linearizable(history, Register(MISSING))

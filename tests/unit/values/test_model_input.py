@@ -2,6 +2,7 @@
 
 from decimal import Decimal
 from typing import Annotated, Any, NamedTuple
+from unittest.mock import Mock
 
 import pytest
 from pydantic import (
@@ -18,6 +19,7 @@ from pydantic import (
     model_validator,
 )
 from pydantic.alias_generators import to_camel
+from pydantic_core import MISSING
 from typing_extensions import TypeAliasType, TypedDict
 
 from clusterkit.values.annotations import codec_of
@@ -55,6 +57,11 @@ class Reading(User):
     @classmethod
     def trim(cls, data: Any) -> Any:
         return {"userId": int(data["userId"])}
+
+
+class Patch(BaseModel):
+    name: str | MISSING = MISSING
+    phone: str | MISSING | None = MISSING
 
 
 class Names(TypedDict):
@@ -99,6 +106,7 @@ MODELS = [
     ),
     holding(Annotated[Base64Str, Field(max_length=8)], TWICE),
     create_model("Unset", value=(Base64Str, "plain"))(),
+    *(Patch(), Patch(name="ada"), Patch(phone=None)),
 ]
 
 
@@ -109,6 +117,16 @@ def test_a_model_is_sent_and_saved_as_it_is(model: Any) -> None:
     assert (received, received.model_fields_set) == (model, model.model_fields_set)
     release = Release(thing=hint)
     assert (Release(release.save(thing=model), thing=hint).actor.thing, release.schema.take_warnings()) == (model, [])
+
+
+def test_a_failed_import_does_not_leave_a_model_without_its_encoders(monkeypatch: pytest.MonkeyPatch) -> None:
+    model = holding(Base64Str, TWICE)
+    codec = codec_of(type(model))
+    with monkeypatch.context() as patched:
+        patched.setattr("pydantic.TypeAdapter", Mock(side_effect=OSError("Too many open files")))
+        with pytest.raises((OSError, Mismatch), match="Too many"):
+            codec.unpack(codec.pack(model))
+    assert codec.unpack(codec.pack(model)) == model
 
 
 @pytest.mark.parametrize(

@@ -290,3 +290,19 @@ def test_a_member_of_a_broken_pair_gives_the_error_of_its_own_dial():
     assert "remove" not in text
     members[1]["state"] = "down"
     assert why not in "\n".join(shown(judge("r", "a", members)))
+
+
+def test_jobs_that_cannot_be_counted_are_reported_although_the_stores_work() -> None:
+    class Failing(Asked):
+        async def call_newer(self, *_: Any) -> Any:
+            raise NodeDown("the dispatcher is down")
+
+        async def call(self, command: str, *args: Any) -> Any:
+            if command == "store":
+                return {"used": True, "unavailable": 0, "can_stop": True}
+            return await super().call(command, *args)
+
+    async def ask() -> Any:
+        return await ask_status(Failing(1), 60.0)
+
+    assert {each["name"]: each["state"] for each in simulate(ask)["rows"]}["jobs"] == "warn"

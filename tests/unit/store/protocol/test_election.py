@@ -260,3 +260,23 @@ def test_a_voter_that_cannot_reach_a_quorum_does_not_campaign():
     cluster.start(B)
     cluster.run()
     assert len(cluster.leaders()) == 1
+
+
+# -- a disk that hangs
+
+
+@pytest.mark.parametrize(
+    ("since_win", "waited", "usual", "is_stalled"),
+    [(3.0, 3.0, 0.0, True), (1.0, 1.0, 0.0, False), (3.0, 3.0, 1.0, False), (60.0, 3.0, 0.0, False)],
+)
+def test_a_disk_is_stalled_only_if_it_is_far_slower_than_usual_and_than_fresh_promises(
+    cluster, since_win, waited, usual, is_stalled
+):
+    elections = cluster.machine(A).elections
+    assert elections.is_stalled(waited, usual, elections._won_at + since_win) == is_stalled
+    assert not cluster.machine(F).elections.is_stalled(100.0, 0.0, 100.0)
+
+
+def test_an_election_without_other_voters_says_nothing_about_other_disks():
+    cluster = Cluster(A).create(A)
+    assert not cluster.machine(A).elections.is_stalled(100.0, 0.0, 100.0)

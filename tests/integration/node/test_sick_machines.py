@@ -1,0 +1,139 @@
+"""A node says what is wrong with its disk, its tasks and its address."""
+
+import asyncio
+import logging
+import shutil
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from clusterkit import LocalStore, Node, NoQuorum, StoreError
+from clusterkit.cli.ask.failure import Failure
+from clusterkit.cli.ask.group import find_node
+from clusterkit.cli.commands.status import show_status
+from clusterkit.gossip import seeds
+from clusterkit.runtime import Tasks, failed_tasks
+from clusterkit.store import exclusive_file
+from clusterkit.store.exclusive_file import Database
+from clusterkit.testing.ports import hold_port
+from tests.integration.cli.test_status import look, row, states
+from tests.support.nodes import COOKIE, QUICK, eventually
+
+
+def errors_of(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+async def test_writes_to_a_removed_directory_are_reported_and_a_moved_one_is_not(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(exclusive_file, "_CHECK", 0.0)
+    node = Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / "first" / "state")
+    (tmp_path / "first").mkdir()
+    async with node, LocalStore(tmp_path / "first" / "own") as own:
+        await node.ring.join("test")
+        stores = node.store("carts"), own
+        await asyncio.gather(*(store.increment("ada") for store in stores))
+        (tmp_path / "first").rename(tmp_path / "second")
+        await asyncio.gather(*(store.increment("ada") for store in stores))
+        assert (errors_of(caplog), states(await look(node))["persistence"]) == ([], "ok")
+        shutil.rmtree(tmp_path / "second")
+        for number in (3, 4):
+            assert [await store.increment("ada") for store in stores] == [number] * 2
+        of_node, of_own = errors_of(caplog)
+        assert "store export" in of_node
+        assert str(tmp_path / "first" / "own") in of_own
+        [problem] = row(await look(node), "persistence")["problems"]
+        assert "store export" in problem["command"]
+
+
+async def test_status_names_full_disks_and_does_not_advise_giving_them_up(tmp_path, monkeypatch):
+    write = Database.write
+
+    def fill_up(database, *statements, **options):
+        if database.path.parent.name != "a":
+            raise StoreError("no space left", reason="full")
+        write(database, *statements, **options)
+
+    async with AsyncExitStack() as stack:
+        nodes = [Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / name) for name in "abc"]
+        for node in nodes:
+            await node.open()
+            stack.push_async_callback(node.aclose, leave=False)
+            await node.ring.join("test", [] if node is nodes[0] else [nodes[0].id.address])
+        carts = nodes[0].store("carts")
+        await carts.put("ada", 1)
+        async with asyncio.timeout(60):
+            while not (await nodes[0].store.status()).can_stop:
+                await asyncio.sleep(0.05)
+        monkeypatch.setattr(Database, "write", fill_up)
+        with pytest.raises(NoQuorum):
+            await carts.with_(timeout=1).put("ada", 2)
+        await eventually(lambda: len(nodes[0].store.backend.service.member.view.failed) == 2)
+        async with asyncio.timeout(60):
+            while "disk of b, c" not in row(report := await look(nodes[0]), "stores")["text"]:
+                await asyncio.sleep(0.05)
+        assert not report["well"]
+        assert "recover" not in show_status(report)
+
+
+async def test_status_names_each_dead_task_until_its_owner_closes(start_node):
+    async def fail(error):
+        raise error
+
+    node, tasks, checked = await start_node("a"), Tasks("node/a"), Tasks("checked", logged=False)
+    ended = [tasks.spawn(fail(MemoryError()), "cookies"), tasks.spawn(fail(KeyError()), "seeds")]
+    await asyncio.gather(*ended, checked.spawn(fail(OSError()), "request"), return_exceptions=True)
+    report = await look(node)
+    first, second = (problem["what"] for problem in row(report, "own tasks")["problems"])
+    assert all(word in first for word in ("node/a/cookies", "MemoryError"))
+    assert "node/a/seeds" in second
+    assert report["well"]
+
+    async def on_another_loop():
+        return failed_tasks()
+
+    assert await asyncio.to_thread(asyncio.run, on_another_loop()) == {}
+    await tasks.aclose()
+    assert "own tasks" not in states(await look(node))
+
+
+@pytest.fixture
+def ports(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
+    monkeypatch.setattr(seeds, "REVIEW_AFTER", 0.05)
+    with hold_port() as first, hold_port() as second, hold_port() as third:
+        yield [held.getsockname()[1] for held in (first, second, third)]
+
+
+async def test_a_node_whose_own_address_refuses_warns_until_it_meets_a_seed(ports, caplog):
+    announced, inner, other = (f"127.0.0.1:{port}" for port in ports)
+    async with Node(f"a@{announced}", cookie=COOKIE, config=QUICK, listen=inner) as node:
+        await node.ring.join("test", [announced, other], alone=True)
+        await eventually(lambda: announced in caplog.text)
+        assert "expected_machines" in caplog.text
+        inside = SimpleNamespace(id=SimpleNamespace(port=ports[1]))
+        [problem] = row(report := await look(inside), "cluster")["problems"]
+        assert all(word in problem["what"] for word in (announced, "expected_machines"))
+        assert report["well"]
+        async with Node(f"b@{other}", cookie=COOKIE, config=QUICK) as second:
+            await second.ring.join("test")
+            await eventually(lambda: len(node.ring.alive) == 2)
+            await eventually(lambda: not node.ring._unreachable)
+
+
+async def test_a_first_start_that_listens_at_every_address_is_quiet(ports, caplog):
+    own, _, other = (f"127.0.0.1:{port}" for port in ports)
+    async with Node(f"a@{own}", cookie=COOKIE, config=QUICK, listen=f"0.0.0.0:{ports[0]}") as node:
+        await node.ring.join("test", [own, other], alone=True)
+        await eventually(lambda: node.ring._joined.dialer._has_checked_self)
+        await eventually(lambda: all("own address" not in task.get_name() for task in asyncio.all_tasks()))
+        assert "cluster" not in states(await look(node))
+    assert [record for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+async def test_the_command_line_says_that_a_running_group_cannot_be_reached(ports):
+    announced, inner, _ = (f"127.0.0.1:{port}" for port in ports)
+    async with Node("shop", cookie=COOKIE, seeds=[announced], advertise=announced, listen=inner):
+        with pytest.raises(Failure) as raised:
+            await find_node("shop", {"expect": None}, COOKIE.encode(), 30.0)
+    assert "expected_machines" in raised.value.hint
