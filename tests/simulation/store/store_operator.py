@@ -102,9 +102,9 @@ class Operator:
             await serve_files(node)
 
     async def _read(self, node: Node, key: str):
-        return await self.evidence.history.record(
-            node.id.name, f"{key} read", None, node.store("carts").get(key, MISSING)
-        )
+        timeout = 6.0 if self.is_crowded else 2.0  # a read may cross a full link three times
+        reading = node.store("carts").with_(timeout=timeout).get(key, MISSING)
+        return await self.evidence.history.record(node.id.name, f"{key} read", None, reading)
 
     async def start(self, *names: str, seeds=None) -> None:
         self.note("start", *names)
