@@ -8,10 +8,11 @@ import subprocess
 import sys
 import threading
 from itertools import product
+from unittest.mock import AsyncMock
 
 import pytest
 
-from clusterkit import Config, GenServer, LocalStore, Node, StateError, StoreError, call
+from clusterkit import Config, GenServer, LocalStore, Node, StateError, StoreError, call, connect
 from clusterkit.disk.state_file import StateFile
 from clusterkit.gossip import state_directory
 from clusterkit.locks.voter_file import FILE, VoterFile
@@ -97,6 +98,43 @@ async def test_a_worker_that_has_taken_the_directory_tries_until_it_can_open_its
     async with second.lock("after", timeout=60):
         pass
     assert 1 <= caplog.text.count("unable to open") <= 2
+
+
+async def test_a_later_attempt_opens_nothing_if_the_directory_has_changed_hands(workers, monkeypatch):
+    first, _ = await workers.node(), await workers.node()
+    directory, user = first.ring.state_directory, AsyncMock()
+    await directory.try_again(user)
+    monkeypatch.setattr(state_directory, "_RETRY", 0.0)
+    async with directory.changing:
+        trying = asyncio.ensure_future(directory.try_again(user))
+        await asyncio.sleep(0.01)
+        held, directory._store = directory._store, None
+    await trying
+    directory._store = held
+    assert user.take_over.await_count == 1
+
+
+async def test_a_waiting_worker_without_descriptors_keeps_what_it_knows_of_the_directory(workers):
+    first, second = await workers.node(), await workers.node()
+    await first.store("carts").put("ada", 1)
+    shared = second.ring.state_directory.shared
+    await eventually(lambda: shared.note.replica)
+    assert second.ring.state_directory.replica_name == first.id.name
+    with shortage_app.descriptors():
+        assert shared._read_note().replica == shared.note.replica
+
+
+async def test_a_client_whose_member_has_gone_waits_for_a_thread_to_find_another(workers, no_threads):
+    first = await workers.node()
+    await first.store("carts").put("ada", 1)
+    async with connect("shop", config=QUICK) as client:
+        await workers.node()
+        await eventually(lambda: all(thread.name != "clusterkit/work" for thread in threading.enumerate()))
+        async with no_threads:
+            await first.aclose()
+            reading = asyncio.ensure_future(client.store("carts").get("ada"))
+            await asyncio.sleep(0.2)
+        assert await reading == 1
 
 
 async def test_a_damaged_store_and_an_older_copy_of_a_voter_are_not_opened_again(workers, monkeypatch, tmp_path):

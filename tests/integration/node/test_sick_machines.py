@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import shutil
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -101,14 +101,14 @@ async def test_status_names_each_dead_task_until_its_owner_closes(start_node):
 def ports(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
     monkeypatch.setattr(seeds, "REVIEW_AFTER", 0.05)
-    with hold_port() as first, hold_port() as second, hold_port() as third:
-        yield [held.getsockname()[1] for held in (first, second, third)]
+    with ExitStack() as stack:
+        yield [stack.enter_context(hold_port()).getsockname()[1] for _ in range(4)]
 
 
 async def test_a_node_whose_own_address_refuses_warns_until_it_meets_a_seed(ports, caplog):
-    announced, inner, other = (f"127.0.0.1:{port}" for port in ports)
+    announced, inner, other, stopped = (f"127.0.0.1:{port}" for port in ports)
     async with Node(f"a@{announced}", cookie=COOKIE, config=QUICK, listen=inner) as node:
-        await node.ring.join("test", [announced, other], alone=True)
+        await node.ring.join("test", [announced, other, stopped], alone=True)
         await eventually(lambda: announced in caplog.text)
         assert "expected_machines" in caplog.text
         inside = SimpleNamespace(id=SimpleNamespace(port=ports[1]))
@@ -121,9 +121,9 @@ async def test_a_node_whose_own_address_refuses_warns_until_it_meets_a_seed(port
             await eventually(lambda: not node.ring._unreachable)
 
 
-async def test_a_first_start_that_listens_at_every_address_is_quiet(ports, caplog):
-    own, _, other = (f"127.0.0.1:{port}" for port in ports)
-    async with Node(f"a@{own}", cookie=COOKIE, config=QUICK, listen=f"0.0.0.0:{ports[0]}") as node:
+async def test_a_first_start_that_reaches_its_own_address_is_quiet(ports, caplog):
+    own, other, *_ = (f"127.0.0.1:{port}" for port in ports)
+    async with Node(f"a@localhost:{ports[0]}", cookie=COOKIE, config=QUICK, listen=own) as node:
         await node.ring.join("test", [own, other], alone=True)
         await eventually(lambda: node.ring._joined.dialer._has_checked_self)
         await eventually(lambda: all("own address" not in task.get_name() for task in asyncio.all_tasks()))
@@ -132,7 +132,7 @@ async def test_a_first_start_that_listens_at_every_address_is_quiet(ports, caplo
 
 
 async def test_the_command_line_says_that_a_running_group_cannot_be_reached(ports):
-    announced, inner, _ = (f"127.0.0.1:{port}" for port in ports)
+    announced, inner, *_ = (f"127.0.0.1:{port}" for port in ports)
     async with Node("shop", cookie=COOKIE, seeds=[announced], advertise=announced, listen=inner):
         with pytest.raises(Failure) as raised:
             await find_node("shop", {"expect": None}, COOKIE.encode(), 30.0)

@@ -177,6 +177,23 @@ async def test_the_error_for_two_full_disks_names_them_and_does_not_advise_givin
             assert "recover" not in str(raised.value) + node.why_not_ready + member_of(node).refusal
 
 
+@pytest.mark.simulation
+async def test_a_member_that_joins_the_only_one_with_a_full_disk_creates_no_empty_store():
+    with disks_for("ab") as disks:
+        async with SimCluster("a", config=CONFIG) as sim:
+            await sim["a"].store("carts").put("ada", 1)
+            disks["a"].is_full = True
+            assert await failed_writes(sim, ["bob"], 3.0)
+            assert not sim["a"].ready
+            await sim.start("b", seeds=["a"])
+            with pytest.raises(NoQuorum, match="disk of a"):
+                await sim["b"].store("carts").with_(timeout=20).get("ada")
+            disks["a"].heal()
+            await sim.stop("a")
+            await sim.start("a", seeds=["b"])
+            assert await sim["b"].store("carts").with_(timeout=20).get("ada") == 1
+
+
 def play(seed, copies, caplog):
     caplog.set_level(logging.ERROR)
     if copies == 3:
