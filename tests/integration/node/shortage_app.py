@@ -1,4 +1,4 @@
-"""Imposes a passing fault on the nodes of this process, and then uses every feature. It prints what has failed, as JSON.
+"""Imposes a passing fault on the nodes of this process, and then uses every feature. It prints the failures as JSON.
 
 Arguments: a folder, the fault, the layout, and "used" or "unused" for whether the features have run before the fault.
 """
