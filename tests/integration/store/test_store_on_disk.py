@@ -79,7 +79,7 @@ def candidates(node: Node) -> set[str]:
 
 async def spoil(node: Node, statement: str) -> None:
     """Let all later writes to the disk of a node fail."""
-    journal: Any = member(node).journal
+    journal: Any = member(node)._journal
     await journal._threads.run(lambda: journal._disk._database._db.execute(statement))  # one thread uses it at a time
 
 
@@ -205,7 +205,7 @@ async def test_a_disk_that_hangs_at_the_end_leaves_no_task_behind(
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patched:
-        patched.setattr(store.member.journal, "aclose", hang)
+        patched.setattr(store.member._journal, "aclose", hang)
         closing = asyncio.create_task(store.aclose())
         await hangs.wait()
         closing.cancel()
