@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from clusterkit import Config, GenServer, LocalStore, Node, StateError, StoreError, call, connect
+from clusterkit import Config, GenServer, LocalStore, Node, NoQuorum, StateError, StoreError, call, connect
 from clusterkit.disk.state_file import StateFile
 from clusterkit.gossip import state_directory
 from clusterkit.locks.voter_file import FILE, VoterFile
@@ -20,6 +20,7 @@ from clusterkit.runtime import failed_tasks, resolve
 from clusterkit.store import local
 from clusterkit.store.replication import journal
 from clusterkit.store.replication.replica_file import ReplicaFile
+from clusterkit.store.sql import sqlite
 from tests.integration.node import shortage_app
 from tests.integration.support.group_workers import Workers, holds_directory, wait_until_replicated
 from tests.support.marks import long
@@ -200,6 +201,18 @@ async def test_a_local_store_refuses_a_write_without_a_thread_and_can_be_closed(
             await store.aclose()
     async with LocalStore(tmp_path / "file") as store:
         assert await store.get("ada") == 1
+
+
+async def test_a_sqlite_database_counts_as_unavailable_without_a_thread(no_threads, tmp_path, monkeypatch):
+    monkeypatch.setattr(sqlite, "_IDLE", 0.0)
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK, database=f"sqlite:///{tmp_path}/db") as node:
+        await node.store("carts").put("ada", 1)
+        await eventually(lambda: all("clusterkit/database" not in thread.name for thread in threading.enumerate()))
+        async with no_threads:
+            with pytest.raises(NoQuorum):
+                await node.store("carts").with_(timeout=0.3).put("ada", bytes(500_000))
+        await node.store("carts").put("ada", 3)
+        assert failed_tasks() == {}
 
 
 class Oven(GenServer):
