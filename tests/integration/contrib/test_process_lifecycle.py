@@ -161,8 +161,9 @@ def test_gevent_is_refused_every_time(run):
         store = clusterkit.sync.Node("shop").store("cache")
         store.put("before", 1)
 
-        from gevent import monkey
+        from gevent import get_hub, monkey
 
+        get_hub()  # The first hub imports modules. After the patch, gevent deadlocks if two threads do that at once.
         monkey.patch_thread()
         refused(lambda: store.put("after", 1), "worker class")
         server = socketio.Server(client_manager=Manager("shop"), async_mode="threading")
