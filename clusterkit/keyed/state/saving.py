@@ -24,7 +24,7 @@ from clusterkit.kernel.waits import awaits
 from clusterkit.keyed.model.saving import ONLY_CAPTURE, ONLY_SAVE, Effect, Effects, Phase, Reply, SavingMachine, Unsaved
 from clusterkit.keyed.state.actor_state import ActorState, Capture
 from clusterkit.keyed.state.changes import ChangeTracker
-from clusterkit.runtime import now, wall_time
+from clusterkit.runtime import now, paced, wall_time
 from clusterkit.system.timer import ResettableTimer
 
 logger = logging.getLogger("clusterkit.actors")
@@ -72,11 +72,9 @@ class TaskSaves:
         """Keep saving, until cancelled."""
         while await self._has_savers.wait():
             await asyncio.sleep(_SAVE_AFTER)
-            for number, saver in enumerate(list(self._savers), 1):
+            async for saver in paced(list(self._savers), _BATCH):
                 if not saver.save_in_background():
                     del self._savers[saver]
-                if number % _BATCH == 0:
-                    await asyncio.sleep(0)
             if not self._savers:
                 self._has_savers.clear()
 
