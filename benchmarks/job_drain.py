@@ -1,6 +1,6 @@
 """Two worker processes drain a queue of empty jobs that was filled beforehand: ``python -m benchmarks.job_drain``.
 
-The rate is taken between 10 % and 90 % of the queue. Each job appends one byte to a file, whose size is the progress.
+The rate is taken between 10 % and 90 % of the queue. Each job appends the time to a file.
 clusterkit, huey and PgQueuer sync to disk, and the Redis of the others keeps nothing. Only clusterkit and huey store results.
 `SYSTEMS` has the settings. Faster systems get longer queues, so that no turn is too short to be timed.
 
@@ -12,8 +12,10 @@ With --delay, the jobs of 20 ms reach PostgreSQL through a relay that adds so ma
 import argparse
 import asyncio
 import json
+import math
 import os
 import sqlite3
+import struct
 import sys
 import tempfile
 import time
@@ -32,7 +34,10 @@ from benchmarks.side_by_side import Turns, table_of
 from benchmarks.whole_site.hindrances import distant
 
 WORKERS = 2
-DISPATCHER = WORKERS  # the number of the worker that runs no jobs
+DISPATCHER = -1  # the number of the worker that runs no jobs
+TICK = struct.Struct("d")  # a reading of the monotonic clock, which all processes share
+FIRST_SHARE, LAST_SHARE = 0.1, 0.9  # the part of a queue that is timed
+FEWEST_JOBS = 10
 
 
 class System(NamedTuple):
@@ -59,7 +64,7 @@ class Drained(NamedTuple):
     rate: float
     """Jobs per second."""
     cost: float
-    """The processor seconds per job of the worker that started first."""
+    """The processor seconds per job of the worker that started first, or NaN if the turn was too short to tell."""
 
 
 PLAIN, SQLITE, POSTGRES = "SQLite, plain `def`, default concurrency", "SQLite, async", "PostgreSQL, async"
@@ -156,9 +161,45 @@ async def arq_role(system: System, url: str, jobs: int, tick: Any, worker: int) 
         await arq.Worker([arq.func(empty, name="empty")], redis_pool=pool, **options).async_run()
 
 
+def write_tick(ticks: int) -> None:
+    os.write(ticks, TICK.pack(time.monotonic()))
+
+
+def count_ticks(ticks: int) -> int:
+    return os.fstat(ticks).st_size // TICK.size
+
+
+def read_ticks(ticks: int) -> list[float]:
+    data = os.pread(ticks, count_ticks(ticks) * TICK.size, 0)
+    return sorted(at for (at,) in TICK.iter_unpack(data))
+
+
+async def wait_for_ticks(ticks: int, wanted: float) -> int:
+    """Wait until so many jobs have run, and return how many have. Raise `TimeoutError` if the workers stall."""
+    while (done := count_ticks(ticks)) < wanted:
+        async with asyncio.timeout(servers.START_TIMEOUT):
+            while count_ticks(ticks) == done:
+                await asyncio.sleep(0.005)
+    return done
+
+
+def rate_of(times: list[float], jobs: int) -> float:
+    """Return the jobs per second in the timed part of a queue."""
+    first, last = int(FIRST_SHARE * jobs) - 1, int(LAST_SHARE * jobs) - 1
+    return (last - first) / (times[last] - times[first])
+
+
+def cost_of(count: float, processor_time: float) -> float:
+    """Return the processor time per job. A short queue can end between two polls, or within one step of that clock."""
+    if not count or not processor_time:
+        return math.nan
+    return processor_time / count
+
+
 def play(system: System, url: str, folder: str, jobs: int, worker: int) -> Any:
     """Enqueue some jobs, or with none be the worker with this number."""
-    tick = partial(os.write, os.open(f"{folder}/ticks", os.O_WRONLY | os.O_APPEND), b".")
+    ticks = os.open(f"{folder}/ticks", os.O_WRONLY | os.O_APPEND)
+    tick = partial(write_tick, ticks)
 
     def empty(number: int) -> int | None:
         tick()
@@ -202,7 +243,7 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
         url = postgres.new_database() if system.storage == "PostgreSQL" else f"sqlite:///{folder}/jobs.db"
         if system.storage == "Redis":
             url = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis())).port}"
-        ticks = os.open(f"{folder}/ticks", os.O_CREAT | os.O_WRONLY)
+        ticks = os.open(f"{folder}/ticks", os.O_CREAT | os.O_RDONLY)
         stack.callback(os.close, ticks)
         command = sys.executable, "-m", "benchmarks.job_drain", "--play", json.dumps(system)
         options = {
@@ -222,12 +263,12 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
                 workers.append(await stack.enter_async_context(worker))
                 while own_dispatcher and not await asyncio.to_thread(Path(folder, "dispatching").exists):
                     await asyncio.sleep(0.05)
-            for share in (0.1, 0.9):
-                while (done := os.fstat(ticks).st_size) < share * jobs:
-                    await asyncio.sleep(0.005)
-                marks.append((done, time.monotonic(), sum(psutil.Process(workers[0].pid).cpu_times()[:2])))
-        count, seconds, processor_time = (after - before for before, after in zip(*marks, strict=True))
-        return Drained(count / seconds, processor_time / count)
+        for share in (FIRST_SHARE, LAST_SHARE):
+            done = await wait_for_ticks(ticks, share * jobs)
+            marks.append((done, sum(psutil.Process(workers[0].pid).cpu_times()[:2])))
+        times = read_ticks(ticks)
+    count, processor_time = (after - before for before, after in zip(*marks, strict=True))
+    return Drained(rate_of(times, jobs), cost_of(count, processor_time))
 
 
 async def rates_of(systems: dict[str, System], postgres: Any, rounds: int, jobs: int | None) -> Turns:
@@ -277,6 +318,9 @@ async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> st
     for system in (SYSTEMS[SQLITE], SYSTEMS[POSTGRES]):
         turns = [await drain(system, postgres, jobs, own_dispatcher=True) for _ in range(rounds)]
         rate, cost = median(turn.rate for turn in turns), median(turn.cost for turn in turns)
+        if any(math.isnan(turn.cost) for turn in turns):
+            print(f"{system.storage}: too few jobs to measure processor time. Raise --jobs.", file=sys.stderr)
+            cost = math.nan
         rows.append([system.storage, report.figure(rate), report.figure(cost * 1e6, "us"), report.figure(1 / cost)])
     return report.markdown(["", "jobs per second", "the dispatcher's CPU per job", "estimated ceiling"], rows)
 
@@ -294,6 +338,8 @@ def main() -> None:
         system, url, folder, jobs, worker = options.play
         play(System(*json.loads(system)), url, folder, int(jobs), int(worker))
         return
+    if options.jobs and options.jobs < FEWEST_JOBS:
+        parser.error(f"--jobs must be at least {FEWEST_JOBS}, not {options.jobs}")
     measure: Callable[[Any, int, int | None], Coroutine[Any, Any, str]]
     if options.waiting:
         name, measure, rivals = "waiting-jobs", compare_waiting, servers.require("pgqueuer", "uvloop")
