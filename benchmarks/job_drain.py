@@ -7,6 +7,10 @@ clusterkit, huey and PgQueuer sync to disk, and the Redis of the others keeps no
 With --waiting, each job waits for 20 ms, and clusterkit and PgQueuer have equally many slots. PgQueuer runs with several batch
 sizes, and the table has the best. With --dispatcher, a third worker only hands out empty jobs, and its processor time is measured.
 With --delay, the jobs of 20 ms reach PostgreSQL through a relay that adds so many milliseconds to each round trip.
+
+Two modes measure limits for the whole cluster, with jobs of 20 ms and PostgreSQL 20 ms away. --limited compares
+cluster_concurrency=16 with the same limit of PgQueuer. --rate-limited counts the starts of two and of six workers with
+rate_limit=(100, 1), and fails if any second has more. In both, --revision adds the package of a git revision.
 """
 
 import argparse
@@ -19,8 +23,9 @@ import struct
 import sys
 import tempfile
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -56,6 +61,11 @@ class System(NamedTuple):
     """The seconds that are added to each round trip of a worker to PostgreSQL."""
     limit: int = 0
     """How many jobs may run at a time in all workers together."""
+    rate_limit: int = 0
+    """How many jobs may start in any second. Only for clusterkit with slots."""
+    workers: int = WORKERS
+    tree: str = str(report.ROOT)
+    """The folder that has the package ``clusterkit``."""
 
 
 class Drained(NamedTuple):
@@ -88,9 +98,20 @@ RIVALS = {
 BATCH_SIZES = {10: (1, 2, 3, 4, 5), 64: (8, 16, 24, 32)}
 """For each number of slots. PgQueuer refuses batches of more than half of its slots."""
 LIMIT = 16
+RATE_LIMIT = 100  # starts per second
+LIMITED = System("clusterkit", "PostgreSQL", 2_000, slots=64, wait=0.02, delay=0.02, limit=LIMIT)
+RATE_LIMITED = System("clusterkit", "PostgreSQL", 625, slots=10, wait=0.02, delay=0.02, rate_limit=RATE_LIMIT)
 
 
-async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> None:
+async def wait_for_all_workers(folder: str, workers: int) -> None:
+    """Keep the first workers from draining much of the queue while the others are still starting."""
+    arrivals = os.open(f"{folder}/arrivals", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+    write_tick(arrivals)
+    await wait_for_ticks(arrivals, workers)
+    os.close(arrivals)
+
+
+async def clusterkit_role(system: System, url: str, folder: str, jobs: int, tick: Any) -> None:
     from clusterkit import Node, job  # noqa: PLC0415 - the rivals' processes do without it
 
     async def empty(number: int) -> int:
@@ -103,12 +124,23 @@ async def clusterkit_role(system: System, url: str, jobs: int, tick: Any) -> Non
         tick()
         return number
 
-    work = job(cluster_concurrency=system.limit or None)(empty if system.slots else blocking)
+    async def rate_limited(number: int) -> int:
+        tick()  # first, because the limit applies to starts
+        await asyncio.sleep(system.wait)
+        return number
+
+    work: Any
+    if system.rate_limit:
+        work = job(rate_limit=(system.rate_limit, 1))(rate_limited)
+    else:
+        work = job(cluster_concurrency=system.limit or None)(empty if system.slots else blocking)
     async with Node("drain", database=url) as node:
         if jobs:
             await node.jobs.enqueue_many(work, [(number,) for number in range(jobs)])
         else:
             options: dict[str, Any] = {"concurrency": system.slots} if system.slots else {}
+            if system.rate_limit:
+                await wait_for_all_workers(folder, system.workers)
             node.jobs.work(work, **options)
             await node.run_until_signal()
 
@@ -183,9 +215,18 @@ async def wait_for_ticks(ticks: int, wanted: float) -> int:
     return done
 
 
-def rate_of(times: list[float], jobs: int) -> float:
+def check_rate_limit(starts: list[float], limit: int) -> None:
+    """Exit if any interval of one second has more of the sorted starts than the limit allows."""
+    peak = max(bisect_left(starts, at + 1) - number for number, at in enumerate(starts))
+    if peak > limit:
+        sys.exit(f"The rate limit of {limit} was exceeded: {peak} jobs started within one second.")
+
+
+def rate_of(times: list[float], jobs: int, rate_limit: int = 0) -> float:
     """Return the jobs per second in the timed part of a queue."""
     first, last = int(FIRST_SHARE * jobs) - 1, int(LAST_SHARE * jobs) - 1
+    if rate_limit:  # jobs start in bursts, and a part of a burst would count without its pause
+        first += (last - first) % rate_limit
     return (last - first) / (times[last] - times[first])
 
 
@@ -208,7 +249,7 @@ def play(system: System, url: str, folder: str, jobs: int, worker: int) -> Any:
     if worker == DISPATCHER:
         return asyncio.run(dispatcher_role(url, folder))
     if system.library == "clusterkit":
-        return asyncio.run(clusterkit_role(system, url, jobs, tick))
+        return asyncio.run(clusterkit_role(system, url, folder, jobs, tick))
     if system.library == "PgQueuer":
         return servers.library("uvloop").run(pgqueuer_role(system, url, jobs, tick))
     if system.library == "arq":
@@ -245,9 +286,11 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
             url = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis())).port}"
         ticks = os.open(f"{folder}/ticks", os.O_CREAT | os.O_RDONLY)
         stack.callback(os.close, ticks)
-        command = sys.executable, "-m", "benchmarks.job_drain", "--play", json.dumps(system)
+        # Without -P, the package in the current folder would come before the one in PYTHONPATH.
+        command = sys.executable, "-P", "-m", "benchmarks.job_drain", "--play", json.dumps(system)
+        path = os.pathsep.join([system.tree, str(report.ROOT)])
         options = {
-            "env": os.environ | {"CLUSTERKIT_LOCAL_DIR": folder, "PYTHONWARNINGS": "ignore"},
+            "env": os.environ | {"CLUSTERKIT_LOCAL_DIR": folder, "PYTHONWARNINGS": "ignore", "PYTHONPATH": path},
             "stdout": asyncio.subprocess.DEVNULL,
         }
         async with servers.process(*command, url, folder, str(jobs), "0", **options) as producer:
@@ -258,7 +301,7 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
             url = url.replace(f":{port}/", f":{await stack.enter_async_context(distant(port, system.delay))}/")
         workers, marks = [], []
         async with asyncio.timeout(servers.START_TIMEOUT):
-            for number in [DISPATCHER, *range(WORKERS)] if own_dispatcher else range(WORKERS):
+            for number in [DISPATCHER, *range(system.workers)] if own_dispatcher else range(system.workers):
                 worker = servers.process(*command, url, folder, "0", str(number), **options)
                 workers.append(await stack.enter_async_context(worker))
                 while own_dispatcher and not await asyncio.to_thread(Path(folder, "dispatching").exists):
@@ -267,8 +310,10 @@ async def drain(system: System, postgres: Any, jobs: int | None, *, own_dispatch
             done = await wait_for_ticks(ticks, share * jobs)
             marks.append((done, sum(psutil.Process(workers[0].pid).cpu_times()[:2])))
         times = read_ticks(ticks)
+    if system.rate_limit:
+        check_rate_limit(times, system.rate_limit)
     count, processor_time = (after - before for before, after in zip(*marks, strict=True))
-    return Drained(rate_of(times, jobs), cost_of(count, processor_time))
+    return Drained(rate_of(times, jobs, system.rate_limit), cost_of(count, processor_time))
 
 
 async def rates_of(systems: dict[str, System], postgres: Any, rounds: int, jobs: int | None) -> Turns:
@@ -313,6 +358,36 @@ async def compare_distant(delays: list[float], postgres: Any, rounds: int, jobs:
     return table_of("jobs of 20 ms per second", rows)
 
 
+async def compare_limited(revisions: dict[str, str], postgres: Any, rounds: int, jobs: int | None) -> str:
+    """Compare a concurrency limit with PgQueuer's best batch size, and with the revisions, given with their folders."""
+    name = f"at most {LIMIT} jobs at a time"
+    rivals = {
+        f"PgQueuer with batches of {size}": LIMITED._replace(library="PgQueuer", jobs=800, prefetch=size)
+        for size in (8, 16, 32)
+    }
+    earlier = {revision: LIMITED._replace(jobs=500, tree=tree) for revision, tree in revisions.items()}
+    turns = await rates_of(rivals | {name: LIMITED} | earlier, postgres, rounds, jobs)
+    best = max(rivals, key=turns.median)
+    rows = [[f"{name}, against {rival}", *turns.cells(name, rival)] for rival in (best, *earlier)]
+    return table_of("jobs of 20 ms per second", rows)
+
+
+async def measure_rate_limited(revisions: dict[str, str], postgres: Any, rounds: int, jobs: int | None) -> str:
+    """Measure how much of a rate limit is used. PgQueuer has no such limit."""
+    head, rows = f"starts per second, of at most {RATE_LIMIT}", []
+    for workers in (2, 6):
+        name, ours = f"{workers} workers", RATE_LIMITED._replace(workers=workers)
+        earlier = {revision: ours._replace(tree=tree) for revision, tree in revisions.items()}
+        turns = await rates_of({name: ours} | earlier, postgres, rounds, jobs)
+        if earlier:
+            rows += [[f"{name}, against {revision}", *turns.cells(name, revision)] for revision in earlier]
+        else:
+            rows.append([name, report.figure(turns.median(name))])
+    if revisions:
+        return table_of(head, rows)
+    return report.markdown([head, "clusterkit"], rows)
+
+
 async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> str:
     rows = []
     for system in (SYSTEMS[SQLITE], SYSTEMS[POSTGRES]):
@@ -325,27 +400,18 @@ async def measure_dispatcher(postgres: Any, rounds: int, jobs: int | None) -> st
     return report.markdown(["", "jobs per second", "the dispatcher's CPU per job", "estimated ceiling"], rows)
 
 
-def main() -> None:
-    parser = report.parser(__doc__, rounds=3)
-    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 400 to 16,000)")
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--waiting", action="store_true", help="compare jobs of 20 ms with PgQueuer")
-    mode.add_argument("--dispatcher", action="store_true", help="measure the worker that hands out jobs")
-    mode.add_argument("--delay", type=report.duration, nargs="+", metavar="MS", help="make PostgreSQL distant")
-    parser.add_argument("--play", nargs=5, help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.play:
-        system, url, folder, jobs, worker = options.play
-        play(System(*json.loads(system)), url, folder, int(jobs), int(worker))
-        return
-    if options.jobs and options.jobs < FEWEST_JOBS:
-        parser.error(f"--jobs must be at least {FEWEST_JOBS}, not {options.jobs}")
+def publish_table(options: argparse.Namespace, revisions: dict[str, str]) -> None:
     measure: Callable[[Any, int, int | None], Coroutine[Any, Any, str]]
     if options.waiting:
         name, measure, rivals = "waiting-jobs", compare_waiting, servers.require("pgqueuer", "uvloop")
     elif options.delay:
         name, measure = "distant-jobs", partial(compare_distant, options.delay)
         rivals = servers.require("pgqueuer", "uvloop")
+    elif options.limited:
+        name, measure = "limited-jobs", partial(compare_limited, revisions)
+        rivals = servers.require("pgqueuer", "uvloop")
+    elif options.rate_limited:
+        name, measure, rivals = "rate-limited-jobs", partial(measure_rate_limited, revisions), []
     elif options.dispatcher:
         name, measure, rivals = "dispatcher", measure_dispatcher, []
     else:
@@ -355,6 +421,36 @@ def main() -> None:
         versions = [f"SQLite {sqlite3.sqlite_version}", f"PostgreSQL {server.sql('SHOW server_version').split()[0]}"]
         table = asyncio.run(measure(server, options.rounds, options.jobs))
     report.publish(name, table, options, [*versions, *rivals])
+
+
+def main() -> None:
+    parser = report.parser(__doc__, rounds=3)
+    parser.add_argument("--jobs", type=report.count, help="in each queue (default: 400 to 16,000)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--waiting", action="store_true", help="compare jobs of 20 ms with PgQueuer")
+    mode.add_argument("--dispatcher", action="store_true", help="measure the worker that hands out jobs")
+    mode.add_argument("--delay", type=report.duration, nargs="+", metavar="MS", help="make PostgreSQL distant")
+    mode.add_argument("--limited", action="store_true", help="compare cluster_concurrency with PgQueuer's limit")
+    mode.add_argument("--rate-limited", action="store_true", help="measure and check the starts under a rate_limit")
+    parser.add_argument("--revision", help="with --limited or --rate-limited: also measure this git revision")
+    parser.add_argument("--play", nargs=5, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.play:
+        system, url, folder, jobs, worker = options.play
+        play(System(*json.loads(system)), url, folder, int(jobs), int(worker))
+        return
+    fewest = 2 * RATE_LIMIT if options.rate_limited else FEWEST_JOBS
+    if options.jobs and options.jobs < fewest:
+        parser.error(f"--jobs must be at least {fewest}, not {options.jobs}")
+    if options.revision and not (options.limited or options.rate_limited):
+        parser.error("--revision needs --limited or --rate-limited")
+    with ExitStack() as stack:
+        revisions = {}
+        if options.revision:
+            from benchmarks.revisions import checkout  # noqa: PLC0415 - it imports clusterkit
+
+            revisions[f"clusterkit at {options.revision}"] = str(stack.enter_context(checkout(options.revision)))
+        publish_table(options, revisions)
 
 
 if __name__ == "__main__":
