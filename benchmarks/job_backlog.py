@@ -4,6 +4,7 @@ Of the stored jobs, 60 % wait, 10 % are scheduled, 25 % are done and 5 % have fa
 another name, and the last ids. A process that has already imported clusterkit then opens a node, and begins to work. Its extra
 memory is its peak, after 2,000 jobs, counts and listings, above what it used before it opened the node. On the ring it joins
 three members, and its own replicas count. There the index is ready when it has read all jobs, and the reports wait for that.
+If fewer than 2,000 jobs wait, it runs all of them.
 
 Enqueueing a million jobs takes minutes, so a database is filled by bulk SQL. It gets exactly the records, index rows and counts
 that clusterkit would write, made by the same functions. The change log, which keeps only the last 30 seconds, and the ids of
@@ -40,6 +41,7 @@ from clusterkit.jobs.storage.time_index import TimeIndex
 
 STORAGES = ("SQLite", "PostgreSQL", "ring")
 RUN = 2_000  # jobs
+RARE = 10  # jobs with another name, which no worker runs
 DAY = 86_400.0  # seconds
 SUMMARY = "SELECT value FROM clusterkit_job_summary"
 COLUMNS = {
@@ -50,6 +52,7 @@ COLUMNS = {
     "newest": "the same, newest first",
     "memory": "extra memory",
 }
+WAITING = JobRecord("mail", args=b"\x90")
 started: list[float] = []
 
 
@@ -61,14 +64,20 @@ async def mail() -> None:
 def records(jobs: int) -> Iterator[tuple[str, JobRecord]]:
     """Yield jobs that were enqueued over the last hour, in the states in which a worker would have left them."""
     now = time.time()
-    waiting = JobRecord("mail", args=b"\x90")
-    running = transitions.claim(waiting, "former/1/1", transitions.Policy(keep=DAY), now)
+    running = transitions.claim(WAITING, "former/1/1", transitions.Policy(keep=DAY), now)
     done = transitions.succeed(running, b"\xc0", now)
     failed = transitions.give_up(running, "ValueError", "Traceback (most recent call last):\n" * 10, now)
-    mix = [waiting] * 12 + [waiting._replace(due=now + DAY)] * 2 + [done] * 5 + [failed]
+    mix = [WAITING] * 12 + [WAITING._replace(due=now + DAY)] * 2 + [done] * 5 + [failed]
     for number in range(jobs):
-        record = mix[number % len(mix)] if number < jobs - 10 else waiting._replace(name="rare")
+        record = mix[number % len(mix)] if number < jobs - RARE else WAITING._replace(name="rare")
         yield f"{number:022x}", changed(record, enqueued=now - 3_600 * (1 - number / jobs))
+
+
+def jobs_to_run(jobs: int) -> int:
+    """Return how many jobs the worker waits for. A small backlog has fewer than `RUN` that it can start."""
+    waiting = (record for _, record in records(jobs) if record.name == "mail" and record.state == WAITING.state)
+    due = (record for record in waiting if record.due == WAITING.due)
+    return len(list(islice(due, RUN)))
 
 
 async def fill(url: str, jobs: int) -> None:
@@ -116,7 +125,7 @@ async def fill(url: str, jobs: int) -> None:
     os.sync()  # or else the worker's first commit would wait for all this
 
 
-async def restart(url: str) -> None:
+async def restart(url: str, to_run: int) -> None:
     """Be the worker, and print the figures."""
     process = psutil.Process()
     before = peak = process.memory_info().rss
@@ -124,7 +133,7 @@ async def restart(url: str) -> None:
     async with Node("backlog", database=url) as node:
         node.jobs.work(mail)
         figures = {"list": 0.0, "newest": 0.0}
-        while len(started) < RUN or "ready" not in figures:
+        while len(started) < to_run or "ready" not in figures:
             await asyncio.sleep(0.01)
             if (mirror := node.jobs._dispatcher.mirror) is not None and mirror.is_synced:
                 figures.setdefault("ready", time.monotonic() - began)
@@ -150,7 +159,7 @@ async def measure(storage: str, url: str, jobs: int) -> list[str]:
         else:
             nodes = [await stack.enter_async_context(Node("backlog", database="")) for _ in range(3)]
             await nodes[0].jobs._table.add_many(records(jobs))
-        command = sys.executable, "-m", "benchmarks.job_backlog", "--restart", url
+        command = sys.executable, "-m", "benchmarks.job_backlog", "--restart", url, str(jobs_to_run(jobs))
         async with servers.process(*command, stdout=asyncio.subprocess.PIPE) as worker:
             figures = json.loads(await servers.read_line(worker))
             await worker.wait()
@@ -166,11 +175,14 @@ def main() -> None:
     parser.add_argument(
         "--jobs", type=report.count, nargs="+", help="default: 10,000 and a million, or 100,000 on the ring"
     )
-    parser.add_argument("--restart", help=argparse.SUPPRESS)
+    parser.add_argument("--restart", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.restart is not None:
-        asyncio.run(restart(options.restart))
+        url, to_run = options.restart
+        asyncio.run(restart(url, int(to_run)))
         return
+    if options.jobs and min(options.jobs) <= RARE:
+        parser.error(f"--jobs must be more than {RARE}, because the worker does not run the last {RARE}")
     rows = []
     for storage in options.storage:
         for jobs in options.jobs or (10_000, 100_000 if storage == "ring" else 1_000_000):
