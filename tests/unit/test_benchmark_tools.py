@@ -10,6 +10,7 @@ import pytest
 
 from benchmarks import __main__ as runner
 from benchmarks import busy, headlines, ratios, report, servers
+from benchmarks.message_path import python_rivals
 from benchmarks.report import TIMES
 from benchmarks.side_by_side import Comparison, Turns, rate, rate_in_batches, rows_of, table_of, take_turns
 
@@ -232,3 +233,12 @@ def test_the_runner_continues_after_a_failure(monkeypatch, tmp_path):
     monkeypatch.setattr(runner, "BENCHMARKS", {name: runner.Benchmark(name, "rivals", 1) for name in ("bad", "good")})
     assert runner.run_all(["bad", "good"], sys.executable, write=True) == ["bad"]
     assert (tmp_path / "--write").exists()
+
+
+@pytest.mark.parametrize("in_batches", [False, True])
+async def test_a_wrong_reply_fails_the_comparison_of_calls(in_batches):
+    async def reverse(request):
+        return request[::-1]
+
+    with pytest.raises(RuntimeError, match="reply"):
+        await python_rivals.measure(reverse, python_rivals.LOADS["64 callers"], 0.01, in_batches=in_batches)
