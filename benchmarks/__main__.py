@@ -40,6 +40,8 @@ BENCHMARKS = {
     "job-drain": Benchmark("job_drain", RIVALS, 180),
     "waiting-jobs": Benchmark("job_drain --waiting", RIVALS, 190),
     "distant-jobs": Benchmark("job_drain --delay 5 20", RIVALS, 170),
+    "limited-jobs": Benchmark("job_drain --limited", RIVALS, 240),
+    "rate-limited-jobs": Benchmark("job_drain --rate-limited", OTHERS, 120),
     "dispatcher": Benchmark("job_drain --dispatcher", OTHERS, 60),
     "job-backlog": Benchmark("job_backlog", OTHERS, 240),
     "schedules": Benchmark("schedules", OTHERS, 70),
@@ -51,6 +53,7 @@ BENCHMARKS = {
     "cache": Benchmark("cache", RIVALS, 40),
     "topics": Benchmark("topics", RIVALS, 65),
     "calls": Benchmark("message_path calls", RIVALS, 60),
+    "python-calls": Benchmark("message_path python", RIVALS, 130),
     "full-link": Benchmark("message_path link", RIVALS, 90),
     "streams": Benchmark("streams", RIVALS, 20),
     "growth": Benchmark("message_path ring", RIVALS, 35),
@@ -136,7 +139,7 @@ def main() -> None:
     parser.epilog = "\n".join(
         ["tables, with their commands, groups and usual durations:"]
         + [
-            f"  {name:15}benchmarks.{each.command:23}{each.group:17}{each.seconds:4} s"
+            f"  {name:19}benchmarks.{each.command:26}{each.group:17}{each.seconds:4} s"
             for name, each in BENCHMARKS.items()
         ]
     )
