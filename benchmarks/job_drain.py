@@ -345,11 +345,9 @@ async def compare_waiting(postgres: Any, rounds: int, jobs: int | None) -> str:
 
 
 async def compare_distant(delays: list[float], postgres: Any, rounds: int, jobs: int | None) -> str:
-    """Compare 64 slots at each delay, and a limit for the whole cluster at the longest. Large batches suit a delay."""
+    """Compare 64 slots at each delay. Large batches suit a delay."""
     usual = System("clusterkit", "PostgreSQL", 6_000, slots=64, wait=0.02)
     systems = {f"{delay:g} ms away": usual._replace(delay=delay / 1000) for delay in delays}
-    limited = usual._replace(jobs=400, delay=max(delays) / 1000, limit=LIMIT)
-    systems[f"{max(delays):g} ms away, at most {LIMIT} jobs at a time"] = limited
     rows = []
     for name, ours in systems.items():
         rival = ours._replace(library="PgQueuer", prefetch=max(BATCH_SIZES[ours.slots]))
@@ -359,7 +357,7 @@ async def compare_distant(delays: list[float], postgres: Any, rounds: int, jobs:
 
 
 async def compare_limited(revisions: dict[str, str], postgres: Any, rounds: int, jobs: int | None) -> str:
-    """Compare a concurrency limit with PgQueuer's best batch size, and with the revisions, given with their folders."""
+    """Compare a concurrency limit with several batch sizes of PgQueuer, and with the revisions, given with their folders."""
     name = f"at most {LIMIT} jobs at a time"
     rivals = {
         f"PgQueuer with batches of {size}": LIMITED._replace(library="PgQueuer", jobs=800, prefetch=size)
@@ -367,8 +365,7 @@ async def compare_limited(revisions: dict[str, str], postgres: Any, rounds: int,
     }
     earlier = {revision: LIMITED._replace(jobs=500, tree=tree) for revision, tree in revisions.items()}
     turns = await rates_of(rivals | {name: LIMITED} | earlier, postgres, rounds, jobs)
-    best = max(rivals, key=turns.median)
-    rows = [[f"{name}, against {rival}", *turns.cells(name, rival)] for rival in (best, *earlier)]
+    rows = [[f"{name}, against {rival}", *turns.cells(name, rival)] for rival in (*rivals, *earlier)]
     return table_of("jobs of 20 ms per second", rows)
 
 
