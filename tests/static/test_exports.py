@@ -108,3 +108,10 @@ Node("shop")
 assert features <= sys.modules.keys()
 """
     subprocess.run([sys.executable, "-c", program], timeout=HUNG, check=True)
+
+
+def test_a_client_imports_neither_the_ring_nor_the_code_that_runs_keys():
+    program = "import sys; from clusterkit import connect; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", program], text=True).split())
+    assert "clusterkit.client.target" in loaded
+    assert not loaded & {"clusterkit.gossip.ring", "clusterkit.keyed.holder"}

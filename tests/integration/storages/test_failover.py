@@ -9,7 +9,11 @@ from itertools import count
 import pytest
 
 from clusterkit import KeyDeleted, KeyPut, LockLost, Node, NoQuorum, Resynced, UnknownJob, job
+from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.storage.index import DatabaseIndex
+from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.testing.ports import hold_port
+from tests.support.counting import Work
 from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import TIMEOUT, Postgres, run_postgres
 
@@ -186,6 +190,37 @@ async def test_a_failover_loses_at_most_what_the_standby_lacked(pair, standby):
         assert (load.overlaps, load.turns) == ([], sorted(set(load.turns)))
         for watch in watches:
             watch.cancel()
+
+
+async def test_a_failover_frees_no_slot_that_was_passed_on(pair, monkeypatch):
+    """After short jobs, long ones hold their slots through the failover. The dispatcher then stops keeping the limit."""
+    running, peaks, may_end, work = set(), [], asyncio.Event(), Work()
+
+    @job(cluster_concurrency=3)
+    async def limited(number: int) -> None:
+        running.add(number)
+        peaks.append(len(running))
+        try:
+            await (may_end.wait() if number >= 12 else asyncio.sleep(0.01))
+        finally:
+            running.discard(number)
+
+    await pair.make_synchronous()
+    async with Node("shop", database=pair.url) as one, Node("shop", database=pair.url) as other:
+        handles = await one.jobs.enqueue_many(limited, [(number,) for number in range(30)])
+        for node in (one, other):
+            node.jobs.work(limited, concurrency=3)
+        await eventually(lambda: len(running) == 3 and min(running) >= 12, TIMEOUT)
+        work.count(monkeypatch, DatabaseIndex, "active", lambda: ["look"])
+        await pair.fail_over()
+        await eventually(lambda: work["look"], TIMEOUT)
+        monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
+        work.count(monkeypatch, ClusterLimit, "acquire", lambda _: ["try"])
+        await eventually(lambda: work["try"] > 20 or max(peaks) > 3, TIMEOUT)
+        may_end.set()
+        for handle in handles:
+            await handle.result(timeout=TIMEOUT)
+    assert max(peaks) == 3
 
 
 def lagging_keys(load):

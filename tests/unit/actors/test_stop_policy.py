@@ -90,3 +90,13 @@ def test_an_actor_that_others_use_drains_until_everyone_has_been_asked():
     overtime, used = Overtime([actor()], 0, 10, OVERTIME), actor(phase=Phase.DRAINING, queued=1)
     phases = [overtime.phase_of(used, now, is_node_closing=False) for now in (10.2, 11.3, 11.5)]
     assert phases == [Phase.DRAINING, Phase.DRAINING, Phase.OVERDUE]
+
+
+@pytest.mark.parametrize("duration", [0.0, 0.01, 0.1])
+def test_the_looks_of_an_overtime_leave_most_of_the_time_to_the_actors_and_miss_no_period(duration):
+    limits = overtime_of_node(10)
+    overtime, looks = Overtime([], 0, 10, limits), [10.0]
+    while looks[-1] < 10 + limits.end:
+        looks.append(max(overtime.next_look(looks[-1], duration), looks[-1] + duration))
+    assert len(looks) * duration < limits.end / 3
+    assert all(any(0 <= look - 10 - start <= duration + 0.011 for look in looks) for start in limits)
