@@ -155,7 +155,7 @@ class KeyedDispatcher(Dispatcher):
         kernel, shown = self._process.kernel, self._process.mailbox.shown
         text = f"{shown} stopped before it handled {request.handler!r}"
         try:
-            if await self._process.verify():
+            if not self._process.retire_if_moving() and await self._process.verify():
                 return True
             kernel.fail(request, Code.SERVER_DOWN, text, maybe=False)  # its sender finds the next activation
         except ClusterError as error:
