@@ -153,6 +153,7 @@ class JobOperator(Operator):
     async def _bring_back(self) -> None:
         self._orders = ORDERS
         await super()._bring_back()
+        self.is_crowded = False  # the listings of the check could time out on a flooded link
         await asyncio.sleep(10.0)  # for the clients that are about to cancel or retry
         name = self.chance.choice(self.running)
         await self.sim.run(name, self._check_jobs(self.sim[name]))
