@@ -80,6 +80,17 @@ async def test_the_overtime_stops_actors_in_batches_and_the_newest_first(caplog)
     assert "did not stop" not in caplog.text
 
 
+async def test_the_last_actor_to_be_asked_has_time_to_terminate(caplog):
+    def compute():
+        sim.loop._now += 0.15
+
+    async with SimCluster(1) as sim:
+        for _ in range(CROWD):
+            await sim["a"].start(Device(1, compute))
+        await sim.stop("a")
+    assert "did not stop" not in caplog.text
+
+
 @pytest.mark.parametrize("how", ["close", "abort", "stop"])
 async def test_actors_that_hang_are_all_cancelled_in_batches(how, caplog):
     async with SimCluster(1) as sim, in_batches() as note:
@@ -123,6 +134,26 @@ async def test_postponed_changes_are_written_before_the_keys_of_any_class_stop()
     assert saved == [2] * CROWD
 
 
+async def test_a_key_that_keeps_saving_does_not_delay_the_others(caplog):
+    class Busy(Tally):
+        async def init(self):
+            for _ in range(2):
+                self.create_task(self.keep_saving())
+
+        async def keep_saving(self):
+            while True:
+                self.count += 1
+                await self.save_state()
+
+    async with SimCluster(3) as sim:
+        devices = sim["a"].actors(Device, factory=lambda: Device(3), save="never", terminate_timeout=99)
+        for number in range(CROWD):
+            await devices[str(number)].ping()
+        await sim["a"].actors(Busy, save="after")["key"].add()
+        await sim.stop("a")
+    assert "did not stop" not in caplog.text
+
+
 @pytest.mark.usefixtures("_slow_processor")
 async def test_a_call_to_a_moving_key_waits_for_no_idle_key():
     async with SimCluster(3) as sim:
@@ -139,6 +170,7 @@ async def test_a_key_that_waits_for_its_turn_to_stop_loses_no_answered_change(ca
         tallies = sim["a"].actors(Tally, save="after")
         for key in ("idle", "called", "slow"):
             await tallies[key].add()
+        await asyncio.sleep(1)
         slow = asyncio.create_task(tallies["slow"].add(0.4))
         await asyncio.sleep(0.05)
         closing = asyncio.create_task(sim.stop("a"))

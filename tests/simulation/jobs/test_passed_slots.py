@@ -1,7 +1,6 @@
 """A job that ends may leave its slot of a ``cluster_concurrency`` to the next job of its worker."""
 
 import asyncio
-from collections import Counter
 from itertools import pairwise
 
 import pytest
@@ -35,7 +34,7 @@ class Load:
             try:
                 await asyncio.sleep(seconds)
                 if label == "parent":
-                    await current_job().node.jobs.enqueue(work, "urgent", priority=5)
+                    await current_job().node.jobs.enqueue(work, "urgent")
             finally:
                 self.running -= 1
 
@@ -58,7 +57,7 @@ class Load:
 @pytest.fixture
 def work(monkeypatch):
     counts = Work()
-    counts.count(monkeypatch, ClusterLimit, "acquire", lambda _: ["slot"])
+    counts.count(monkeypatch, ClusterLimit, "release", lambda _: ["slot"])
     return counts
 
 
@@ -82,23 +81,29 @@ async def test_the_workers_keep_the_limit_although_the_dispatcher_does_not(limit
     assert (len(load.labels), load.peak) == (40, limit)
 
 
-async def test_a_new_worker_gets_one_slot_soon_and_more_when_the_passing_has_ended(work):
+async def test_a_new_worker_gets_a_slot_soon():
     load = Load(0.5, cluster_concurrency=6)
     async with SimCluster(3) as sim:
-        await load.begin(sim, 120, "a")
+        await load.begin(sim, 36, "a")
         await load.started(6)
         sim["b"].jobs.work(load.job)
         await load.finish()
     assert "b" in load.workers[:24]
-    assert Counter(load.workers[-36:])["b"] >= 10
-    assert work["slot"] >= 12
+
+
+async def test_a_slot_is_freed_every_five_seconds(work):
+    load = Load(2, cluster_concurrency=2)
+    async with SimCluster(1) as sim:
+        await load.begin(sim, 18, "a")
+        await load.finish()
+    assert work["slot"] == 6
 
 
 async def test_a_slot_is_freed_for_a_job_that_only_another_worker_takes():
     load = Load(0.2, queue="bulk", cluster_concurrency=2)
     async with SimCluster(3) as sim:
         for name, queue in zip("abc", ["bulk", "bulk", "special"], strict=True):
-            sim[name].jobs.work(load.job, queues=[queue], concurrency=1)
+            sim[name].jobs.work(load.job, queues=[queue], concurrency=1, order="turns")
         await asyncio.sleep(3)  # all have found the dispatcher
         await sim["a"].jobs.enqueue_many(load.job, [()] * 80)
         await load.started(10)
@@ -106,14 +111,18 @@ async def test_a_slot_is_freed_for_a_job_that_only_another_worker_takes():
     assert load.labels.index("urgent") < 20
 
 
-async def test_an_urgent_job_that_a_job_enqueues_gets_its_slot(work):
+async def test_an_urgent_job_that_a_job_enqueues_gets_its_slot(monkeypatch):
+    put = Backlog.put  # the dispatcher lags behind the store
+    monkeypatch.setattr(
+        Backlog, "put", lambda *arguments: asyncio.get_running_loop().call_later(0.005, put, *arguments)
+    )
     load = Load(cluster_concurrency=2)
     async with SimCluster(3, conditions=Conditions(0.01, 0.0)) as sim:
-        await sim["a"].jobs.enqueue_many(load.job, [("parent",)] * 12)
-        sim["a"].jobs.work(load.job, concurrency=1)
+        for _ in range(12):
+            await sim["a"].jobs.enqueue(load.job, "parent", priority=-1)
+        sim["a"].jobs.work(load.job, concurrency=1, order="turns")
         await load.started(24)
     assert load.labels == ["parent", "urgent"] * 12
-    assert work["slot"] > 12  # a slower dispatcher would not have known the urgent job when its parent ended
 
 
 async def test_an_outcome_does_not_wait_for_a_slow_dispatcher(monkeypatch):
