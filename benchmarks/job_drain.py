@@ -357,7 +357,7 @@ async def compare_distant(delays: list[float], postgres: Any, rounds: int, jobs:
 
 
 async def compare_limited(revisions: dict[str, str], postgres: Any, rounds: int, jobs: int | None) -> str:
-    """Compare a concurrency limit with several batch sizes of PgQueuer, and with the revisions, given with their folders."""
+    """Compare a concurrency limit with several batch sizes of PgQueuer, and with some revisions."""
     name = f"at most {LIMIT} jobs at a time"
     rivals = {
         f"PgQueuer with batches of {size}": LIMITED._replace(library="PgQueuer", jobs=800, prefetch=size)

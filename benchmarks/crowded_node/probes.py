@@ -1,4 +1,4 @@
-"""The programs of `benchmarks.crowded_node`. Each runs real nodes in a new process and folder, and prints one figure."""
+"""The programs of `benchmarks.crowded_node`. Each runs real nodes in a new process, and prints one figure."""
 
 import asyncio
 import gc

@@ -193,7 +193,7 @@ async def test_a_failover_loses_at_most_what_the_standby_lacked(pair, standby):
 
 
 async def test_a_failover_frees_no_slot_that_was_passed_on(pair, monkeypatch):
-    """After short jobs, long ones hold their slots through the failover. The dispatcher then stops keeping the limit."""
+    """After short jobs, long ones hold their slots through the failover. The dispatcher then ignores the limit."""
     running, peaks, may_end, work = set(), [], asyncio.Event(), Work()
 
     @job(cluster_concurrency=3)
