@@ -75,7 +75,6 @@ BENCHMARKS = {
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
     "operation-costs": Benchmark("operation_costs", OTHERS, 40),
-    "crowded-node": Benchmark("crowded_node", OTHERS, 300),
     "actor-state": Benchmark("actor_state", OTHERS, 20),
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
