@@ -105,6 +105,8 @@ class JobOperator(Operator):
             return await self._work()
 
         result = await current_job().step(name, work)
+        if self.evidence.is_over:  # the job was purged, and the teardown resumes the attempts of killed members
+            return
         if self._stored.setdefault(key, (result, now()))[0] != result:
             self.problems.append(f"the step {key} has two results")
 
@@ -175,6 +177,7 @@ class JobOperator(Operator):
         if any(later - start < PERIOD - 0.001 for start, later in zip(starts, starts[STARTS:], strict=False)):
             self.problems.append("the rate limit was exceeded")
         await jobs.purge()
+        await asyncio.sleep(5.0)  # a sweep may have begun to delete a family, which the purge then no longer finds
         keys = [key async for key, _ in node.store("clusterkit.jobs").items()]
         self.problems += [f"{key} is left" for key in keys if key.startswith(("job/", "step/"))]
 
