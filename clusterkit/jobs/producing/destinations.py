@@ -98,7 +98,9 @@ class ToStoreBlocking(Destination):
         job_id, record = jobs[0]
         if self._reach.store is None or len(jobs) > 1 or record.is_unique:
             return self._reach.run(lambda producer: producer.store(jobs))
-        return [await Adder(JobTable(self._reach.store)).add(job_id, record)]
+        added = await Adder(JobTable(self._reach.store)).add(job_id, record)
+        self.producer.table.note_priority(record)  # this process's worker asks that table
+        return [added]
 
 
 class Transactional(Destination):

@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 
 from clusterkit import hooks, job, sync
+from clusterkit.jobs.model.backlog import Backlog
 from tests.integration.support.web_servers import isolate_group
 
 tenant = ContextVar("tenant", default="nobody")
@@ -81,3 +82,31 @@ def test_with_a_key_function_all_calls_are_checked_before_the_first_is_stored(jo
     assert [tuple(handle.info().args) for handle in handles] == rows
     stored = jobs._with_producer(lambda producer: producer.table.read_many([handle.id for handle in handles]))
     assert [one.record.headers for one in stored.values()] == [{"tenant": "ada"}] * 5
+
+
+def test_no_passed_slot_overtakes_an_urgent_job_that_a_thread_has_written_itself(tmp_path, monkeypatch):
+    isolate_group(tmp_path, monkeypatch)
+    put, pass_slot, passed = Backlog.put, Backlog.pass_slot, []
+
+    def ignore_urgent(backlog, offer, *arguments):  # the dispatcher lags behind the store
+        if offer.record.priority < 0:
+            put(backlog, offer, *arguments)
+
+    def note_passed(*arguments):
+        passed.append(pass_slot(*arguments))
+        return passed[-1]
+
+    monkeypatch.setattr("clusterkit.jobs.storage.table.QUICK", 60.0)  # the machine may be busy
+    monkeypatch.setattr(Backlog, "put", ignore_urgent)
+    monkeypatch.setattr(Backlog, "pass_slot", note_passed)
+
+    @job(cluster_concurrency=2)
+    def work() -> None:
+        node.jobs.enqueue(work)
+
+    with sync.Node(f"g{uuid4().hex[:8]}", database=f"sqlite:///{tmp_path}/jobs.db") as node:
+        handles = [node.jobs.enqueue(work, priority=-1) for _ in range(6)]
+        node.jobs.work(work, concurrency=1, order="turns")
+        for handle in handles:
+            handle.result(30)
+    assert set(passed) == {None}
