@@ -81,6 +81,7 @@ BENCHMARKS = {
     "scale": Benchmark("scale", WHEN_NAMED, 300),
     "first-writes": Benchmark("scale --first-writes", WHEN_NAMED, 90),
     "batches": Benchmark("scale 256 --batch 32 --early-writes", WHEN_NAMED, 200),
+    "crowded-node": Benchmark("crowded_node --against 7f9bb783", WHEN_NAMED, 600),
     "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_100),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }

@@ -59,6 +59,7 @@ def measure(row: Row, tree: Path) -> str:
         }
         command = [sys.executable, "-m", probes.__name__, json.dumps([row.probe.__name__, *arguments])]
         figure = float(subprocess.check_output(command, cwd=folder, env=os.environ | variables))
+    print(f"{row.label}: {figure:g}", file=sys.stderr)
     if row.unit:
         return report.figure(figure, row.unit)
     return f"{figure:,.0f}"

@@ -18,6 +18,7 @@ from clusterkit import CallTimeout, Config, GenServer, Node, call
 SQLITE = "sqlite:///crowd.db"
 CALLERS = 200
 CHANGED = 3_000
+FILL_TIMEOUT = 60  # seconds; a full garbage collection among so many keys can outlast the default
 
 
 class Session(GenServer):
@@ -71,10 +72,10 @@ async def lost_rows(actors: int) -> float:
 async def lost_changes(keys: int) -> float:
     newest = range(keys)[-CHANGED:]
     async with Node("crowd", database=SQLITE) as node:
-        sessions = node.actors(Session, save="after")
+        sessions = node.actors(Session, save="after").with_(timeout=FILL_TIMEOUT)
         await for_each(range(keys), lambda key: sessions[str(key)].add(0))
         await for_each(newest, lambda key: sessions[str(key)].add(1), CHANGED)
-    sessions = (await opened(database=SQLITE)).actors(Session, save="after")
+    sessions = (await opened(database=SQLITE)).actors(Session, save="after").with_(timeout=FILL_TIMEOUT)
     counts = await for_each(newest, lambda key: sessions[str(key)].add(0))
     return counts.count(0)
 
@@ -82,7 +83,7 @@ async def lost_changes(keys: int) -> float:
 async def moving_call(keys: int) -> float:
     """The owner of all keys closes, and the newest key is called until its next owner answers."""
     old, new = await opened(), await opened()
-    sessions = old.actors(Session, save="never")
+    sessions = old.actors(Session, save="never").with_(timeout=FILL_TIMEOUT)
     await for_each(range(keys), lambda key: sessions[str(key)].add(0))
     closing = asyncio.create_task(old.aclose())
     newest = str(keys - 1)
