@@ -14,6 +14,7 @@ from clusterkit.admin.arguments import Answer, checked_text, checked_wait, show
 from clusterkit.admin.polling import MAX_WAIT, Items, PolledStreams, StreamItem
 from clusterkit.admin.replies import StoreItem, StorePage, WatchPage
 from clusterkit.errors import ConfigError, TooManyWatches
+from clusterkit.keyed.state.storage import has_only_receipts
 from clusterkit.runtime import now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.pages import ALL
@@ -146,6 +147,8 @@ class StoreCommands:
         found = store.items(prefix or "", after=after or "")
         if self._stores.may_have_data:
             async for item in found:
+                if has_only_receipts(store.name, item[1]):
+                    continue
                 room -= len(encode(item))
                 if items and (room < 0 or len(items) == _MAX_KEYS):
                     return {"items": items, "more": True}

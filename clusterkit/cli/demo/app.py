@@ -6,7 +6,7 @@ import signal
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from clusterkit.actors.gen_server import GenServer, NoReply
 from clusterkit.actors.handlers import call
@@ -23,12 +23,22 @@ class Cart(GenServer):
     """One customer's cart. It runs on whichever node owns the customer's key, and its fields are saved."""
 
     items: dict[str, int]
+    held: ClassVar[int] = 0  # the calls that wait for this process to be killed
 
     @call
     async def add(self, item: str) -> dict[str, Any]:
         """Add an item, and describe the cart."""
         self.items[item] = self.items.get(item, 0) + 1
         return await self.show()
+
+    @call
+    async def add_slowly(self, item: str, victim: int) -> dict[str, Any]:
+        """Add an item. In the process with the id ``victim``, never finish."""
+        cart = await self.add(item)
+        if os.getpid() == victim:
+            Cart.held += 1
+            await asyncio.Event().wait()
+        return cart
 
     @call
     async def show(self) -> dict[str, Any]:
@@ -43,7 +53,6 @@ class Shop(GenServer):
         self._node = node
         self._carts = node.actors(Cart)
         self._announcements = announcements
-        self._held = 0
 
     @call
     async def pid(self) -> int:
@@ -60,6 +69,11 @@ class Shop(GenServer):
         """Add an item to each customer's cart, wherever it runs."""
         carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
+
+    @call
+    async def add_once(self, customer: str, item: str, victim: int, timeout: float) -> dict[str, Any]:
+        """Add an item through a call that repeats itself until it has an answer."""
+        return await self._carts.idempotent().with_(timeout=timeout)[customer].add_slowly(item, victim)
 
     @call
     async def show(self, customers: list[str], timeout: float) -> list[dict[str, Any]]:
@@ -85,13 +99,13 @@ class Shop(GenServer):
     @call
     async def hold(self) -> None:
         """Accept a call and never reply, to stand for work that is in progress when the process dies."""
-        self._held += 1
+        Cart.held += 1
         raise NoReply
 
     @call
     async def held(self) -> int:
-        """Return the number of calls that `hold` has accepted."""
-        return self._held
+        """Return the number of calls that wait for this process to be killed."""
+        return Cart.held
 
 
 def _record_run(file: Path, name: str) -> None:

@@ -130,10 +130,14 @@ class Play:
             f"Kill the node that owns {customer}'s cart",
             f"The cart holds {_describe(self._items[customer])}, on {victim.name}: kill -9 {victim.pid}",
         )
-        work = [cluster.try_call(victim, "hold", via=caller), self._kill_during_call(victim)]
-        reply: Any = (await together(work))[0]
-        _check_node_down(reply, executed="maybe")
+        adding = cluster.call(caller, "add_once", customer, "fig", victim.pid, cluster.timeout)
+        work = [cluster.try_call(victim, "hold", via=caller), adding, self._kill_during_calls(victim)]
+        replies: Any = await together(work)
+        _check_node_down(replies[0], executed="maybe")
         show.fact(f'a call in progress on {victim.name} raises NodeDown, executed="maybe"')
+        self._items[customer]["fig"] += 1
+        self._compare([customer], [replies[1]])
+        show.fact("an interrupted idempotent call repeats, and adds its fig once")
 
         async def not_noticed() -> str:
             views = {node.name: cluster.watch.views.get(node.name, {}) for node in others}
@@ -156,9 +160,9 @@ class Play:
             raise Broken(f"only the carts of {victim.name} should move, but these did: {', '.join(moved)}")
         show.fact(f"all {_CARTS} carts are intact, and only {victim.name}'s {len(moved)} have moved")
 
-    async def _kill_during_call(self, victim: NodeProcess) -> None:
+    async def _kill_during_calls(self, victim: NodeProcess) -> None:
         async def not_holding() -> str:
-            return "" if await self._cluster.call(victim, "held") else f"{victim.name} did not receive the call"
+            return "" if await self._cluster.call(victim, "held") == 2 else f"{victim.name} did not receive both calls"
 
         await self._cluster.until(not_holding)
         self._show.restart_clock()
