@@ -282,6 +282,9 @@ async def by_key(node: Node) -> None:
     accounts = node.actors(Account, factory=lambda: Account(0))
     assert_type(await accounts.with_(timeout=1)["ada"].withdraw(3), int)
     await accounts["ada"].withdraw("3")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument to an actor by key
+    assert_type(await accounts.idempotent(("order", 1), keep=60)["ada"].withdraw(3), int)
+    await accounts.idempotent()["ada"].withdraw("3")  # type: ignore[arg-type]  # pyright: ignore  # also if it is idempotent
+    accounts.idempotent(1.5)  # type: ignore[arg-type]  # pyright: ignore  # wrong type of an id
 
 
 def plain_job() -> None:
