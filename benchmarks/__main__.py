@@ -76,6 +76,7 @@ BENCHMARKS = {
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
     "operation-costs": Benchmark("operation_costs", OTHERS, 40),
     "actor-state": Benchmark("actor_state", OTHERS, 20),
+    "idempotent-calls": Benchmark("idempotent_calls", OTHERS, 90),
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
