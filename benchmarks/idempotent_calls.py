@@ -8,9 +8,9 @@ results of its latest 1,000 ids in a field.
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from itertools import count
+from itertools import count, cycle, islice
 
 from benchmarks import report
 from benchmarks.side_by_side import take_turns
@@ -18,7 +18,12 @@ from clusterkit import Config, GenServer, Node, call
 from clusterkit.keyed.state.storage import STATES
 from clusterkit.testing import LocalCluster
 
-LOADS = {"128 keys, one caller": (128, 1), "128 keys, 64 callers": (128, 64), "one key, 64 callers": (1, 64)}
+LOADS = {  # the keys, the callers, and the calls to each key before the measurement
+    "1,024 keys with few ids, one caller": (1_024, 1, 1),
+    "1,024 keys with few ids, 64 callers": (1_024, 64, 1),
+    "128 keys with over 32 ids each, 64 callers": (128, 64, 40),
+    "one key, 64 callers": (1, 64, 40),
+}
 PLAIN, WITHOUT_ID, WITH_ID, BY_HAND = "plain", "without an id", "with an id", "ids kept by hand"
 CALLS = 512  # in each turn
 KEPT_BY_HAND = 1_000
@@ -50,14 +55,16 @@ async def hold(node: Node) -> None:
     node.actors(Account, hold=node.id.name != "a")
 
 
-async def microseconds(send: Callable[[str], Awaitable[object]], keys: list[str], callers: int) -> float:
+async def microseconds(
+    send: Callable[[str], Awaitable[object]], keys: Iterator[str], callers: int, calls: int
+) -> float:
     async def caller() -> None:
-        for number in numbers:
-            await send(keys[number % len(keys)])
+        for key in remaining:
+            await send(key)
 
-    numbers, began = iter(range(CALLS)), time.process_time()
+    remaining, began = islice(keys, calls), time.process_time()
     await asyncio.gather(*(caller() for _ in range(callers)))
-    return (time.process_time() - began) / CALLS * 1e6
+    return (time.process_time() - began) / calls * 1e6
 
 
 async def measure(rounds: int) -> str:
@@ -71,18 +78,20 @@ async def measure(rounds: int) -> str:
             BY_HAND: lambda key: accounts[key].deposit_once(next(ids), 1),
         }
         rows, states = [], cluster["a"].store.find(STATES + "Account", None, 60)
-        for load, (size, callers) in LOADS.items():
-            keys = {way: [f"{load} {way} {number}" for number in range(size)] for way in sends}
-            loads = {way: partial(microseconds, send, keys[way], callers) for way, send in sends.items()}
+        for load, (size, callers, earlier) in LOADS.items():
+            keys = {way: cycle([f"{load} {way} {number}" for number in range(size)]) for way in sends}
+            for way, send in sends.items():
+                await microseconds(send, keys[way], 64, size * earlier)
+            loads = {way: partial(microseconds, send, keys[way], callers, CALLS) for way, send in sends.items()}
             turns = await take_turns(loads, rounds)
             costs = [report.ratio(turns.ratio(way, PLAIN)) for way in (WITHOUT_ID, WITH_ID, BY_HAND)]
-            snapshot = len(await states.get(keys[WITH_ID][0]))
+            snapshot = len(await states.get(next(keys[WITH_ID])))
             rows.append([load, report.figure(turns.median(PLAIN), "us"), *costs, f"{snapshot:,}"])
     return report.markdown(["", "a plain call", WITHOUT_ID, WITH_ID, BY_HAND, "bytes of a snapshot with ids"], rows)
 
 
 def main() -> None:
-    options = report.parser(__doc__, rounds=15).parse_args()
+    options = report.parser(__doc__, rounds=11).parse_args()
     logging.basicConfig(level=logging.ERROR)
     report.publish("idempotent-calls", asyncio.run(measure(options.rounds)), options)
 
