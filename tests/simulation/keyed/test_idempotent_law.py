@@ -36,7 +36,7 @@ FAULTS = {
     "moved receipts are not read": (Receipts, "to_look_up", lambda *_: []),
     "receipts in the snapshot are not read": (Receipts, "find", lambda *_: None),
     "an answer does not wait for the save": (ReceiptGate, "_after_save", answer_before_the_save),
-    "an exception hides its change": (ReceiptGate, "_mark_changed", lambda _, capture: capture),
+    "an exception hides its change": (ReceiptGate, "note_changes", lambda _: None),
 }
 
 
