@@ -18,6 +18,8 @@ Parameter = dict[str, Any]
 """``position`` (None for a keyword), and ``default`` (None if it is required)."""
 Interface = dict[str, dict[str, Parameter]]
 
+INTERNAL = "internal members"
+"""The entry with the members of public classes that look public, but are not in the reference."""
 _CALLED = ("__init__", "__call__", "__getitem__")
 
 
@@ -63,6 +65,9 @@ def _names() -> Iterator[tuple[str, object]]:
 def describe() -> Interface:
     """Return the parameters of each public name, the settings, and the options of each command."""
     found = {name: _parameters(value) for name, value in _names()}
+    site = import_module("docs.scripts.make_site")
+    tables = [*site.HIDDEN_MEMBERS.items(), *site.UNLISTED_MEMBERS.items()]
+    found[INTERNAL] = {f"{name}.{member}": {} for name, members in tables for member in members.split()}
     config = import_module("clusterkit").Config()
     found["settings"] = {field.name: _parameter(getattr(config, field.name)) for field in dataclasses.fields(config)}
     for _, name, command in import_module("docs.scripts.make_cli_page").commands():
@@ -78,8 +83,12 @@ def describe() -> Interface:
 def find_breaks(before: Interface, after: Mapping[str, dict[str, Parameter]]) -> Iterator[tuple[str, str]]:
     """Yield each name that a program for ``before`` could no longer use in the same way, with the difference."""
     for name, parameters in before.items():
-        if name not in after:
+        if name == INTERNAL:
+            for member in sorted(after[name].keys() - parameters.keys()):
+                yield member, "is a new internal member of a public class: begin its name with an underscore"
+        elif name not in after:
             yield name, "is gone"
+        if name == INTERNAL or name not in after:
             continue
         for parameter, old in parameters.items():
             if (new := after[name].get(parameter)) is None:

@@ -32,7 +32,7 @@ async def test_a_call_into_a_partition_fails_and_after_it_works() -> None:
             await counter.call(Counter.add, 1)
         await asyncio.sleep(600)
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await counter.call(Counter.add, 0) in (1, 2)  # the call that failed may have run: err.executed says so
 
 

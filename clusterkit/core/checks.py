@@ -61,7 +61,7 @@ def check_seconds(name: str, value: Duration, *, allow_zero: bool = False, allow
     if is_number and (0 < value < inf or (allow_zero and value == 0) or (allow_infinite and value == inf)):
         return value
     wanted = "0 or a positive" if allow_zero else "a positive"
-    raise ConfigError(f"{name} is {value!r}: it must be {wanted} number of seconds")
+    raise ConfigError(f"{name} is {value!r:.80}: it must be {wanted} number of seconds")
 
 
 def check_count(name: str, value: int) -> int:

@@ -49,7 +49,7 @@ async def cache(dependency, is_remote=False):
     async with SimCluster(2) as sim:
         owner = CacheGroup(sim["a"], "products", load, load_limit=6)
         front = CacheGroup(sim["b"], "products", None, owns=False)
-        await sim.settle()
+        await sim.settle(strict=True)
         yield (front if is_remote else owner).get
 
 

@@ -29,14 +29,16 @@ def plant(file, old, new):
 
 
 @pytest.mark.slow
-def test_a_renamed_argument_and_a_changed_default_fail_the_step(clone):
+def test_a_renamed_argument_a_changed_default_and_a_new_internal_member_fail_the_step(clone):
     (clone / ".git").symlink_to(ROOT / ".git")
     plant(clone / "clusterkit/node/node.py", "def aclose(self, *, drain:", "def aclose(self, *, gently:")
     plant(
         clone / "clusterkit/config.py", "call_timeout: Seconds = Seconds(5.0)", "call_timeout: Seconds = Seconds(6.0)"
     )
+    plant(clone / "docs/scripts/make_site.py", "UNLISTED_MEMBERS = {", 'UNLISTED_MEMBERS = {"Node": "tidy_up",')
     result = compare(clone)
     assert result.returncode == 1
+    assert "Node.tidy_up is a new internal member" in result.stdout
     assert "clusterkit.Node.aclose has lost drain" in result.stdout
     assert "settings has changed the default of call_timeout from 5.0 to 6.0" in result.stdout
 

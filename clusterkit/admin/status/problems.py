@@ -1,13 +1,10 @@
 """The problems, thresholds and suggested commands of the rows of ``clusterkit status``."""
 
-import shlex
-from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
 from clusterkit.admin.arguments import checked_wait, show
-from clusterkit.core.text import is_visible
 from clusterkit.errors import ConfigError
 
 
@@ -73,24 +70,3 @@ def positional(*values: str) -> tuple[str, ...]:
     (('room',), ('--', '-room'))
     """
     return ("--", *values) if any(value.startswith("-") for value in values) else values
-
-
-def command_line(arguments: Sequence[str]) -> str:
-    r"""Format a ``clusterkit`` command for a shell, as one line without control characters.
-
-    >>> print(command_line(["topics", "room:*", "two\nlines"]))
-    clusterkit topics 'room:*' $'two\012lines'
-    """
-    return " ".join(["clusterkit", *map(_quoted, arguments)])
-
-
-def _quoted(word: str) -> str:
-    if all(map(is_visible, word)):
-        return shlex.quote(word)
-    return f"$'{''.join(map(_escaped, word))}'"
-
-
-def _escaped(char: str) -> str:
-    if is_visible(char) and char not in "\\'!":
-        return char
-    return "".join(f"\\{byte:03o}" for byte in char.encode(errors="surrogateescape"))

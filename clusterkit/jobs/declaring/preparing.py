@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypedDict, cast
 
 from clusterkit.errors import ConfigError, MessageTooLarge
 from clusterkit.jobs import isolation
-from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_flag, check_int, check_seconds
+from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_flag, check_int, check_stored_seconds
 from clusterkit.jobs.declaring.keys import KeyNeedsThread, UniqueBy, given_key
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.queues import check_queue, in_queue
@@ -154,7 +154,7 @@ def _with_deadline(record: JobRecord, kind: JobType, expires: float | timedelta 
     """Give a job its deadline. One that has passed is no error, since the job is then dropped visibly."""
     if isinstance(expires, datetime):
         return transitions.expiring(record, max(_timestamp(expires, "expires"), 1.0))
-    seconds = kind.options.expires if expires is None else check_seconds(expires, "expires")
+    seconds = kind.options.expires if expires is None else check_stored_seconds("expires", expires)
     return transitions.expiring(record, record.ready_at + seconds) if seconds else record
 
 
@@ -180,7 +180,7 @@ def _due(delay: float | timedelta | None, at: datetime | None, wall: float) -> f
         raise ConfigError("give delay= or at=, not both")
     if delay is not None:
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
-        return wall + seconds if check_seconds(seconds, "delay", allows_zero=True) else 0.0
+        return wall + seconds if check_stored_seconds("delay", seconds, allow_zero=True) else 0.0
     if at is None:
         return 0.0
     return time if (time := _timestamp(at, "at")) > wall else 0.0

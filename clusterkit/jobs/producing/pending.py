@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from clusterkit.core.checks import Duration
 from clusterkit.errors import UnknownJob
-from clusterkit.jobs.declaring.definition import check_seconds
+from clusterkit.jobs.declaring.definition import check_stored_seconds
 from clusterkit.jobs.model.info import JobInfo
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord
 from clusterkit.jobs.producing.handle import JobHandle
@@ -35,7 +35,7 @@ class PendingHandle(JobHandle[R_co]):
 
     async def result(self, timeout: Duration | None = None) -> R_co:
         """Wait for the job and return its result. Without a ``timeout``, the job has a minute to arrive."""
-        seconds, began = None if timeout is None else check_seconds(timeout, "timeout"), now()
+        seconds, began = None if timeout is None else check_stored_seconds("timeout", timeout), now()
         if await self._arrives(seconds or LONG_WAIT):
             return await super().result(seconds and max(0.1, round(seconds - (now() - began), 1)))
         if seconds is None:

@@ -212,7 +212,7 @@ async def test_a_node_restart_fails_pending_calls_and_makes_casts_dead_letters()
         sim.crash("b")
         await old.cast("for the old one alone")
         await sim.start("b")
-        await sim.settle()
+        await sim.settle(strict=True)
         with pytest.raises(NodeDown) as caught:
             await running
         assert caught.value.executed == "maybe"

@@ -256,7 +256,7 @@ async def breaks(chance: Random, overflow: Any) -> None:
                     told["raised"] += 1
             breaking.cancel()
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         await asyncio.sleep(30)
         assert actor.seen == sorted(set(actor.seen)), "once, and in order"
         lost = told["dead"] if overflow.startswith("drop") else told["refused"]

@@ -113,7 +113,7 @@ async def test_an_unreachable_node_is_reported_as_missed_and_catches_up_later() 
         assert await them["c"].get(key) == "old", "it does not know"
         assert await values(them, key, "ab") == ["new"] * 2
         them.sim.heal()
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         assert await values(them, key, "abc") == ["new"] * 3
 
 
@@ -139,7 +139,7 @@ async def test_a_node_serves_no_stale_values_after_a_long_network_split() -> Non
         await until_owner(them, "c", keys)
         for name in "ab":  # as soon as they route to it again
             assert set((await them[name].get_many(keys)).values()) == {"new"}
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         assert set((await them["c"].get_many(keys)).values()) == {"new"}
 
 
@@ -162,7 +162,7 @@ async def test_an_invalidation_keeps_spreading_after_its_origin_crashes() -> Non
         them.sim.crash("a")
         await asyncio.sleep(LONG)
         them.sim.heal("c")
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         assert await values(them, key, "bc") == ["new"] * 2
 
 
@@ -188,7 +188,7 @@ async def test_both_sides_of_a_partition_invalidate_and_learn_of_each_other() ->
         await asyncio.gather(them["a"].invalidate(prefix="key-1"), them["d"].invalidate(prefix="key-2"))
         await asyncio.sleep(LONG)
         them.sim.heal()
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for group in them.values():
             found = await group.get_many(keys)
             assert {found[key] for key in keys if key.startswith(("key-1", "key-2"))} == {"new"}
@@ -208,7 +208,7 @@ async def test_a_node_that_missed_more_than_the_history_holds_clears_its_cache()
         them.sim.heal()
         await until_owner(them, "b", keys)
         assert set((await them["a"].get_many(keys)).values()) == {"new"}
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         assert set((await them["b"].get_many(keys)).values()) == {"new"}
 
 
@@ -239,7 +239,7 @@ async def test_a_node_that_rejoins_the_ring_serves_no_stale_values(
         assert names(done.reached) == ["b"]
         await asyncio.sleep(away)
         await them.sim["c"].ring.join("simulation", [them.sim.address("b")])
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for group in them.values():
             assert set((await group.get_many(keys)).values()) == {"new"}
 
@@ -254,7 +254,7 @@ async def test_values_cached_before_a_join_are_not_served_after_the_join() -> No
         await them["a"].invalidate(all=True)
         await asyncio.sleep(LONG)
         await late.ring.join("simulation", [them.sim.address("a")])
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for group in them.values():
             assert set((await group.get_many(keys)).values()) == {"new"}
 
@@ -271,7 +271,7 @@ async def test_merged_rings_serve_no_stale_values(away: float) -> None:
         await them["island"].invalidate(prefix="key-2")
         await asyncio.sleep(away)
         await island.ring.meet(them.sim.address("a"))
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for group in them.values():
             found = await group.get_many(keys)
             assert {found[key] for key in keys if key.startswith(("key-1", "key-2"))} == {"new"}
@@ -302,7 +302,7 @@ async def test_a_recreated_group_has_no_stale_values() -> None:
         them.source.values["*"] = "new"
         await them["a"].invalidate(all=True)
         them["c"] = CacheGroup(them.sim["c"], "scores", them.source.load)
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for name in "cba":
             assert set((await them[name].get_many(keys)).values()) == {"new"}
 
@@ -396,7 +396,7 @@ async def test_a_new_owner_takes_no_stale_values_from_a_missed_node() -> None:
         await them.sim.start("d")
         for name in "ab":
             assert set((await them[name].get_many(keys)).values()) == {"new"}
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for group in them.values():
             assert set((await group.get_many(keys)).values()) == {"new"}
 
@@ -416,7 +416,7 @@ async def test_a_node_that_joined_the_missed_side_of_a_split_catches_up_on_heali
         await asyncio.sleep(10)
         assert "old" in (await them["late"].get_many(keys)).values(), "it has heard of nothing"
         them.sim.heal()
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         await asyncio.sleep(1)
         assert set((await them["late"].get_many(keys)).values()) == {"new"}
 
@@ -430,7 +430,7 @@ async def test_a_stopping_node_hands_over_no_stale_values() -> None:
         await asyncio.sleep(0.001)
         await them["a"].invalidate(all=True)
         await stopping
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for name in "ab":
             assert set((await them[name].get_many(keys)).values()) == {"new"}
 
@@ -496,6 +496,6 @@ async def test_many_invalidations_are_split_to_fit_the_message_limit(begin: str)
         for key in keys:
             await them["a"].invalidate(key)
         them.sim.heal()
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for name in "ba":
             assert set((await them[name].get_many(keys)).values()) == {"new"}

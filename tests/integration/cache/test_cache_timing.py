@@ -365,7 +365,7 @@ async def test_a_new_owner_asks_the_old_one_before_the_source() -> None:
         keys = [f"key-{number}" for number in range(200)]
         await them["a"].get_many(keys)
         await them.sim.start("aa")
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         moved = [key for key in keys if them["aa"].is_owner(key)]
         assert 20 < len(moved) < 120
         for name in ("b", "aa", "a"):
@@ -379,7 +379,7 @@ async def test_a_stopping_node_hands_over_its_entries() -> None:
         keys = [f"key-{number}" for number in range(200)]
         await them["a"].get_many(keys)
         await them.sim.stop("c")
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         for name in "ab":
             assert await them[name].get_many(keys) == dict.fromkeys(keys, 1)
         assert len(them.source.asked) == 200
@@ -394,7 +394,7 @@ async def test_a_node_that_rejoins_owns_keys_again() -> None:
         assert sum(them[name].is_owner(key) for name in "ab" for key in keys) == 100
         assert await them["c"].get("key-1") == 1, "alone it serves itself"
         await them.sim["c"].ring.join("simulation", [them.sim.address("a")])
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         assert sum(them[name].is_owner(key) for name in "abc" for key in keys) == 100
         assert 10 < sum(them["c"].is_owner(key) for key in keys) < 60
         for name in "abc":
@@ -408,7 +408,7 @@ async def test_handover_preserves_the_remaining_ttl() -> None:
         await them["a"].get_many(keys)
         await asyncio.sleep(60)
         await them.sim.start("aa")
-        await them.sim.settle()
+        await them.sim.settle(strict=True)
         await them["aa"].get_many(keys)
         them.source.values["*"] = 2
         await asyncio.sleep(41)

@@ -219,6 +219,27 @@ async def test_other_keys_of_an_isolated_class_and_later_jobs_use_the_cluster():
         assert await node.actors(Counter)["all"].add() == 2
 
 
+async def test_a_job_uses_the_name_that_a_running_node_has_given_to_a_class():
+    class Basket(GenServer):
+        count: int = 0
+
+        @call
+        async def add(self) -> int:
+            self.count += 1
+            return self.count
+
+    @job
+    async def add() -> int:
+        return await current_job().node.actors(Basket).with_(timeout=60)["ada"].add()
+
+    async with IsolatedJobs() as queue:
+        for name in "Cart", None:
+            async with Node("shop", config=PATIENT) as node:
+                await node.actors(Basket, name=name)["ada"].add()
+                await node.jobs.enqueue(add)
+                assert [info.result for info in await queue.arun()] == [2]
+
+
 async def test_every_key_stays_on_the_node_that_has_the_factory():
     async with IsolatedJobs() as queue, Node("shop", config=PATIENT) as node:
         chats = node.actors(Chat, factory=lambda: Chat(lambda: "mock"))

@@ -226,7 +226,7 @@ async def come_to_rest(sim: SimCluster, evidence: Evidence, held: Callable[[Node
     while left and now() < deadline:
         await asyncio.sleep(0.5)
         try:
-            await sim.settle()
+            await sim.settle(strict=True)
             left = [f"{node.id.name}: {what}" for node in sim.running for what in (*still_waiting(node), *held(node))]
         except NotSettled as error:
             left = [str(error)]

@@ -51,14 +51,14 @@ async def test_a_link_restored_after_a_network_split_delivers_the_exit_reason() 
     async with asyncio.timeout(600), SimCluster(["a", "b", "c"]) as sim:
         (mine, ref), (_, other) = await partners(sim, "a", "b")
         await ref.call(Partner.tie, "b")
-        await sim.settle()
+        await sim.settle(strict=True)
         sim.world.partition({"a"}, {"b", "c"})
         told = await asyncio.wait_for(mine.told.get(), TIMEOUT)
         assert told.reason == "noconnection"
         sim.world.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         await ref.call(Partner.tie, "b")
-        await sim.settle()
+        await sim.settle(strict=True)
         await sim.run("b", sim["b"].stop(other, "enough"))
         told = await asyncio.wait_for(mine.told.get(), TIMEOUT)
         assert told.reason == "enough"
@@ -111,7 +111,7 @@ async def test_a_node_monitor_receives_member_down_and_member_up_events() -> Non
         assert await watcher.news(MemberDown, "c") == before
         await sim.start("c")
         assert await watcher.news(MemberUp, "c") == sim["c"].id.incarnation != before
-        await sim.settle()
+        await sim.settle(strict=True)
         assert watcher.told.empty()
         await sim.run("a", sim["a"].stop(ref))
         sim.crash("c")

@@ -74,7 +74,7 @@ async def begun(work):
 async def carts_of(sim):
     """Return the actors by key as node a sees them, and a key of node b."""
     actors, _ = (sim[name].actors(Model) for name in "ab")
-    await sim.settle()
+    await sim.settle(strict=True)
     key = next(key for key in map(str, range(100)) if actors.owner(key).name == "b")
     await actors[key].count()
     return actors, key

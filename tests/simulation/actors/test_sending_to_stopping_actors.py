@@ -186,7 +186,7 @@ async def test_try_cast_returns_false_where_cast_raises_and_names_it(way):
         assert await writer.try_cast(Writer.write, "first") is True
         await asyncio.sleep(1)
         await (sim["a"].stop(writer) if way == "local" else sim.stop("b") if way == "left" else sim.restart("b"))
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await writer.try_cast(Writer.write, "second") is False
         with pytest.raises(CallError, match="try_cast"):
             await writer.cast(Writer.write, "third")

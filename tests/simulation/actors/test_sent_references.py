@@ -127,12 +127,12 @@ async def test_a_reference_is_used_through_the_node_that_received_it():
         await proxy.keep(await sim["c"].start(Worker()))
         hired = await proxy.hire()
         sim.partition("b", ["a", "c"])
-        await sim.settle()
+        await sim.settle(strict=True)
         for ref in (desk.kept, hired):
             with pytest.raises((CallTimeout, NodeDown)):
                 await ref.proxy.where()
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         assert (await desk.kept.proxy.where(), await hired.proxy.where()) == ("c", "b")
 
 
@@ -145,7 +145,7 @@ async def test_references_and_node_ids_need_no_annotation_and_may_be_nested():
         assert await proxy.tally({one: 1, two: 2}, seen={two}) == [two]
 
         async with sim["b"].topic("workers").subscribe() as messages:
-            await sim.settle()
+            await sim.settle(strict=True)
             await sim["a"].topic("workers").publish([one, sim["a"].id])
             received, origin = (await anext(messages)).value
         assert (received, origin) == (one, sim["a"].id)
@@ -179,7 +179,7 @@ async def test_a_reference_to_one_run_never_reaches_a_successor_but_one_by_name_
         sim.crash("a") if end == "kill" else await sim.stop("a")
         await sim.start("a")
         successor = await sim["a"].start(Worker(), name="worker")
-        await sim.settle()
+        await sim.settle(strict=True)
 
         assert successor.address.to == run.address.to
         assert pinned != successor
@@ -257,7 +257,7 @@ async def test_a_client_uses_and_passes_on_references():
         with pytest.raises(UnsupportedPayload, match="on="):
             await proxy.keep(client.ref(Worker, "worker"))
         await sim.restart("b")
-        await sim.settle()
+        await sim.settle(strict=True)
         with pytest.raises(NodeDown):
             await hired.proxy.where()
 
@@ -321,7 +321,7 @@ async def test_an_actor_by_key_saves_a_reference_by_name_only():
         run = await sim["a"].start(Worker(), name="worker")
         named = sim["a"].ref(Worker, "worker")
         rooms = sim["b"].actors(Room, idle_timeout=1)
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await rooms["x"].set_host(named) == "a"
         await rooms["x"].invite(named)
         for refused in (rooms["x"].set_host, rooms["x"].invite):

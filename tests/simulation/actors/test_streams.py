@@ -588,7 +588,7 @@ async def meters_on(sim, **options):
     """Return the actors as a member sees them that does not own the key "m", and the name of the owner."""
     for node in sim.running:
         node.actors(Meter, **options)
-    await sim.settle()
+    await sim.settle(strict=True)
     owner = sim["a"].actors(Meter).owner("m").name
     return sim["b" if owner == "a" else "a"].actors(Meter), owner
 
@@ -735,7 +735,7 @@ async def test_under_kills_splits_and_deploys_a_stream_is_complete_or_raises(see
                 sim.heal()
         for reader in readers:
             reader.cancel()
-        await sim.settle()
+        await sim.settle(strict=True)
         await asyncio.sleep(30)
         assert all(reader.cancelled() for reader in readers)
         assert set(outcomes) - {"refused"} == {"complete", "cut off, maybe"}

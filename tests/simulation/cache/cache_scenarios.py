@@ -113,7 +113,7 @@ async def an_owner_that_stands_still() -> list[str]:
                 sim.resume("c")
             elif how != "cut":
                 await sim.start("c")
-            await sim.settle()
+            await sim.settle(strict=True)
             await asyncio.sleep(2 * SECOND)
     return wrong
 
@@ -320,7 +320,7 @@ async def an_invalidator_whose_clock_is_behind() -> list[str]:
         sim.crash("c", reset=True)
         await asyncio.sleep(GONE)
         await sim.start("c", skew=-LONG)
-        await sim.settle()
+        await sim.settle(strict=True)
         expect(await stage.change("c", key), "")
         return [*await stage.look("b", key), *await stage.look("a", key)]
 
@@ -334,7 +334,7 @@ async def a_new_life_takes_what_is_old() -> list[str]:
         await asyncio.sleep(GONE)
         await stage.get("b", key)
         await sim.start("d")
-        await sim.settle()
+        await sim.settle(strict=True)
         sim.partition("b", "c")
         expect(await stage.change("c", key, timeout=0.2), "b")
         await sim.restart("d")
@@ -369,7 +369,7 @@ async def one_that_began_beyond_a_cut(*, orphaned: bool = False) -> list[str]:
             await asyncio.sleep(GONE)
         sim.heal()
         await asyncio.sleep(2 * GONE)
-        await sim.settle()
+        await sim.settle(strict=True)
         return [wrong for name in "deab" for key in keys for wrong in await stage.look(name, key)]
 
 
@@ -390,7 +390,7 @@ async def one_who_was_out_of_the_ring() -> list[str]:
         expect(await stage.change("a", key), "")
         await asyncio.sleep(LONG)
         await sim.run("b", sim["b"].ring.join("simulation", [sim.address("a")]))
-        await sim.settle()
+        await sim.settle(strict=True)
         return [*await stage.look("b", key), *await stage.look("a", key)]
 
 
@@ -448,7 +448,7 @@ async def a_load_that_is_overtaken() -> list[str]:
             await asyncio.gather(*early)
             for each in await asyncio.gather(*late):
                 wrong += each
-            await sim.settle()
+            await sim.settle(strict=True)
             for name in "abc":
                 wrong += await stage.look(name, key)
     return wrong

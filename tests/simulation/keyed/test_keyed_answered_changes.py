@@ -42,7 +42,7 @@ async def test_save_after_does_not_wait_for_a_slow_handler() -> None:
         await cart.drop_in("fig", 600)
         await asyncio.sleep(1)
         sim.crash("b", reset=True)
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await cart.read() == {"pear": 1}
 
 

@@ -108,7 +108,7 @@ class Card(GenServer):
 
 async def cards_on_b(sim):
     sim["b"].actors(Card)
-    await sim.settle()
+    await sim.settle(strict=True)
     return sim["a"].actors(Card, hold=False)
 
 

@@ -68,7 +68,7 @@ async def play(faults: Sequence[str] = ALL, key_count: int = HOT, pace: float = 
                 await befall(sim, fault, chance)
             await asyncio.sleep(pace)
             is_over.set()
-        await sim.settle()
+        await sim.settle(strict=True)
         reader, journals = chance.choice(sim.running), dict[str, list[int]]()
         for batch in batches:
             journals |= await sim.run(reader.id.name, read(reader, batch))

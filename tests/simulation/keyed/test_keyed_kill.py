@@ -168,7 +168,7 @@ async def test_a_last_write_that_fails_is_logged(caplog: pytest.LogCaptureFixtur
         assert await tills.kill(key)
         assert "may or may not be saved" in caplog.text.partition("is killed")[2]
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
 
 
 @simulated

@@ -90,7 +90,7 @@ async def test_a_key_answers_at_once_after_each_of_its_members_was_killed_and_re
             assert await cart.add("pear") == pears + 1
             assert now() - killed < 0.5  # virtual time
             await sim.start(name)
-            await sim.settle()
+            await sim.settle(strict=True)
 
 
 async def test_the_copy_without_a_majority_ends_with_an_error_that_says_so() -> None:
@@ -107,7 +107,7 @@ async def test_the_copy_without_a_majority_ends_with_an_error_that_says_so() -> 
         with pytest.raises(NoQuorum):
             await inside.read()
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await inside.read() == await outside.read() == {"pear": 2}
 
 
@@ -124,7 +124,7 @@ async def test_a_member_that_was_away_does_not_answer_from_its_old_copy(fault: s
         for _ in range(30):
             assert await sim["c"].actors(Cart)[key].read() == {"pear": 4}
             await asyncio.sleep(0.01)
-        await sim.settle()
+        await sim.settle(strict=True)
         await asyncio.sleep(0.2)
         assert await sim["a"].actors(Cart)[key].read() == {"pear": 4}
         assert count_actors(sim) == 1

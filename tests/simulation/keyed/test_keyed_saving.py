@@ -330,7 +330,7 @@ async def test_what_save_state_has_saved_survives_a_kill(save):
         await actor.run_later("intent save lost charge 5")
         await charged.wait()
         sim.crash("b", reset=True)
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await actor.read() == (["intent"], 0)
 
 

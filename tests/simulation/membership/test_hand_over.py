@@ -151,7 +151,7 @@ async def test_a_node_is_chosen_again_after_a_cancelled_leave_and_after_joining_
         await b.leave()
         assert owners(b) == {"b"}
         await sim.run("b", b.join("simulation", [sim.address("a")]))
-        await sim.settle()
+        await sim.settle(strict=True)
         assert owners(a) == owners(b) == {"a", "b"}
 
 
@@ -159,7 +159,7 @@ async def test_the_last_usable_member_stays_the_owner():
     seen = []
     async with SimCluster(2) as sim:
         sim["a"].ring.set_ready(False)
-        await sim.settle()
+        await sim.settle(strict=True)
         rings = [sim["a"].ring, sim["b"].ring]
         rings[1].before_leave(lambda: asyncio.sleep(0, seen.extend(map(owners, rings))))
         await sim.stop("b")
@@ -218,7 +218,7 @@ async def test_a_snapshot_names_the_owners_of_its_moment_and_is_the_callers_own(
         ring = sim["a"].ring
         await ring.update("b", weight=3)
         sim["c"].ring.set_ready(False)
-        await sim.settle()
+        await sim.settle(strict=True)
         snapshots = {alive: ring.snapshot(alive=alive) for alive in (False, True)}
         expected = {alive: [ring.find(key, alive=alive) for key in KEYS] for alive in snapshots}
         ring.snapshot().remove("a")
@@ -237,10 +237,10 @@ async def test_each_event_has_the_rings_before_and_after_it():
         ring.on(RingChanged, events.append)
         await sim.start("c")
         await sim.restart("b")
-        await sim.settle()
+        await sim.settle(strict=True)
         members = ring.nodes
         await sim.stop("c")
-        await sim.settle()
+        await sim.settle(strict=True)
         joined, left = events
     assert [sorted(one.weights) for one in (joined.before, joined.after, left.after)] == [[*"ab"], [*"abc"], [*"ab"]]
     assert sorted(left.before.nodes, key=str) == members  # with the new incarnation of b

@@ -107,7 +107,7 @@ async def test_meet_continues_when_an_outdated_state_directory_makes_the_node_st
         await asyncio.sleep(2)  # the ring is saved
         sim.crash("c", reset=True)
         await sim["a"].ring.remove("c")
-        await sim.settle()
+        await sim.settle(strict=True)
         node = await sim.start("c", seeds=[])
         await asyncio.gather(node.ring.meet(sim.address("a")), sim["b"].ring.meet(node.id))
         assert all(member.ring.get("c") == node.id for member in sim.running)

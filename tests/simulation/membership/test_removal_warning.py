@@ -26,5 +26,5 @@ async def test_a_removed_node_stays_out_and_its_warning_says_what_to_do(is_autom
         assert ("rejoin=True" in warning) == is_automatic
         assert ([event.member.name for event in removals], len(sim["a"].ring)) == (["c"], 2)
         await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
-        await sim.settle()
+        await sim.settle(strict=True)
         assert len(sim["a"].ring) == 3

@@ -35,6 +35,6 @@ async def test_a_stranger_still_raises_and_a_member_that_has_returned_is_removed
         with pytest.raises(UnknownNode, match="'x'"):
             await sim["a"].ring.remove("b", "c", "x")
         await sim.start("c")
-        await sim.settle()
+        await sim.settle(strict=True)
         await sim["a"].ring.remove("c")
         assert [node.name for node in sim["a"].ring.nodes] == ["a", "b"]

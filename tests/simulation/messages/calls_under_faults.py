@@ -92,7 +92,7 @@ async def calls_under_faults() -> Evidence:
                 group.create_task(make_calls(sim, evidence, caller))
             group.create_task(crash(sim, evidence))
             group.create_task(cut(sim, evidence))
-        await sim.settle()
+        await sim.settle(strict=True)
         evidence.left = [f"{node.id.name}: {what}" for node in sim.running for what in still_waiting(node)]
         evidence.trace = sim.trace.digest()
     return evidence

@@ -114,7 +114,7 @@ class Flood:
             await asyncio.sleep(20)
             self.is_slow = False
             await self.sim.run("a", owner.resume("sink"))
-            await self.sim.settle()
+            await self.sim.settle(strict=True)
         self.check()
 
     async def send(self, sender, number):

@@ -170,7 +170,7 @@ async def come_to_rest(sim: SimCluster, evidence: Evidence) -> None:
     while left and now() < deadline:
         await asyncio.sleep(0.5)
         try:
-            await sim.settle()
+            await sim.settle(strict=True)
             left = [f"{node.id.name}: {what}" for node in sim.running for what in still_waiting(node)]
         except NotSettled as error:
             left = [str(error)]

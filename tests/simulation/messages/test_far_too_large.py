@@ -98,7 +98,7 @@ async def test_messages_of_nodes_and_clients(value):
     async with SimCluster(["a", "b"], config=CONFIG) as sim:
         await sim["b"].start(sink(), name="sink")
         keyed, _ = (sim[name].actors(sink, name="sinks") for name in "ab")
-        await sim.settle()
+        await sim.settle(strict=True)
         key = next(key for key in map(str, range(100)) if keyed.owner(key).name == "b")
         ref = sim["a"].ref(sink, "sink", on="b")
         async with client_of(sim, "a") as client:

@@ -65,7 +65,7 @@ async def test_gathered_casts_are_not_all_woken_for_each_window(monkeypatch):
     async with SimCluster(2) as sim:
         ref = (await start(sim, writer := Blocking(0.01))).with_(timeout=60)
         await asyncio.gather(*(ref.cast(Writer.write, number, bytes(1_000)) for number in range(1_000)))
-        await sim.settle()
+        await sim.settle(strict=True)
     assert writer.rows == list(range(1_000))
     assert len(waits) < 3_000
 
@@ -81,7 +81,7 @@ async def test_each_outage_has_the_whole_outbox_if_the_actor_has_caught_up():
                 await ref.cast(Writer.write, 0, bytes(10_000))
             assert clock() == began
             sim.heal()
-            await sim.settle()
+            await sim.settle(strict=True)
     assert len(writer.rows) == 1_200
 
 
@@ -133,7 +133,7 @@ async def test_casts_are_queued_for_the_restart_of_a_node_that_died_overloaded(k
         assert asyncio.get_running_loop().time() == began
         await sim.start("a")
         await start(sim, writer := kind())
-        await sim.settle()
+        await sim.settle(strict=True)
     assert len(queued) > 100
     assert writer.rows == queued
 
@@ -164,7 +164,7 @@ async def test_a_loop_does_not_overflow_an_idle_local_actor(kind):
         ref = await start(sim, writer := kind(), "a")
         for number in range(3_500):
             await ref.cast(Writer.write, number)
-        await sim.settle()
+        await sim.settle(strict=True)
     assert writer.rows == list(range(3_500))
 
 
@@ -182,7 +182,7 @@ async def test_a_loop_still_fails_without_waiting_if_the_actor_is_not_idle(kind,
                 sent.append(number)
         assert (len(sent), asyncio.get_running_loop().time()) == (1_000, began)
         await sim["a"].resume("writer")
-        await sim.settle()
+        await sim.settle(strict=True)
     assert writer.rows == sent
 
 
@@ -197,7 +197,7 @@ async def test_a_cast_that_waits_for_an_idle_actor_is_not_overtaken(kind):
         ref = await start(sim, writer := kind(), "a")
         casts = (ref.cast(Writer.write, number) for number in range(1_001))
         results = await asyncio.gather(*casts, later(), return_exceptions=True)
-        await sim.settle()
+        await sim.settle(strict=True)
     assert writer.rows == [number for number, result in enumerate(results) if result is None]
     assert writer.rows[-1] == 1_001
 

@@ -47,7 +47,7 @@ async def two_nodes() -> AsyncIterator[tuple[SimCluster, Ref[Files], list[Any]]]
         files = Files()
         await sim.run("b", sim["b"].start(files, name="files"))
         yield sim, sim["a"].ref(Files, "files", on="b"), files.seen
-        await sim.settle()
+        await sim.settle(strict=True)
         for node in sim.running:
             assert len(node.kernel.inbound.large) == 0
             assert not any(link.waiting or link.session.size for link in node.kernel.links)

@@ -16,7 +16,7 @@ async def lost_writes(example, writes_per_run):
     async with SimCluster(2, app=lambda node: node.start(replica(), name="list")) as sim:
         for writes in writes_per_run:
             await sim.restart("a")
-            await sim.settle()
+            await sim.settle(strict=True)
             for _ in range(writes):
                 item = f"item {len(written)}"
                 written.add(item)

@@ -78,7 +78,7 @@ async def test_a_retry_that_comes_too_late_is_refused_and_ends_a_loop_of_retries
         with pytest.raises(NoQuorum) as first:
             await task
         sim.heal()
-        await sim.settle()
+        await sim.settle(strict=True)
         with pytest.raises(NoQuorum) as second:
             await write(key, 1, retry=first.value)
         with pytest.raises(StoreError) as third:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import MemberRemoved
-from clusterkit.testing import SimCluster
+from clusterkit.testing import NotSettled, SimCluster
 
 pytestmark = pytest.mark.simulation
 
@@ -15,13 +15,17 @@ def reached(sim):
 
 
 @pytest.mark.parametrize("how", ["remove", "leave", "another ring"])
-async def test_it_returns_when_the_remaining_members_agree(how):
+async def test_it_returns_when_the_remaining_members_agree_and_warns_or_raises(how, caplog):
     async with SimCluster(3) as sim:
         await (sim["a"].ring.remove("c") if how == "remove" else sim.run("c", sim["c"].ring.leave()))
         if how == "another ring":
             await sim.run("c", sim["c"].ring.join("other"))
+        assert "settle()" not in caplog.text
         await sim.settle(5)
         assert reached(sim) == ["ab", "ab", "c"]
+        assert caplog.text.count("settle()") == 1
+        with pytest.raises(NotSettled, match="c sees"):
+            await sim.settle(5, strict=True)
 
 
 async def test_a_node_outside_the_ring_does_not_connect_the_sides_of_a_split():

@@ -79,7 +79,7 @@ async def test_a_half_open_connection_ends_a_call_in_time_and_is_replaced() -> N
             except CallError:
                 assert sim.loop.time() - began < 10  # the verdict cut it, and it is made anew
                 await asyncio.sleep(0.01)  # down: from now on calls fail at once
-        await sim.settle()
+        await sim.settle(strict=True)
 
 
 @simulated
@@ -97,7 +97,7 @@ async def test_a_paused_node_fills_only_the_outbox_that_leads_to_it() -> None:
         assert 50 <= taken < 1_000
         assert await log(sim, "a", "c").read() == []
         sim.resume("b")
-        await sim.settle()
+        await sim.settle(strict=True)
         assert await log(sim, "a", "b").read() == list(range(taken))
 
 
@@ -112,7 +112,7 @@ async def test_a_pause_of_three_seconds_marks_no_member_down() -> None:
         await asyncio.sleep(3.0)
         sim.resume("b")
         assert await waiting == []
-        await sim.settle()
+        await sim.settle(strict=True)
         assert downs == []
 
 
@@ -126,7 +126,7 @@ async def test_a_pause_of_ten_seconds_marks_the_member_down_until_it_resumes() -
         await asyncio.sleep(10.0)
         assert sim["a"].ring.members[1].state is sim["c"].ring.members[1].state is State.DOWN
         sim.resume("b")
-        await sim.settle()
+        await sim.settle(strict=True)
         assert [member.state for member in sim["b"].ring.members] == [State.ALIVE] * 3
         assert await log(sim, "a", "b").read() == []
 
@@ -144,7 +144,7 @@ async def test_clocks_that_are_wrong_by_a_year_change_no_order_and_no_deadline()
             before = sim["c"].ring.get(name)
             sim.crash(name, reset=True)
             await sim.start(name, skew=-6e7)
-            await sim.settle()
+            await sim.settle(strict=True)
             assert sim["c"].ring.get(name) == sim[name].id != before
 
 
@@ -167,7 +167,7 @@ async def test_tasks_that_wait_for_a_node_raise_when_it_crashes() -> None:
         sim.heal()
         for name in "bc":
             await sim.start(name)
-        await sim.settle()
+        await sim.settle(strict=True)
         assert len(sim["a"].ring) == 3
 
 
@@ -176,7 +176,7 @@ async def test_nodes_may_name_each_other_as_seeds_before_they_run() -> None:
     async with SimCluster([]) as sim, asyncio.timeout(30):
         seeds = {"a": ["b"], "b": ["c"], "c": ["a"]}
         await asyncio.gather(*(sim.start(name, seeds=through) for name, through in seeds.items()))
-        await sim.settle()
+        await sim.settle(strict=True)
         assert {len(node.ring) for node in sim.running} == {3}
 
 
@@ -190,7 +190,7 @@ async def test_a_pending_dial_of_a_crashed_node_neither_blocks_settling_nor_conn
         await asyncio.sleep(0.3)  # the other has answered, and the answer is on its way
         sim.crash(dialling, reset=True)
         await asyncio.sleep(5)
-        await sim.settle(timeout=10)
+        await sim.settle(timeout=10, strict=True)
         opened = len(sim.trace)
     burial = list(sim.trace)[opened:]
     assert not any(kind == "open" and str(facts[0]).startswith(dialling) for _, kind, facts in burial)

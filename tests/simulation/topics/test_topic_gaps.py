@@ -1,7 +1,7 @@
 """Subscribers learn of messages that never reached an outbox, or were lost with one. Others get no `Lagged`."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
@@ -317,3 +317,17 @@ async def test_an_heir_still_owes_its_own_notes_to_a_node_that_the_publisher_had
         sim["new"].topic.peers.inherit_notes({"other": 0.5}, [("a", sim["a"].id.incarnation, 0.0)])
         sim.heal()
         assert await unread(news) == GAP
+
+
+async def test_a_publisher_that_stops_beside_a_busy_member_ends_no_subscriber_that_has_missed_nothing():
+    async with SimCluster(3, config=CONFIG) as sim, AsyncExitStack() as stack:
+        readers = [await stack.enter_async_context(sim["a"].topic(f"user:{n}").subscribe()) for n in range(5)]
+        await stack.enter_async_context(sim["b"].topic("user:guest").subscribe())  # its end is news for a
+        await asyncio.sleep(5)
+        for number in range(1_000, 1_700):
+            sim["b"].topic(f"user:{number}").publish_nowait("hello")
+        await asyncio.sleep(30)
+        sim.pause("a")
+        asyncio.get_running_loop().call_later(1.2, sim.resume, "a")
+        await sim.stop("b")
+        assert await asyncio.gather(*map(unread, readers)) == [[]] * 5

@@ -4,6 +4,7 @@ from collections import namedtuple
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum, IntEnum, IntFlag, StrEnum
+from importlib import import_module
 from typing import TYPE_CHECKING, Annotated, ClassVar, Literal, NamedTuple, TypedDict
 
 import pytest
@@ -20,6 +21,17 @@ if TYPE_CHECKING:
 
 Success, Failure = IntEnum("Success", "PAID SENT"), IntEnum("Failure", {"DECLINED": 2, "LOST": 3})
 Rights = IntFlag("Rights", "READ WRITE")
+LOADING = """
+from dataclasses import dataclass
+from typing import NamedTuple
+from clusterkit.kernel.value_types import declare_type
+
+@dataclass
+class Basket:
+    lines: list["Line"]
+
+kind = declare_type(Basket)
+"""
 
 
 def row(name, *types):
@@ -169,3 +181,15 @@ async def test_each_warning_is_logged_once_at_the_declaration(declare, caplog):
         declare(sim["a"], "second", list[Entry])
         warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
         assert sorted(("Withdrawal" in text, "Order" in text) for text in warnings) == [(False, True), (True, False)]
+
+
+@pytest.mark.parametrize(("later", "count"), [("class Line(NamedTuple): count: int", 0), ("", 1)])
+def test_a_module_that_is_still_loading_is_judged_at_the_first_use(later, count, tmp_path, monkeypatch, caplog):
+    name = f"loading_models_{count}"
+    (tmp_path / f"{name}.py").write_text(LOADING + later)
+    monkeypatch.syspath_prepend(tmp_path)
+    PROCESS_WARNINGS.reset()
+    module = import_module(name)
+    assert caplog.messages == []
+    pack(module.Basket([]), kind=module.kind)
+    assert ["lines" in text for text in caplog.messages] == [True] * count

@@ -248,7 +248,7 @@ def test_clocks_are_compared(at: float, state: str, text: str) -> None:
 
 
 def test_another_version_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("clusterkit.cli.commands.doctor.package_version", lambda: "1.2.0")
+    monkeypatch.setattr("clusterkit.cli.commands.doctor.__version__", "1.2.0")
     assert told(version="1.2.0")["node"].state == "ok"
     assert told(version="1.1.0")["node"].state == "warn"
 
