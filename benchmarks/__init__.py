@@ -1,4 +1,4 @@
-"""The benchmarks of docs/evaluation/benchmarks.md. `benchmarks.report` shows how to write one."""
+"""The benchmarks of benchmarks/README.md. `benchmarks.report` shows how to write one."""
 
 import sys
 from importlib.machinery import ModuleSpec

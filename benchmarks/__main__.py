@@ -1,4 +1,4 @@
-"""Measure the tables of docs/evaluation/benchmarks.md and scale.md.
+"""Measure the tables of benchmarks/README.md.
 
     python -m benchmarks                                # all tables, apart from those that run only when named
     python -m benchmarks store locks --write            # some tables, and put them on the page

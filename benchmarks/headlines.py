@@ -1,7 +1,8 @@
 """What is derived from the tables of the benchmark page: its two charts of ratios, and the README's table.
 
 A headline names an operation but no rival. Of all rivals and configurations that were measured for that operation, the one
-that gives clusterkit the lowest ratio is shown. A row of the README names its rival, and quotes both figures and their ratio.
+that gives clusterkit the lowest ratio is shown. A row of the README names its rival, and quotes only the ratio,
+which is not the quotient of the two median rates.
 """
 
 import math
@@ -34,19 +35,18 @@ class ReadmeRow(NamedTuple):
 
 README_ROWS = [
     ReadmeRow("Calls between two nodes, 64 callers", "calls", "calls, 64 callers", "tuned Erlang/OTP"),
+    ReadmeRow("", "python-calls", "asyncio, 64 callers", "grpc.aio on streams"),
+    ReadmeRow("", "python-calls", "asyncio, 64 callers", "grpc.aio in batches"),
     ReadmeRow("The same, one caller", "calls", "calls, one caller", "tuned Erlang/OTP"),
+    ReadmeRow("", "python-calls", "asyncio, one caller", "grpc.aio on streams"),
     ReadmeRow(
         "Requests to a Django site with jobs, and a `disposable` cache and rate limits",
         "whole-site",
         "the usual site",
         "Redis with Dramatiq",
     ),
-    ReadmeRow(
-        "Empty async jobs, two workers with 64 slots each",
-        "job-drain",
-        "SQLite, async",
-        "tuned Dramatiq on Redis",
-    ),
+    ReadmeRow("Empty async jobs in SQLite", "job-drain", "SQLite, async", "tuned Dramatiq on Redis"),
+    ReadmeRow("Empty async jobs in PostgreSQL", "job-drain", "PostgreSQL, async", "tuned PgQueuer"),
     ReadmeRow("Reads of Django's cache, one caller", "back-ends", "Django cache `get`", "django-redis"),
 ]
 CAPABILITIES = {
@@ -187,24 +187,25 @@ def results_in(page: str) -> dict[str, list[Bar]]:
     }
 
 
-def figures_in(section: str, quoted: ReadmeRow) -> tuple[str, str, str]:
-    """Return clusterkit's figure, the rival's and their ratio, from a table with a column for each rival."""
+def ratio_in(section: str, quoted: ReadmeRow) -> str:
+    """Return the ratio to a rival, from a table with a column for each rival."""
     for head, *rows in map(cells_of, TABLE.findall(section)):
         for row in rows:
             cell = dict(zip(head, row, strict=True)).get(quoted.rival, "")
             if row[0] == quoted.operation and (both := WITH_RATIO.fullmatch(cell)):
-                return row[1], both[1], both[2]
+                return short(float(both[2].rstrip(TIMES).replace(",", "")))
     raise ValueError(f"{PAGE} has no figure for this entry of README_ROWS in benchmarks/headlines.py: {quoted}")
 
 
 def readme_with(readme: str, page: str) -> str:
     """Return the README with the page's figures for `README_ROWS` as the table of its section "Speed"."""
-    lines = ["| per second | clusterkit | rival | its rate | ratio |", "|---|--:|---|--:|--:|"]
+    lines = ["| | rival | ratio |", "|---|---|--:|"]
     sections = dict(SECTION.findall(page))
     for row in README_ROWS:
-        if section := sections[row.table].strip():
-            ours, theirs, ratio = figures_in(section, row)
-            lines.append(f"| {row.title} | {ours} | {row.rival} | {theirs} | {ratio} |")
+        section = sections[row.table].strip()
+        if not section:
+            continue
+        lines.append(f"| {row.title} | {row.rival} | {ratio_in(section, row)} |")
     updated, found = README_TABLE.subn(lambda old: old[1] + "\n".join(lines) + "\n", readme)
     if not found:
         raise ValueError('the README has no table under the heading "## Speed"')

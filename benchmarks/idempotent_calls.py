@@ -1,8 +1,8 @@
 """What a call of ``Actors.idempotent`` costs, in plain calls: ``python -m benchmarks.idempotent_calls``.
 
-Three members run in this process and keep their replicas in memory. One of them calls the keys that the others own, and each
-call changes a number. The figures are the processor time of all three. "By hand" is a plain call whose handler keeps the
-results of its latest 1,000 ids in a field.
+Three members run in this process and keep their replicas in memory. One of them calls the keys that the others own,
+and each call changes a number. The figures are the processor time of all three. "By hand" is a plain call whose handler
+keeps the results of its latest 1,000 ids in a field.
 """
 
 import asyncio

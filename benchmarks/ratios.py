@@ -1,4 +1,4 @@
-"""Reading the ratios in docs/evaluation/benchmarks.md or in the output of a run, and comparing two runs."""
+"""Reading the ratios in benchmarks/README.md or in the output of a run, and comparing two runs."""
 
 import math
 import re

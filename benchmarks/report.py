@@ -1,4 +1,4 @@
-"""How a benchmark prints its table and puts it on a page of the manual.
+"""How a benchmark prints its table and puts it into benchmarks/README.md.
 
 This is a whole benchmark::
 
@@ -16,12 +16,11 @@ This is a whole benchmark::
     report.publish("gets", asyncio.run(measure(options.rounds, options.seconds)), options, rivals)
 
 Parsing the options checks that the machine is idle; see `benchmarks.busy`.
-`publish` prints the table under a line that gives the command and the versions. With ``--write`` it also replaces the text
-between ``<!-- gets -->`` and ``<!-- end -->`` on the page that has them, and that page's line about the machine. To add a
-benchmark:
+`publish` prints the table under a line that gives the command, the versions and the processor. With ``--write`` it
+also replaces the text between ``<!-- gets -->`` and ``<!-- end -->`` on the page. To add a benchmark:
 
 - Measure the rival as its maintainers would configure it, and also in its usual configuration if that differs.
-- Add a section with those two markers to a page. Its prose gives the method, reasons and limits, and no measured figure.
+- Add a section with those two markers to the page. Its prose gives the method, reasons and limits, but no figure.
 - Make the settings for the page the defaults, and add the module to ``BENCHMARKS`` in ``benchmarks/__main__.py``.
 - Write ratios with `ratio`. Two runs are compared by the cells that it writes, which are found by the first cell of their
   row and the heading of their column. A ratio to a rival is above 1 when clusterkit is better.
@@ -42,15 +41,12 @@ from typing import Any
 from benchmarks import busy
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs/evaluation/benchmarks.md"
-SCALE_PAGE = PAGE.with_name("scale.md")
-METHODS_PAGE = ROOT / "docs/contributing/contributing.md"
+PAGE = ROOT / "benchmarks/README.md"
 TIMES = "\N{MULTIPLICATION SIGN}"
 NOT_MEASURED = "n/a"
 SECTION = re.compile(r"^<!-- (?!end )([\w-]+) -->$(.*?)^<!-- end -->$", re.DOTALL | re.MULTILINE)
 TABLE = re.compile(r"^\|.*(?:\n\|.*)+", re.MULTILINE)
 AGAINST = ", against "
-MACHINE = re.compile(r"^Last measured on .*$", re.MULTILINE)
 
 
 class _Parser(argparse.ArgumentParser):
@@ -146,6 +142,16 @@ def by_rival(table: str) -> str:
     return "\n\n".join(tables)
 
 
+def processor() -> str:
+    """Name the processor. On x86 say whether it has SHA instructions, which make signing faster."""
+    info = Path("/proc/cpuinfo")
+    text = info.read_text(encoding="utf-8") if info.exists() else ""
+    if not (model := re.search(r"^model name\s*: (.*)", text, re.MULTILINE)):
+        return platform.processor() or platform.machine()
+    name = re.sub(r"\((R|TM)\)", "", model[1])
+    return f"{name} {'with' if ' sha_ni' in text else 'without'} SHA instructions"
+
+
 def machine() -> str:
     """Describe the day and the machine."""
     system = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, {busy.describe()}"
@@ -159,6 +165,7 @@ def publish(name: str, table: str, options: argparse.Namespace, versions: Sequen
     if getattr(options, "rounds", 1) > 1:
         length = f" of {options.seconds:g} s" if hasattr(options, "seconds") else ""
         method.append(f"medians of {options.rounds} turns{length}")
+    method.append(f"on {processor()}")
     shown = TABLE.sub(lambda found: by_rival(found[0]), table)
     section = f"<!-- {name} -->\n\n{'; '.join(filter(None, method))}:\n\n{shown}\n\n<!-- end -->"
     print(f"Measured on {machine()}.", file=sys.stderr)
@@ -167,10 +174,7 @@ def publish(name: str, table: str, options: argparse.Namespace, versions: Sequen
         return
     if f"| {NOT_MEASURED} |" in table:
         sys.exit(f"The table {name!r} was not written, because a rival is missing.")
-    for path in (PAGE, SCALE_PAGE, METHODS_PAGE):
-        page = path.read_text(encoding="utf-8")
-        if name in dict(SECTION.findall(page)):
-            page = MACHINE.sub(f"Last measured on {machine()}.", page)
-            path.write_text(SECTION.sub(lambda old: section if old[1] == name else old[0], page), encoding="utf-8")
-            return
-    sys.exit(f"The table {name!r} was not written: add the lines <!-- {name} --> and <!-- end --> to {PAGE}.")
+    page = PAGE.read_text(encoding="utf-8")
+    if name not in dict(SECTION.findall(page)):
+        sys.exit(f"The table {name!r} was not written: add the lines <!-- {name} --> and <!-- end --> to {PAGE}.")
+    PAGE.write_text(SECTION.sub(lambda old: section if old[1] == name else old[0], page), encoding="utf-8")

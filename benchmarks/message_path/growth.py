@@ -67,11 +67,11 @@ async def add_peers(stack: AsyncExitStack, node: Node, peers: int) -> list[Ref[E
     return [node.ref(Echo, "echo", on=f"peer{number}") for number in range(peers)]
 
 
-async def call_peers(peers: list[Ref[Echo]], seconds: float) -> dict[str, float]:
-    """Return the calls per second, and this process's CPU time per call in microseconds."""
-    start, used = time.perf_counter(), time.process_time()
+async def call_peers(peers: list[Ref[Echo]], seconds: float) -> float:
+    """Return this process's CPU time per call."""
+    used = time.process_time()
     calls = await measure_calls(peers * (CALLERS // len(peers)), 64, seconds)
-    return {"rate": calls / (time.perf_counter() - start), "cpu": (time.process_time() - used) / calls * 1e6}
+    return (time.process_time() - used) / calls
 
 
 async def ring(rounds: int, seconds: float) -> str:
@@ -85,17 +85,8 @@ async def ring(rounds: int, seconds: float) -> str:
         await asyncio.sleep(2.0)  # until the news of the joins has spread
         turns = await take_turns({count: partial(call_peers, peers[:count], seconds) for count in PEERS}, rounds)
         logging.disable()  # the peers are about to be killed
-    rates, cpu = turns.of("rate"), turns.of("cpu")
-    rows = [
-        [
-            str(count),
-            report.figure(rates.median(count)),
-            report.figure(cpu.median(count), "us"),
-            report.ratio(cpu.ratio(count, 1)),
-        ]
-        for count in sorted(PEERS)
-    ]
-    return report.markdown(("peers", "calls per second", "the node's CPU per call", "compared with one peer"), rows)
+    rows = [[str(count), report.ratio(turns.ratio(count, 1))] for count in sorted(PEERS)]
+    return report.markdown(("peers", "the node's CPU per call, compared with one peer"), rows)
 
 
 async def actors() -> str:

@@ -45,8 +45,8 @@ async def measure(rounds: int, seconds: float) -> str:
             rings = {copies: await start(stack, copies, seconds, on_disk=on_disk) for copies in (5, 3)}
             contestants = {(row, copies): rings[copies][row] for row in rings[5] for copies in rings}
             turns = await take_turns(contestants, rounds)
-            rows += [[row, *turns.cells((row, 5), (row, 3))] for row in rings[5]]
-    return report.markdown(["per second", "five copies", "three copies", "ratio"], rows)
+            rows += [[row, report.ratio(turns.ratio((row, 5), (row, 3)))] for row in rings[5]]
+    return report.markdown(["rate", "five copies, compared with three"], rows)
 
 
 def main() -> None:

@@ -29,7 +29,7 @@ ONLY_IN_TESTS = {("tests/support/postgres.py", "pytest")}  # imported to skip a 
 
 
 def read_pages() -> str:
-    return "".join(path.read_text(encoding="utf-8") for path in (report.PAGE, report.SCALE_PAGE, report.METHODS_PAGE))
+    return report.PAGE.read_text(encoding="utf-8")
 
 
 def distribution_of(name: str) -> str:

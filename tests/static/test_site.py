@@ -16,7 +16,8 @@ def test_docs_contents_lists_every_page() -> None:
     listed = set(re.findall(r'= "([\w/-]+\.md)"', menu()))
     pages = {page for page in listed if not page.startswith("api/")} - {"index.md"}
     assert pages == {path.relative_to(ROOT / "docs").as_posix() for path in (ROOT / "docs").rglob("*.md")} | {
-        "examples/index.md"
+        "benchmarks/index.md",
+        "examples/index.md",
     }
 
 
@@ -24,6 +25,7 @@ def test_the_reference_has_everything_that_is_exported() -> None:
     named = set(re.findall(r"^::: clusterkit\.[\w.]+\.(\w+)$", "".join(reference().values()), re.MULTILINE))
     named |= set(re.findall(r'"heading": "(\w+)"', "".join(reference().values())))
     current = set(clusterkit.__all__) - {"Client"}  # the former name of AdminClient
+    assert "__version__" not in current  # `import *` would replace the version of a program
     assert named >= {*current, "cache_app", "lifespan", "SimCluster", "ChannelLayer", "TaskBackend"}
 
 

@@ -26,8 +26,6 @@ def output(**by_row):
 def page(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "PAGE", tmp_path / "page.md")
     report.PAGE.write_text(PAGE)
-    monkeypatch.setattr(report, "SCALE_PAGE", tmp_path / "scale.md")
-    report.SCALE_PAGE.write_text("<!-- soak -->\n<!-- end -->\n")
     return report.PAGE
 
 
@@ -71,7 +69,7 @@ def test_a_table_replaces_only_its_own_section_and_only_with_write(page, capsys)
     report.publish("one", r"| a\1 |", Namespace(write=False), ["etcd 3.4"])
     assert page.read_text() == PAGE
     printed = capsys.readouterr().out.strip()
-    assert "etcd 3.4" in printed
+    assert f"etcd 3.4; on {report.processor()}:" in printed
     report.publish("one", r"| a\1 |", Namespace(write=True), ["etcd 3.4"])
     assert page.read_text() == PAGE.replace("<!-- one -->\nold\n<!-- end -->", printed)
 
@@ -133,16 +131,16 @@ def test_each_rival_gets_a_column_and_keeps_its_ratio(capsys):
     assert report.by_rival(table_of("rate", rows[:2])) == table_of("rate", rows[:2])
 
 
-def test_the_readme_quotes_both_figures_and_their_ratio(monkeypatch):
+def test_the_readme_quotes_the_ratio_to_its_rival(monkeypatch):
     monkeypatch.setattr(headlines, "README_ROWS", [headlines.ReadmeRow("Puts", "store", "put", "etcd")])
     rows = [["put twice", "1", "", f"2 (0.5{TIMES})"], ["put", "8,000", f"1,000 (8{TIMES})", f"4,000 (2.1{TIMES})"]]
     page = f"<!-- store -->\n{report.markdown(['', 'clusterkit', 'Redis', 'etcd'], rows)}\n<!-- end -->\n"
     readme = "| a |\n\n## Speed\n\nWords.\n\n| old |\n|---|\n| 9 |\n\n## Limits\n\n| b |\n"
     assert headlines.readme_with(readme, page).splitlines() == [
         *("| a |", "", "## Speed", "", "Words.", ""),
-        "| per second | clusterkit | rival | its rate | ratio |",
-        "|---|--:|---|--:|--:|",
-        f"| Puts | 8,000 | etcd | 4,000 | 2.1{TIMES} |",
+        "| | rival | ratio |",
+        "|---|---|--:|",
+        f"| Puts | etcd | 2.1{TIMES} |",
         *("", "## Limits", "", "| b |"),
     ]
     with pytest.raises(ValueError, match="Speed"):
@@ -151,25 +149,11 @@ def test_the_readme_quotes_both_figures_and_their_ratio(monkeypatch):
         headlines.readme_with(readme, output(get=1.0))
 
 
-def test_a_page_describes_the_machine_once(page):
-    page.write_text(f"Last measured on an abacus.\n{PAGE}")
-    for name in ("one", "two"):
-        report.publish(name, "| 1 |", Namespace(write=True))
-    assert "abacus" not in page.read_text()
-    assert page.read_text().count(report.machine()) == 1
-
-
 def test_a_capability_is_left_out_only_if_its_table_was_never_measured(monkeypatch):
     monkeypatch.setattr(headlines, "CAPABILITIES", {"Store": [headlines.Headline("put", "store", "put")]})
     assert headlines.results_in("<!-- store -->\n<!-- end -->\n") == {}
     with pytest.raises(ValueError, match="put"):
         headlines.results_in(output(get=1.0))
-
-
-def test_a_table_is_written_to_the_page_that_has_its_markers(page):
-    report.publish("soak", "| 1 |", Namespace(write=True))
-    assert "| 1 |" in report.SCALE_PAGE.read_text()
-    assert page.read_text() == PAGE
 
 
 def test_a_busy_machine_causes_one_warning_and_is_named_with_the_table(samples, capsys):
