@@ -368,7 +368,7 @@ def test_insert_update_remove(nodes: Nodes, unused: list[int]) -> None:
     assert on_terminal(a, "remove", "delta").lines[-1] == "3 members now"
     code, word, _, hint = asked(a, "remove", "alpha").error
     assert (code, word) == (2, "usage")
-    assert "clusterkit leave" in hint
+    assert f"clusterkit -p {a.port} leave" in hint
 
 
 def test_minsert_and_mremove(nodes: Nodes, unused: list[int]) -> None:
@@ -428,7 +428,7 @@ def test_meet_leave_and_join_change_the_membership(nodes: Nodes, other: Started)
     for line in (("meet", a.address), ("insert", "x@h:1"), ("remove", "x"), ("check",)):
         code, word, message, hint = asked(other, *line).error
         assert (code, word) == (1, "not-in-ring"), message
-        assert "clusterkit join" in hint
+        assert f"clusterkit -p {other.port} join" in hint
     assert asked(other, "join", "elsewhere", "--seed", a.address).error[:2] == (6, "wrong-cluster")
     assert on_terminal(other, "join", "test", "--seed", a.address).lines == ["other is in ring test: 4 members"]
     eventually(lambda: agree(a), "agreement")

@@ -40,7 +40,7 @@ def status(node: Started, *options: str) -> Done:
 def shows(done: Done, screen: str) -> bool:
     """Whether the output matches a documented screen, ignoring event loop stalls caused by a busy machine."""
     ended = f"(exit code {done.code})\n" if done.code else ""
-    printed = re.sub(r"(?<=next: clusterkit )-p \d+ ", "", done.out)  # the page uses the default port
+    printed = re.sub(r"(?<=clusterkit )-p \d+ ", "", done.out)  # the page uses the default port
     found = f"{Same()(printed).rstrip()}\n{ended}"
     return found == screen or ("fail  event loop" in found and _without_loops(found) == _without_loops(screen))
 
