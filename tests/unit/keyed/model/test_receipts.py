@@ -73,6 +73,36 @@ def test_only_saved_and_finished_receipts_move_and_only_when_they_are_many():
     assert saved.to_look_up(NAMED) == []
 
 
+def test_receipts_move_only_when_they_are_many_or_large_and_still_as_saved():
+    saved = NO_RECEIPTS.added(UNNAMED, RETURNED)
+    assert saved.to_move(saved) == {}
+    large = saved.added(NAMED, RETURNED, bytes(4_096))
+    assert large.to_move(saved) == saved.by_id
+    assert large.without([UNNAMED.token]).to_move(saved) == {}
+    for number in range(127):
+        assert saved.to_move(saved) == {}
+        saved = saved.added(Envelope(b"token %d" % number, 50.0), RETURNED)
+    assert saved.to_move(saved) == saved.by_id
+
+
+def test_a_moved_token_is_looked_up_until_it_expires():
+    saved = NO_RECEIPTS.added(UNNAMED, RETURNED)
+    moved = Receipts.unpack(saved.after_move(saved.by_id).pack())
+    assert moved.to_look_up(UNNAMED) == [UNNAMED.token]
+    assert moved.to_look_up(UNNAMED._replace(until=50.1)) == []
+    assert moved._replace(earliest=0).current(50 + 2 * SKEW).to_look_up(UNNAMED) == [UNNAMED.token]
+    assert moved.current(51 + 2 * SKEW) is NO_RECEIPTS
+
+
+def test_moved_names_expire():
+    saved = NO_RECEIPTS.added(NAMED, RETURNED)
+    assert Receipts.unpack(saved.after_move(saved.by_id).pack()).current(1_001 + 2 * SKEW) is NO_RECEIPTS
+
+
+def test_a_begun_receipt_stays_when_another_is_withdrawn():
+    assert NO_RECEIPTS.added(NAMED, BEGUN).added(UNNAMED, BEGUN).without([UNNAMED.token]).find(NAMED).state == BEGUN
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_a_call_is_known_exactly_if_the_state_has_its_change(seed):
     chance, receipts, applied, moved, backups = Random(seed), NO_RECEIPTS, frozenset(), {}, []
