@@ -196,8 +196,11 @@ class ChangeTracker:
         self._had_others = self._has_others()
         is_clean, present = self._unsaved is Unsaved.CLEAN, self._state.peek(any_size=any_size)
         former = self._state.newest if is_clean else self._seen
-        if present is not None and former is not None and present.equals(former):
-            return
+        if present is not None and former is not None:
+            if not self._is_alarm:  # an idempotent call changes the receipts before its handler runs
+                former = former._replace(receipts=present.receipts)
+            if present.equals(former):
+                return
         if is_clean and is_other and not self._is_threaded and present is not None and self._state.keep(present):
             return
         self._unsaved, self._seen = Unsaved.MIXED if may_be_other else Unsaved.TURN, present
