@@ -3,6 +3,8 @@
 Each run begins with an empty view, so the view cannot show who has gone while this node was outside the ring. The end
 of a member is reported only on evidence: a fence, another incarnation, or this node's move to another ring. A name that
 is just missing may be in a state that has yet to arrive.
+
+A name that is a member again is reported like any restart, and never as gone, because programs clean up by name.
 """
 
 from dataclasses import replace
@@ -23,21 +25,18 @@ class ReportedMembers:
         """The members that were up when they were last reported."""
         return {name for name, (member, _) in self._members.items() if not member.is_out}
 
-    def is_replaced(self, name: str, incarnation: int) -> bool:
-        """Return whether the program knows an earlier incarnation of a name."""
-        return name in self._members and 0 < self._members[name][0].node.incarnation < incarnation
-
     def update(self, name: str, before: Member | None, after: Member | None, fence: int) -> list[MemberEvent]:
         """Record a change of this run's view, and return the missed event, which precedes the change's own events."""
         former, ring_id = self._members.pop(name, (None, ""))
+        is_member = False
         if after is not None and after.state is not State.LEFT:
-            self._members[name] = after, self.ring_id
+            self._members[name], is_member = (after, self.ring_id), True
         if former is None or former is before or (before is not None and after is None):
             return []  # the change itself says everything
         if ring_id != self.ring_id:
-            return [self._leave_behind(former)]
+            return replaced(former) if is_member else [self._leave_behind(former)]
         is_fenced = fence >= max(former.node.incarnation, 1)
-        if is_fenced and before is None and (after is None or former.node.incarnation):
+        if is_fenced and before is None and not is_member:
             return [MemberRemoved(replace(former, ready=False))]
         if after is not None and (after.node.incarnation or is_fenced):
             return [] if after.node.incarnation == former.node.incarnation else replaced(former)

@@ -69,7 +69,7 @@ class RingService:
         Meetings(self._name, member, self.bookkeeper, self._tasks)
         self._fast = FastServer(node, {"work": self._work_fast, "append": self._append_fast})
         hand_over = HandOver(member, self.locator, router, node.ring)
-        self._stay = node.ring.own_metadata.before_leave(hand_over.run, essential=True)
+        self._stay = node.ring.own_metadata.before_leave(hand_over.run, essential=True, undo=hand_over.undo)
         member.update_view()
 
     # -- for the router

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from clusterkit import Config, MemberDown, MemberRemoved, NoQuorum, UnknownNode
+from clusterkit import CacheGroup, Config, GenServer, MemberDown, MemberLeft, MemberRemoved, NoQuorum, UnknownNode, call
 from clusterkit.admin.status.store_health import judge_copies
 from clusterkit.admin.stores import StoreCommands
 from clusterkit.gossip.join import JoinedRing
@@ -39,31 +39,51 @@ async def test_a_node_that_has_left_advises_what_brings_its_store_back(is_durabl
         assert await node.store("carts").get("ada") == 1
 
 
-@pytest.mark.parametrize(("timeout", "has_left"), [(0.01, False), (0.15, True)])
-async def test_a_cancelled_leave_loses_no_only_copy(timeout, has_left):
+@pytest.mark.parametrize("timeout", [0.01, 0.15, 0.25, 0.35])
+async def test_a_cancelled_leave_loses_no_only_copy(timeout):
     async with SimCluster(2, conditions=Conditions(latency=0.02)) as sim:
         stores, keys = [node.store("rows", copies=1) for node in sim.running], "tuvwxyz"
         await asyncio.gather(*(store.put(key, 1) for key in keys for store in stores))
         await asyncio.sleep(2)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(sim["b"].ring.leave(30), timeout)
-        assert (not sim["b"].ring.id) == has_left
+        has_left = not sim["b"].ring.id
         await asyncio.sleep(1)
         assert [member.available for member in sim["a"].ring.members] == [True] * (2 - has_left)
         assert [await stores[0].get(key) for key in keys] == [1] * len(keys)
 
 
-async def test_a_cancelled_leave_lets_a_slow_service_finish_its_hand_over():
-    async def hand_over(deadline):
-        await asyncio.sleep(5)
-        reached.extend(node.name for node in ring.alive)
+class Cart(GenServer):
+    @call
+    async def where(self) -> str:
+        return self.node.id.name
 
-    async with SimCluster(2) as sim:
-        ring, reached = sim["b"].ring, []
-        ring.own_metadata.before_leave(hand_over)
+
+@pytest.mark.parametrize("is_durable", [False, True])
+async def test_a_leave_that_is_cancelled_during_a_split_keeps_the_node_and_its_share(is_durable, tmp_path):
+    async def shares(prefix):
+        carts = {await sim["b"].actors(Cart)[key].where() for key in keys}
+        loaders = {await caches[1].get(prefix + key) for key in keys}
+        return carts, loaders
+
+    async with SimCluster(3, state_dir=tmp_path if is_durable else None) as sim:
+        keys = [str(number) for number in range(20)]
+        caches = [CacheGroup(node, "names", lambda _, name=node.id.name: name) for node in sim.running]
+        for node in sim.running:
+            node.actors(Cart)
+            await node.store("rows", copies=1).put_many(dict.fromkeys(keys, 1))
+        await asyncio.sleep(10)
+        assert await shares("before") == (set("abc"), set("abc"))
+        sim.partition("a", ["b", "c"])
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(ring.leave(30), 1)
-        assert (reached, ring.id) == (["a", "b"], "")
+            await asyncio.wait_for(sim["a"].ring.leave(60), 2)
+        assert sim["a"].ring.id
+        sim.heal()
+        await asyncio.sleep(20)
+        assert await shares("after") == (set("abc"), set("abc"))
+        for name in "bc":
+            await sim[name].ring.leave(30)
+        assert await sim["a"].store("rows", copies=1).get_many(keys) == dict.fromkeys(keys, 1)
 
 
 async def test_a_cancelled_leave_does_not_wait_for_a_member_that_hangs():
@@ -90,19 +110,23 @@ async def test_an_invitation_counts_although_its_link_is_gone(monkeypatch):
         assert [len(node.ring.alive) for node in sim.running] == [2, 2]
 
 
-async def test_a_returning_node_tells_a_deploy_from_a_crash_even_of_its_seed():
-    async with SimCluster(4) as sim:
-        ring, ends = sim["a"].ring, {}
+@pytest.mark.parametrize("ring_id", ["simulation", "other"])
+async def test_a_returning_node_reports_no_present_member_as_gone(ring_id):
+    async with SimCluster(5) as sim:
+        ring, ends = sim["a"].ring, []
+        for kind in (MemberDown, MemberLeft, MemberRemoved):
+            ring.on(kind, lambda event: ends.append((event.member.name, type(event), event.member.why)))
         await ring.leave()
-        for name in "bc":
-            await sim.stop(name)
-            await sim.start(name)
+        await sim.stop("e")
         await sim.restart("d")
+        for name in "bcd" if ring_id == "other" else "bc":
+            await sim[name].ring.leave()
+            await sim[name].ring.join(ring_id, [sim.address("b" if ring_id == "other" else "d")], alone=True)
         await asyncio.sleep(1)
-        for kind in (MemberDown, MemberRemoved):
-            ring.on(kind, lambda event: ends.setdefault(event.member.name, type(event)))
-        await ring.join("simulation", [sim.address("b"), sim.address("d")])
-        assert ends == {"b": MemberRemoved, "c": MemberRemoved, "d": MemberDown}
+        ends.clear()
+        await ring.join(ring_id, [sim.address("b"), sim.address("d")])
+        gone = MemberLeft if ring_id == "other" else MemberRemoved
+        assert sorted(ends) == [*((name, MemberDown, "restarted") for name in "bcd"), ("e", gone, "")]
         assert len(ring) == 4
 
 

@@ -101,6 +101,18 @@ async def test_meet_says_why_it_cannot_work():
             await sim["a"].ring.meet(sim["b"].id)
 
 
+@pytest.mark.simulation
+async def test_meet_times_out_if_the_node_stops_after_the_first_dial():
+    async with SimCluster(2) as sim:
+        await sim["a"].ring.remove("b")
+        await asyncio.sleep(2)
+        meeting = asyncio.create_task(sim["a"].ring.meet(sim["b"].id))
+        await asyncio.sleep(2)
+        await sim.stop("b")
+        with pytest.raises(JoinTimeout):
+            await meeting
+
+
 @pytest.mark.simulation(seeds=3)
 async def test_meet_continues_when_an_outdated_state_directory_makes_the_node_start_again(tmp_path):
     async with SimCluster(3, state_dir=tmp_path) as sim:

@@ -1,14 +1,10 @@
 """The events that a node has missed outside its ring."""
 
 from dataclasses import replace
-from random import Random
 
 import pytest
 
 from clusterkit.gossip.members import Member, MemberDown, MemberLeft, MemberRemoved, State
-from clusterkit.gossip.protocol.events import Insert, LinkOpened, MessageReceived, Started
-from clusterkit.gossip.protocol.membership import Membership
-from clusterkit.gossip.protocol.messages import HelloAck
 from clusterkit.gossip.protocol.reported import ReportedMembers
 from tests.unit.gossip.memberships import node_of
 
@@ -35,8 +31,8 @@ def kinds(events):
         (None, 9, []),
         (INSERTED, 9, []),
         (None, 10, [MemberRemoved]),
-        (INSERTED, 10, [MemberRemoved]),
-        (RESTARTED, 10, [MemberRemoved]),
+        (INSERTED, 10, [MemberDown]),
+        (RESTARTED, 10, [MemberDown]),
         (RESTARTED, 0, [MemberDown]),
     ],
 )
@@ -54,23 +50,9 @@ def test_a_member_that_this_node_inserts_is_judged_when_it_answers(reported, aft
 @pytest.mark.parametrize("after", [None, replace(FORMER, state=State.LEFT), replace(FORMER, state=State.DOWN)])
 def test_an_end_that_the_node_has_seen_is_not_repeated(reported, after):
     assert reported.up == {"b"}
-    assert [reported.is_replaced("b", incarnation) for incarnation in (10, 11)] == [False, True]
     assert reported.update("b", FORMER, after, 0) == []
     assert not reported.up
     assert reported.update("b", None, RESTARTED, 0) == []
-
-
-@pytest.mark.parametrize("event", [MessageReceived("b", 20, HelloAck(None)), Insert(INSERTED.node)])
-def test_a_joining_node_lists_a_restarted_member_once_it_is_accepted_or_inserts_it(reported, event):
-    seed = Membership(RESTARTED.node, Random(1), float)
-    seed.step(Started(None, False), 0.0)
-    [greeting] = seed.step(LinkOpened("a"), 0.0)
-    joining = Membership(node_of("a"), Random(1), float, reported=reported)
-    for earlier in (Started(None, True), LinkOpened("b"), MessageReceived("b", 20, greeting.message)):
-        joining.step(earlier, 0.0)
-    assert "b" not in joining.members
-    joining.step(event, 0.0)
-    assert joining.members["b"].node == RESTARTED.node
 
 
 def test_a_move_ends_the_members_of_the_former_ring(reported):
@@ -79,7 +61,11 @@ def test_a_move_ends_the_members_of_the_former_ring(reported):
     assert (reported.joined(), reported.left_behind) == ([], {"b"})
 
 
-def test_a_name_in_the_new_ring_is_another_member(reported):
+@pytest.mark.parametrize(
+    ("after", "expected"),
+    [(INSERTED, MemberDown), (RESTARTED, MemberDown), (replace(RESTARTED, state=State.LEFT), MemberLeft)],
+)
+def test_a_name_in_the_new_ring_has_restarted(reported, after, expected):
     reported.ring_id = "away"
-    assert kinds(reported.update("b", None, INSERTED, 0)) == [MemberLeft]
+    assert kinds(reported.update("b", None, after, 0)) == [expected]
     assert reported.joined() == []
