@@ -71,6 +71,17 @@ async def test_a_backlog_takes_few_slots_and_frees_them_all(work):
         assert [value async for _, value in sim["a"].store("clusterkit.jobs").items("limit/")] == [[1]]
 
 
+@pytest.mark.parametrize("worker", "ab")
+async def test_no_more_jobs_than_the_limit_are_counted_as_running(worker):
+    load, counted = Load(cluster_concurrency=2), set()
+    async with SimCluster(3, conditions=Conditions(latency=0.002)) as sim:
+        await load.begin(sim, 40, worker)
+        while len(load.labels) < 40:
+            counted.update(counts.running for counts in await sim["a"].jobs.counts())
+            await asyncio.sleep(0.007)
+    assert max(counted) == 2
+
+
 @pytest.mark.parametrize("limit", [1, 3])
 async def test_the_workers_keep_the_limit_although_the_dispatcher_does_not(limit, monkeypatch):
     monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
