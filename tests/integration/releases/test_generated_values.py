@@ -1,4 +1,4 @@
-"""Generated values have the same bytes, checksums, decoded values and errors as on the previous release.
+"""Generated values have the same bytes, checksums, decoded values and errors as on release 0.4.0.
 
 `value_samples` covers calls, messages, saved state, job arguments, results of steps, sent values and exceptions.
 """
