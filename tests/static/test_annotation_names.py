@@ -9,8 +9,16 @@ import ast
 from tests.support.pages import ROOT
 
 
+def classes_in(parent):
+    for node in ast.iter_child_nodes(parent):
+        if isinstance(node, ast.ClassDef):
+            yield node
+        if not isinstance(node, ast.expr):  # an expression defines no class
+            yield from classes_in(node)
+
+
 def hidden_names(source):
-    for cls in (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ClassDef)):
+    for cls in classes_in(ast.parse(source)):
         defined, annotations = set(), []
         for member in cls.body:
             if isinstance(member, ast.FunctionDef | ast.AsyncFunctionDef):

@@ -12,6 +12,7 @@ import clusterkit
 PACKAGE = Path(clusterkit.__file__).parent
 OF_FRAMES = re.compile(r"f_(back|builtins|code|globals|lasti|lineno|locals)|(cr|gi|ag|tb)_frame|cr_await|gi_yieldfrom")
 OF_BYTECODE = re.compile(r"co_(code|consts|names)|get_(objects|referents|referrers)|currentframe|pythonapi")
+KINDS = {ast.Attribute, ast.Constant, ast.Subscript, ast.ImportFrom, ast.Import}  # matching all nodes is slow
 
 
 def is_private(name):
@@ -19,10 +20,10 @@ def is_private(name):
 
 
 def fragile_lines(source):
-    tree = ast.parse(source)
-    imported = {alias.name for node in ast.walk(tree) if isinstance(node, ast.Import) for alias in node.names}
+    nodes = [node for node in ast.walk(ast.parse(source)) if type(node) in KINDS]
+    imported = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     standard = imported & sys.stdlib_module_names
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.Attribute(attr=name) | ast.Constant(value=str(name)) if any(
                 pattern.fullmatch(name) for pattern in (OF_FRAMES, OF_BYTECODE)

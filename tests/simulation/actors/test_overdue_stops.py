@@ -224,6 +224,7 @@ class Session(Worker):
 @pytest.mark.parametrize("is_supervised", [False, True])
 @pytest.mark.parametrize(("how", "result"), [("call", "written"), ("cast", "done")])
 @pytest.mark.parametrize("saving", [0.02, 0.3])
+@pytest.mark.half_long
 async def test_a_thousand_overdue_actors_save_through_an_earlier_one(is_supervised, how, result, saving, caplog):
     log = []
     async with SimCluster(1) as sim:

@@ -271,6 +271,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.half_long
 def test_a_quick_seed_finds_a_planted_bug(bug, monkeypatch):
     for replacement in BUGS[bug]:
         monkeypatch.setattr(*replacement)

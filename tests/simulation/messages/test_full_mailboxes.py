@@ -110,6 +110,7 @@ async def test_large_casts_get_in_behind_the_excess_of_small_ones():
 
 @pytest.mark.parametrize(("kind", "size"), [(Writer, 500_000), (Blocking, 1_000)])
 @pytest.mark.parametrize("resets", [0, 1])
+@pytest.mark.half_long
 async def test_casts_are_queued_for_the_restart_of_a_node_that_died_overloaded(kind, size, resets):
     async def fill():
         with suppress(MailboxFull):
@@ -202,7 +203,7 @@ async def test_a_cast_that_waits_for_an_idle_actor_is_not_overtaken(kind):
     assert writer.rows[-1] == 1_001
 
 
-@pytest.mark.parametrize(("nodes", "size"), [(12, 0), (3, 400_000)])
+@pytest.mark.parametrize(("nodes", "size"), [pytest.param(12, 0, marks=pytest.mark.slow), (3, 400_000)])
 async def test_an_actor_by_key_takes_the_casts_of_all_nodes(nodes, size):
     rows, gate = [], asyncio.Event()
 

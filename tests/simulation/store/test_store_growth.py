@@ -63,7 +63,7 @@ async def test_replicas_of_a_small_ring_offer_themselves_without_that_wait(monke
         assert sent["ReplicaOffer"] > 0
 
 
-@pytest.mark.parametrize("size", [6, 12])
+@pytest.mark.parametrize("size", [6, pytest.param(12, marks=pytest.mark.slow)])
 async def test_leaders_compute_no_placement_while_they_wait_for_calm(monkeypatch, size):
     work, review = Work(), Reconfiguration.review
 
