@@ -186,12 +186,13 @@ async def main(folder: Path, fault: str, layout: str, mode: str) -> dict[str, ob
         deadline = asyncio.get_running_loop().time() + SOON
         while (after := await failures(users, 10.0)) and asyncio.get_running_loop().time() < deadline:
             await asyncio.sleep(1.0)
+        unready = [node.why_not_ready for node in nodes if not node.ready]  # a new cookie cuts the links for a moment
         (folder / "cookie").write_text(COOKIE.upper())
         await asyncio.wait_for(until_new_cookie_works(nodes[-1]), SOON)
         members = [node.store.backend.service.member for node in nodes if layout != "sqlite"]
         return found | {
             "after": after,
-            "unready": [node.why_not_ready for node in nodes if not node.ready],
+            "unready": unready,
             "failed disks": [str(member.failure) for member in members if member.failure],
             "dead tasks": list(failed_tasks()),
         }
