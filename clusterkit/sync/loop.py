@@ -28,7 +28,13 @@ from clusterkit.jobs import isolation
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
 from clusterkit.runtime import machine_time
-from clusterkit.sync.servers import before_forks_from_c, check_threads, may_fork_from_c, runs_in_uwsgi
+from clusterkit.sync.servers import (
+    before_forks_from_c,
+    check_threads,
+    may_fork_from_c,
+    runs_in_uwsgi,
+    wait_for_exiting_threads,
+)
 from clusterkit.sync.uwsgi_signals import block_stopping_signals
 from clusterkit.system import loops
 from clusterkit.system.forks import notice_fork, run_in_children
@@ -135,6 +141,8 @@ class _Process:
             for thread in threading.enumerate():
                 if thread is background.thread or (may_fork_from_c() and thread.name.startswith("clusterkit/")):
                     thread.join(_CANCEL_TIMEOUT)
+            if may_fork_from_c():
+                wait_for_exiting_threads()
             self.background = None
 
     def forget(self) -> None:

@@ -2,8 +2,12 @@
 
 import atexit
 import ctypes
+import os
 import sys
+import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from clusterkit.errors import UsageError
@@ -68,6 +72,15 @@ def may_fork_from_c() -> bool:
     # Without a master, the process that has loaded the application becomes worker 1, and only then forks the others.
     is_first = uwsgi.worker_id() == 1 and not uwsgi.masterpid()
     return bool(uwsgi.worker_id() == 0 or (is_first and not uwsgi.workers()[-1]["pid"]))
+
+
+def wait_for_exiting_threads() -> None:
+    """Wait briefly until the system runs no thread that Python has ended. `Thread.join` returns before that."""
+    with suppress(OSError):  # only Linux lists them
+        for _ in range(250):  # a library may have threads of its own
+            if len(os.listdir("/proc/self/task")) <= threading.active_count():  # noqa: PTH208 - it only counts
+                return
+            time.sleep(0.001)  # noqa: TID251 - no event loop runs, and the system sends no signal for this
 
 
 def before_forks_from_c(callback: Callable[[], object]) -> None:
