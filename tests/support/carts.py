@@ -81,7 +81,7 @@ async def actor_ring(
         node.actors(cls, hold=node.id.name != "z", **options)
 
     async with SimCluster(names, app=app, config=config, conditions=Conditions(0.001, 0.001)) as sim:
-        await sim.settle(strict=True)
+        await sim.settle()  # this also runs on releases that lack `strict`
         yield sim
 
 

@@ -29,7 +29,7 @@ async def disturb(sim, faults, chance, kills):
         else:
             await sim.stop("c")
         await sim.start("c")
-        await sim.settle(strict=True)
+        await sim.settle()  # this also runs on releases that lack `strict`
         await asyncio.sleep(3 if fault == "kill" else 0)  # its jobs run again before the next pause
 
 

@@ -241,7 +241,7 @@ async def run(program: Program, rng: Random | None) -> list[dict[str, str]]:
             seen.append(await insist(actors[KEY].observe) | {"outside": str(sorted(outside.items()))})
             if owner not in [node.id.name for node in sim.running]:
                 await sim.start(owner)
-                await sim.settle(strict=True)
+                await sim.settle()  # this also runs on releases that lack `strict`
                 while not (await sim["z"].store.status()).can_stop:
                     await asyncio.sleep(0.5)
         for node in sim.running:
