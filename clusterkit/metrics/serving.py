@@ -10,6 +10,7 @@ from functools import partial
 from socketserver import TCPServer, ThreadingMixIn
 from threading import Condition
 from typing import Any
+from urllib.parse import parse_qs
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_asgi_app, make_wsgi_app
@@ -231,7 +232,10 @@ class MetricsApp:
             return
         if self._workers:
             readings.update(await _read_neighbours(node))
-        await make_asgi_app(_registry(_Collected(readings)))(scope, receive, send)
+        registry = _registry(_Collected(readings))
+        if names := parse_qs(scope.get("query_string", b"").decode("latin-1")).get("name[]"):
+            registry = registry.restricted_registry(names)  # older versions of the library ignore the query
+        await make_asgi_app(registry)({**scope, "query_string": b""}, receive, send)
 
     def _find(self, scope: Scope) -> Node | None:
         if self._node is None:
