@@ -7,7 +7,7 @@ from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.commands.jobs import show_job
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.main import run
-from clusterkit.core.commands import with_target
+from clusterkit.core.commands import command_line, with_target
 
 STAGING = ["--group", "staging"]
 
@@ -49,3 +49,7 @@ def test_the_hint_of_a_failure_gets_the_options(monkeypatch, capsys):
 def test_the_command_that_answers_a_job_gets_the_options():
     data = {"job": {"id": "order 7", "traceback": "", "awaited_values": ["approval"]}}
     assert "clusterkit --group staging jobs send 'order 7' approval JSON" in show_job(data, STAGING)
+
+
+def test_a_command_has_no_control_characters():
+    assert command_line(["topics", "it's\n!"]) == r"clusterkit topics $'it\047s\012\041'"

@@ -11,6 +11,7 @@ from clusterkit.core.foreign_errors import (
     add_note,
     args_of,
     cause_of,
+    copy_history,
     dict_of,
     is_own_name,
     module_of,
@@ -122,3 +123,15 @@ def test_a_value_that_a_slot_refuses_is_left_out() -> None:
 @pytest.mark.parametrize(("name", "is_own"), [("code", True), ("__class__", False), ("args", False), (5, False)])
 def test_own_names_exclude_the_attributes_common_to_all_exceptions(name: object, is_own: bool) -> None:
     assert is_own_name(name) == is_own
+
+
+@pytest.mark.parametrize("notes", [[], ["first"]])
+def test_a_copy_gets_the_history_and_notes_of_its_own(notes):
+    source, target, cause = ValueError(), ValueError(), KeyError()
+    source.__cause__, source.code = cause, 7
+    for note in notes:
+        source.add_note(note)
+    copy_history(source, target)
+    target.add_note("later")
+    assert (target.__cause__, target.code, target.__notes__) == (cause, 7, [*notes, "later"])
+    assert getattr(source, "__notes__", []) == notes

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.topics.names import check_subscriber, check_topic, is_pattern, matches
+from clusterkit.topics.names import Patterns, check_subscriber, check_topic, is_pattern, matches
 
 
 @pytest.mark.parametrize("name", ["a", "room:42", "größe", "x" * 1_024, "a b\n", "room:*"])
@@ -51,3 +51,11 @@ def test_invalid_subscriber_name_is_refused(name: Any, said: str) -> None:
         check_subscriber(name)
     assert check_subscriber("é" * 512) == "é" * 512
     assert check_subscriber(None) is None
+
+
+def test_removing_a_pattern_keeps_another_with_the_same_ends():
+    patterns = Patterns()
+    patterns.add("a*x*z")
+    patterns.add("a*y*z")
+    patterns.remove("a*x*z")
+    assert patterns.matching("axyz") == ["a*y*z"]

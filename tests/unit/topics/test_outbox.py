@@ -213,3 +213,15 @@ def test_a_message_is_unsent_until_it_is_in_a_batch():
     assert outbox.has_unsent
     outbox.next()
     assert not outbox.has_unsent
+
+
+def test_it_owes_a_message_until_that_is_answered_but_no_change_of_subscribers():
+    outbox = TopicOutbox(1, "b")
+    outbox.change("x", 1, None, subscribes=True)
+    assert not outbox.owes
+    outbox.put(message("x", 1))
+    assert outbox.owes
+    outbox.next()
+    assert outbox.owes
+    outbox.answered()
+    assert not outbox.owes

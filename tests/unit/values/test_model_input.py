@@ -24,6 +24,7 @@ from typing_extensions import TypeAliasType, TypedDict
 
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.model_input import ModelInput
 from tests.unit.keyed.releases import Release
 
 
@@ -136,3 +137,16 @@ def test_an_invalid_value_is_still_refused(model: Any, name: str, problem: str) 
     codec = codec_of(type(model))
     with pytest.raises(Mismatch, match=problem):
         codec.unpack(codec.pack(model.model_copy(update={name: "x"})))
+
+
+def test_a_shortage_of_descriptors_is_not_taken_for_a_field_without_an_encoder(monkeypatch):
+    model = create_model("Blob", data=Base64Bytes)
+    monkeypatch.setattr("pydantic.TypeAdapter", Mock(side_effect=OSError("too many open files")))
+    with pytest.raises(OSError, match="too many"):
+        ModelInput(model)
+
+
+def test_a_model_is_read_although_a_field_gets_no_encoder(monkeypatch):
+    model = create_model("Blob", data=Base64Bytes)
+    monkeypatch.setattr("pydantic.TypeAdapter", Mock(side_effect=NameError("Later")))
+    assert ModelInput(model).validate({"data": b"YQ=="}).data == b"a"
