@@ -232,7 +232,7 @@ class MetricsApp:
             return
         if self._workers:
             readings.update(await _read_neighbours(node))
-        registry = _registry(_Collected(readings))
+        registry: Any = _registry(_Collected(readings))
         if names := parse_qs(scope.get("query_string", b"").decode("latin-1")).get("name[]"):
             registry = registry.restricted_registry(names)  # older versions of the library ignore the query
         await make_asgi_app(registry)({**scope, "query_string": b""}, receive, send)
