@@ -59,6 +59,17 @@ async def test_no_task_starves_beside_endless_loops(delay):
     assert min(counts[name] for name in names) >= 10
 
 
+async def test_a_sender_with_time_to_wait_leaves_no_long_backlog():
+    async with SimCluster(2) as sim:
+        ref = await start(sim, writer := Blocking(0.02))
+        sent = 0
+        while len(writer.rows) < 10:  # until a cast has had to wait
+            await ref.with_(timeout=60).cast(Writer.write, sent)
+            sent += 1
+        assert sent > 400
+        assert sent - len(writer.rows) < 100  # a call behind these is answered within its default timeout
+
+
 async def test_gathered_casts_are_not_all_woken_for_each_window(monkeypatch):
     waits = []
     monkeypatch.setattr(Senders, "wait", lambda *args, wait=Senders.wait: waits.append(None) or wait(*args))
