@@ -5,9 +5,10 @@ from __future__ import annotations
 import uuid
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 import pytest
+from pydantic import BaseModel
 
 from clusterkit import UnsupportedPayload
 from clusterkit.store.limits import pack
@@ -17,6 +18,7 @@ from clusterkit.values.signatures import function_signature, method_signature
 if TYPE_CHECKING:
     from uuid import UUID
 
+T = TypeVar("T")
 ID = uuid.UUID(int=1)
 NEED_TYPES = [ID, {1: 2}, datetime(2020, 1, 1), {1}]  # noqa: DTZ001
 
@@ -88,3 +90,19 @@ def test_a_store_speaks_of_no_handler_or_annotation(value):
         pack({"x": value})
     assert "handler" not in str(raised.value)
     assert "annotat" not in str(raised.value)
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+def first_page() -> Page[int]: ...
+
+
+def test_only_a_generic_model_without_its_arguments_is_told_to_add_them():
+    result = function_signature(first_page).result
+    with pytest.raises(UnsupportedPayload, match=r"build it as Page\["):
+        encode(Page(items=[1]), "reply", result)
+    with pytest.raises(UnsupportedPayload) as raised:
+        encode(Page[int](items=[1]), "reply")
+    assert "build it as" not in str(raised.value)
