@@ -1,9 +1,11 @@
 """The journal: when saves and disk failures are reported."""
 
 import asyncio
+import threading
 from functools import partial
 
 import pytest
+import uvloop
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, now
@@ -90,3 +92,27 @@ async def test_flushes_during_a_save_share_one_transaction_after_it():
     journal.flush()
     await journal.aclose()
     assert disk.calls == [2, None, 0, "close"]
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_the_disk_is_blamed_only_while_it_writes_and_not_for_a_blocked_loop(new_loop, monkeypatch, caplog):
+    monkeypatch.setattr("clusterkit.store.replication.journal._HANGING", 0.01)
+    disk, may_end, has_ended = FakeDisk(), threading.Event(), threading.Event()
+    disk.write = lambda *_: may_end.wait(60)
+
+    async def block_the_loop():
+        journal = Journal(disk, Tasks("test"), disk.calls.append)
+        journal.save(save_of(1))
+        journal._threads.start(has_ended.set)  # its only thread runs this after the write
+        assert not has_ended.wait(0.05)
+        during = journal.delay
+        may_end.set()
+        assert has_ended.wait(60)
+        after = journal.delay
+        await journal.aclose()
+        return during, after
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        during, after = runner.run(block_the_loop())
+    assert "check that disk" in during
+    assert (after, caplog.messages, disk.calls) == ("", [], [None, "close"])
