@@ -74,13 +74,20 @@ def may_fork_from_c() -> bool:
     return bool(uwsgi.worker_id() == 0 or (is_first and not uwsgi.workers()[-1]["pid"]))
 
 
-def wait_for_exiting_threads() -> None:
-    """Wait briefly until the system runs no thread that Python has ended. `Thread.join` returns before that."""
+def unknown_threads() -> set[int]:
+    """Return the ids of the threads that Python does not list: exiting ones, and those of libraries such as numpy."""
     with suppress(OSError):  # only Linux lists them
-        for _ in range(250):  # a library may have threads of its own
-            if len(os.listdir("/proc/self/task")) <= threading.active_count():  # noqa: PTH208 - it only counts
-                return
-            time.sleep(0.001)  # noqa: TID251 - no event loop runs, and the system sends no signal for this
+        running = {int(name) for name in os.listdir("/proc/self/task")}  # noqa: PTH208 - it needs only names
+        return running.difference(thread.native_id for thread in threading.enumerate())
+    return set()
+
+
+def wait_for_exiting_threads(foreign: set[int]) -> None:
+    """Wait briefly until the only `unknown_threads` are ``foreign``. `Thread.join` returns before that."""
+    for _ in range(250):  # a library may have started another one
+        if unknown_threads() <= foreign:
+            return
+        time.sleep(0.001)  # noqa: TID251 - no event loop runs, and the system sends no signal for this
 
 
 def before_forks_from_c(callback: Callable[[], object]) -> None:
