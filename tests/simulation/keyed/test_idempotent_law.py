@@ -1,10 +1,16 @@
-"""The law of `Actors.idempotent`: a bank keeps its total and gives only right answers. ``-m long`` plays 300 seeds."""
+"""The law of `Actors.idempotent`: each call takes effect once, in a bank and in drawn actor classes.
+
+``-m long`` plays 300 seeds of the bank, and 500 drawn classes.
+"""
 
 import pytest
 
-from clusterkit.keyed.model.receipts import Receipts
+from clusterkit.keyed.model.receipts import BEGUN, Receipts
 from clusterkit.keyed.running.receipt_gate import ReceiptGate
+from clusterkit.keyed.state.actor_state import ActorState
+from tests.simulation.keyed import receipt_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
+from tests.support.marks import long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
 
@@ -45,3 +51,44 @@ FAULTS = {
 def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
     monkeypatch.setattr(*FAULTS[fault])
     first_failing_seed(20, violations, "book")
+
+
+# -- drawn classes
+
+
+@pytest.mark.parametrize("seed", [*range(4), *map(long, range(4, 500))])
+def test_a_call_of_a_drawn_class_takes_effect_once(seed):
+    assert receipt_law.violations(seed) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(10))
+def test_a_call_of_a_drawn_class_with_threads_takes_effect_once(seed):
+    assert receipt_law.violations(seed, has_threads=True) == []
+
+
+def add_only_answers(receipts, call, state, *rest, added=Receipts.added):
+    return receipts if state == BEGUN else added(receipts, call, state, *rest)
+
+
+def compare_only_now(gate, *args, note_changes=ReceiptGate.note_changes, fail=ReceiptGate.fail, **kwargs):
+    note_changes(gate)
+    return fail(gate, *args, **kwargs)
+
+
+FAULTS_OF_DRAWN = {  # what is replaced, and a word of the violation
+    "moved receipts are not read": (Receipts, {"to_look_up": lambda *_: []}, "twice"),
+    "no receipt before the answer": (Receipts, {"added": add_only_answers}, "twice"),
+    "a change is noticed late": (ReceiptGate, {"note_changes": lambda _: None, "fail": compare_only_now}, "twice"),
+    "a repeat revives its key": (ActorState, {"note_started": lambda _: None}, "are back"),
+    "a repeat deletes any key": (ActorState, {"is_revived": True}, "has lost"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS_OF_DRAWN)
+def test_a_drawn_class_finds_a_planted_fault(fault, monkeypatch):
+    cls, replaced, word = FAULTS_OF_DRAWN[fault]
+    for name, value in replaced.items():
+        monkeypatch.setattr(cls, name, value)
+    first_failing_seed(40, receipt_law.violations, word)
