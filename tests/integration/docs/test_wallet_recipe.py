@@ -15,7 +15,7 @@ SOURCES = 40
 
 
 async def wrong_wallets(node, cls, prefix, kill):
-    """Ask wallets with 100 to send 80 twice. The first requests are staggered, so the kill meets every stage of them."""
+    """Ask wallets with 100 to send 80 twice. The first requests are staggered, so the kill meets every stage."""
     wallets, answers, is_killed = node.actors(cls, hold=False).with_(timeout=120), {}, asyncio.Event()
     sources = [f"{prefix}{number}" for number in range(SOURCES)]
 

@@ -64,7 +64,7 @@ class Handler(NamedTuple):
 
 
 class Program:
-    """What has been drawn, and a record of what its actors have done."""
+    """The drawn choices, and a record of what its actors have done."""
 
     def __init__(self, chance, has_threads):
         self.chance = chance
@@ -96,7 +96,7 @@ class Program:
         return any(step in handler.steps for handler in self.handlers.values())
 
     def class_of(self, release):
-        """Each release renames the class, adds a field and drops that of the last one, perhaps with `migrate`."""
+        """Each release renames the class, adds a field and drops the previous one, perhaps with `migrate`."""
         body = {name: _method(name, handler) for name, handler in self.handlers.items()}
         body["__annotations__"] = {"book": self.form, f"extra{release}": int}
         body["__init__"] = lambda actor: setattr(actor, "book", self.form())

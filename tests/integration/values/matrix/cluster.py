@@ -19,7 +19,7 @@ application_of = cache(Application)
 
 
 class Cluster:
-    """The way "member" runs the keys and the jobs. ``host`` is the other member, with the named actors and the loaders."""
+    """The way "member" runs the keys and the jobs. The other member, ``host``, has named actors and loaders."""
 
     def __init__(self, blocking, threads):
         self.ways = {"blocking": blocking}

@@ -11,6 +11,7 @@ from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.protocol.events import Save
 from clusterkit.store.replication.journal import Journal
+from tests.support.nodes import eventually
 
 
 class FakeDisk:
@@ -116,3 +117,18 @@ def test_the_disk_is_blamed_only_while_it_writes_and_not_for_a_blocked_loop(new_
         during, after = runner.run(block_the_loop())
     assert "check that disk" in during
     assert (after, caplog.messages, disk.calls) == ("", [], [None, "close"])
+
+
+async def test_a_slow_write_is_logged_only_if_it_outlasts_a_second_look(monkeypatch, caplog):
+    """Whatever has blocked the loop until the first look may also have kept the GIL from the thread."""
+    monkeypatch.setattr("clusterkit.store.replication.journal._HANGING", 0.01)
+    disk, may_end = FakeDisk(), threading.Event()
+    disk.write = lambda *_: may_end.wait(60)
+    journal = Journal(disk, Tasks("test"), disk.calls.append)
+    journal.save(save_of(1))
+    assert not may_end.wait(0.05)
+    journal._watch()
+    assert caplog.messages == []
+    await eventually(lambda: "check that disk" in caplog.text)
+    may_end.set()
+    await journal.aclose()
