@@ -82,8 +82,8 @@ class Container:
 
     async def kill(self):
         """Kill process 1, upon which the kernel kills all others."""
-        self.probing.cancel()
-        await asyncio.wait([self.probing])
+        while self.probing.cancel():  # Python 3.11 can lose a cancellation just as a probe ends
+            await asyncio.wait([self.probing], timeout=0.5)
         if self.process.returncode is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid or self.process.pid, signal.SIGKILL)
