@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -74,6 +75,7 @@ async def test_a_failure_to_pack_is_reported_after_the_step_that_began_the_save(
     assert not reported
     await journal.aclose()
     assert [type(error) for error in reported] == [StoreError]
+    assert journal.busy_for == 0
 
 
 async def test_a_flush_is_not_reported_and_a_save_waits_for_it():
@@ -132,3 +134,20 @@ async def test_a_slow_write_is_logged_only_if_it_outlasts_a_second_look(monkeypa
     await eventually(lambda: "check that disk" in caplog.text)
     may_end.set()
     await journal.aclose()
+
+
+async def test_a_look_at_a_write_that_has_just_begun_does_not_count_as_the_first(caplog):
+    disk, may_end = FakeDisk(), threading.Event()
+    disk.write = lambda *_: may_end.wait(60)
+    journal = Journal(disk, Tasks("test"), disk.calls.append)
+    journal._now, journal._watch_timer = Mock(return_value=now()), Mock(is_set=False)
+    journal.save(save_of(1))
+    warnings = []
+    for seconds in 0.01, 10, 1:  # the loop is blocked before the second look
+        journal._now.return_value += seconds
+        _, look = journal._watch_timer.call_later.call_args.args
+        look()
+        warnings.append(len(caplog.messages))
+    may_end.set()
+    await journal.aclose()
+    assert warnings == [0, 0, 1]
