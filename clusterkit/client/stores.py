@@ -18,7 +18,7 @@ from clusterkit.store.backup.archive import Block, unpack_block
 from clusterkit.store.client.backlog import RESYNCED
 from clusterkit.store.client.pages import KeyUpdate, Page, Scope
 from clusterkit.store.client.pending import OnOutcome, report_to
-from clusterkit.store.client.repeats import Doubt, in_doubt, repeat
+from clusterkit.store.client.repeats import ASSUMED_RECENT, Doubt, in_doubt, repeat
 from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.client.watch import Source
 from clusterkit.store.protocol.fencing import NamedToken
@@ -90,10 +90,13 @@ class RemoteBackend:
     async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Read or write one key. Raises `NoQuorum` and `StoreError`."""
         name = "store.read" if operation.kind == "get" else "store.write"
-        # A database remembers far more writes than a partition, so there the connector simply sends a write again.
-        is_guarded = operation.kind in ("put", "delete") and not self._connector.hello.has_database
-        doubt = Doubt(now()) if is_guarded else None
-        settle = None if doubt is None else partial(self._settle, operation, doubt)
+        doubt = settle = None
+        if operation.kind in ("put", "delete"):
+            if self._connector.hello.has_database:  # the connector sends the write again, and says that it is a repeat
+                doubt = ASSUMED_RECENT
+            else:
+                doubt = Doubt(now())
+                settle = partial(self._settle, operation, doubt)
         try:
             with as_no_quorum(operation.request):
                 outcome = Outcome(*await self._connector.request(name, list(operation), timeout=timeout, settle=settle))

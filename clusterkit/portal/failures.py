@@ -23,6 +23,7 @@ from clusterkit.values.payload import PayloadError
 CLOSING, NO_QUORUM = "closing", "no quorum"
 ELSEWHERE = frozenset({CLOSING, NO_QUORUM})
 """The reasons for failing over: this Portal is stopping, or is on the minority side of a network split."""
+UNKNOWN_WRITE = "unknown write"
 
 REASONS: tuple[tuple[type[ClusterError], str], ...] = (
     (Conflict, "conflict"),
@@ -49,8 +50,11 @@ def response_of(error: Exception, request: int = 0, key: str = "") -> proto.Erro
     response = proto.ErrorResponse(id=request, reason=reason, text=text)
     response.maybe_done = getattr(error, "executed", "no") == "maybe"
     current = getattr(error, "current", None)
-    if isinstance(current, StoreItem) and (item := item_of(key, current)) is not None:
-        response.item.CopyFrom(pack_item(item))
+    if isinstance(current, StoreItem):
+        if (item := item_of(key, current)) is None:
+            response.missing_version = current.version
+        else:
+            response.item.CopyFrom(pack_item(item))
     return response
 
 
@@ -69,7 +73,7 @@ def error_of(response: proto.ErrorResponse) -> Exception:
             return MessageTooLarge(text)
         case "invalid":
             return ConfigError(text)
-        case "no quorum":
+        case "no quorum" | "unknown write":
             return NoQuorum(text, executed=executed)
         case "store":
             return StoreError(text, executed=executed)

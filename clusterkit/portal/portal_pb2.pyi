@@ -23,6 +23,12 @@ class MsgType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     MsgWatchReq: _ClassVar[MsgType]
     MsgWatchRsp: _ClassVar[MsgType]
     MsgErrorRsp: _ClassVar[MsgType]
+
+class Step(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PLAIN: _ClassVar[Step]
+    WRITE: _ClassVar[Step]
+    ASK: _ClassVar[Step]
 MsgSetReq: MsgType
 MsgSetRsp: MsgType
 MsgGetReq: MsgType
@@ -38,6 +44,9 @@ MsgDeleteRsp: MsgType
 MsgWatchReq: MsgType
 MsgWatchRsp: MsgType
 MsgErrorRsp: MsgType
+PLAIN: Step
+WRITE: Step
+ASK: Step
 
 class SetRequest(_message.Message):
     __slots__ = ("key", "value")
@@ -108,20 +117,22 @@ class ItemResponse(_message.Message):
     def __init__(self, id: _Optional[int] = ..., item: _Optional[_Union[Item, _Mapping]] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("id", "key", "value", "ttl", "version", "once")
+    __slots__ = ("id", "key", "value", "ttl", "version", "once", "step")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
     id: int
     key: str
     value: str
     ttl: float
     version: str
     once: bytes
-    def __init__(self, id: _Optional[int] = ..., key: _Optional[str] = ..., value: _Optional[str] = ..., ttl: _Optional[float] = ..., version: _Optional[str] = ..., once: _Optional[bytes] = ...) -> None: ...
+    step: Step
+    def __init__(self, id: _Optional[int] = ..., key: _Optional[str] = ..., value: _Optional[str] = ..., ttl: _Optional[float] = ..., version: _Optional[str] = ..., once: _Optional[bytes] = ..., step: _Optional[_Union[Step, str]] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("id", "version")
@@ -132,16 +143,18 @@ class PutResponse(_message.Message):
     def __init__(self, id: _Optional[int] = ..., version: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("id", "key", "version", "once")
+    __slots__ = ("id", "key", "version", "once", "step")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
     id: int
     key: str
     version: str
     once: bytes
-    def __init__(self, id: _Optional[int] = ..., key: _Optional[str] = ..., version: _Optional[str] = ..., once: _Optional[bytes] = ...) -> None: ...
+    step: Step
+    def __init__(self, id: _Optional[int] = ..., key: _Optional[str] = ..., version: _Optional[str] = ..., once: _Optional[bytes] = ..., step: _Optional[_Union[Step, str]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ("id",)
@@ -180,15 +193,19 @@ class WatchResponse(_message.Message):
     def __init__(self, id: _Optional[int] = ..., event: _Optional[_Union[WatchResponse.Event, str]] = ..., item: _Optional[_Union[Item, _Mapping]] = ...) -> None: ...
 
 class ErrorResponse(_message.Message):
-    __slots__ = ("id", "reason", "text", "item", "maybe_done")
+    __slots__ = ("id", "reason", "text", "item", "maybe_done", "memory", "missing_version")
     ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     ITEM_FIELD_NUMBER: _ClassVar[int]
     MAYBE_DONE_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_FIELD_NUMBER: _ClassVar[int]
+    MISSING_VERSION_FIELD_NUMBER: _ClassVar[int]
     id: int
     reason: str
     text: str
     item: Item
     maybe_done: bool
-    def __init__(self, id: _Optional[int] = ..., reason: _Optional[str] = ..., text: _Optional[str] = ..., item: _Optional[_Union[Item, _Mapping]] = ..., maybe_done: bool = ...) -> None: ...
+    memory: float
+    missing_version: str
+    def __init__(self, id: _Optional[int] = ..., reason: _Optional[str] = ..., text: _Optional[str] = ..., item: _Optional[_Union[Item, _Mapping]] = ..., maybe_done: _Optional[bool] = ..., memory: _Optional[float] = ..., missing_version: _Optional[str] = ...) -> None: ...

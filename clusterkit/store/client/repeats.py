@@ -7,9 +7,10 @@ their own clocks, and the caller measures after the reply, so a delayed message 
 Otherwise a write with a ``version`` is still sent, and its success proves that it was new. In all other cases the
 caller gets ``executed="maybe"``.
 
-Leaders of earlier releases do not give that duration, so the write is repeated as they expect. Nor is a first attempt
-recognized if the network holds it back until its repetition has been applied and forgotten. In both cases, a
-``version`` keeps the write from being applied twice.
+Leaders of earlier releases do not give that duration, so the write is repeated as they expect.
+
+The question also makes the store record how it decides the write, so that an attempt which arrives after its repetition
+changes nothing: see `clusterkit.store.protocol.tickets`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -18,6 +19,7 @@ from math import inf
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.runtime import now
 from clusterkit.store.protocol.operations import MOVED, OK, KeyOperation, Outcome
+from clusterkit.store.protocol.tickets import expects_value, question_about
 
 _FORGOTTEN = "the write may have happened, and its replicas no longer remember: read the key instead of using `retry`"
 
@@ -29,15 +31,19 @@ class Doubt:
         self.since = since
 
 
+ASSUMED_RECENT = Doubt(inf)
+"""For a write to a database, which remembers far more than a partition, and for an error from another process."""
+
+
 async def repeat(do: Callable[[KeyOperation], Awaitable[Outcome]], write: KeyOperation, doubt: Doubt) -> Outcome:
     """Return the outcome of a write, which ``do`` applies if that has not happened. Raises `NoQuorum` if nobody can tell."""
     if doubt.since == -inf:  # another `NoQuorum` would keep a loop of retries running forever
         raise StoreError(_FORGOTTEN, executed="maybe")
-    answer = await do(KeyOperation("fence", write.part, write.key, request=write.request))
+    answer = await do(question_about(write))
     if answer.code >= MOVED or answer.version:
         return answer
     is_new = answer.ttl is None or now() - doubt.since < answer.ttl  # earlier releases do not say
-    if is_new or write.version:  # a version that still matches also proves that the write is new
+    if is_new or expects_value(write.version):  # a version that still matches also proves that the write is new
         outcome = await do(write)
         if is_new or outcome.code == OK or outcome.code >= MOVED:
             return outcome

@@ -17,6 +17,8 @@ from clusterkit.store.protocol.replica import Replica
 
 MARK = "\0"
 """Begins the keys of marks. All other keys begin with the name of a store, which cannot have this character."""
+TICKETS = "clusterkit.turns\0ticket/"
+"""Begins the keys of `clusterkit.store.protocol.tickets` in a ring. Release 0.9 leaves this store out of exports."""
 _MAX_NAME = 256  # bytes
 _MAX_TOKEN = 2**63 - 1
 
@@ -74,6 +76,11 @@ def raise_mark(replica: Replica, key: str, token: int, term: Term, stamp: int) -
     return Change(key, StoreEntry(b"%d" % token, term, stamp), term, stamp)
 
 
+def ticket_range(replica: Replica) -> range:
+    """Return the positions of the tickets among the keys of a replica. O(log n)."""
+    return range(replica.entries.bisect_left(TICKETS), replica.entries.bisect_left(TICKETS + "~"))
+
+
 def count_keys(replica: Replica) -> int:
-    """Count the keys of a replica, without its marks. O(log n)."""
-    return len(replica.entries) - replica.entries.bisect_left("\1")
+    """Count the keys of a replica, without its marks and tickets. O(log n)."""
+    return len(replica.entries) - replica.entries.bisect_left("\1") - len(ticket_range(replica))

@@ -8,7 +8,7 @@ from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.entries import Change, LogPosition, ReplicaSets, StoreEntry, Term
 from clusterkit.store.protocol.events import Committed, Decided, Submit
-from clusterkit.store.protocol.fencing import raise_mark
+from clusterkit.store.protocol.fencing import TICKETS, raise_mark
 from clusterkit.store.protocol.history import trimmed
 from clusterkit.store.protocol.leader import EVERYTHING, Leader, Round
 from clusterkit.store.protocol.messages import Refusal
@@ -17,6 +17,7 @@ from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import record_of
 from clusterkit.store.protocol.replica import ReplicaStatus
 from clusterkit.store.protocol.stream import MAX_UNSENT, Stream, StreamHooks
+from clusterkit.store.protocol.ticket_entries import decide_with_ticket
 from clusterkit.wire.messages import pack
 
 _HOLD_UP = 0.5  # seconds for which a partition without a quorum may delay the finished operations of its round
@@ -126,7 +127,14 @@ class Leadership:
             if operation.fence and (raised := raise_mark(replica, *operation.fence, leader.term, stamp)):
                 self._apply(leader, raised)
                 stamp += 1
-            outcome, change = decide(replica, operation, leader.term, stamp, now)
+            request = operation.request
+            if request and (operation.kind == "fence" or TICKETS + request.hex() in replica.entries):
+                outcome, changes = decide_with_ticket(replica, operation, leader.term, stamp, now)
+                change = changes.pop() if changes else None
+                for earlier in changes:
+                    self._apply(leader, earlier)
+            else:
+                outcome, change = decide(replica, operation, leader.term, stamp, now)
             outcomes.append(outcome)
             if change is not None:
                 self._apply(leader, change)

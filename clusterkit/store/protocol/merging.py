@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeAlias
 
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.store.protocol.entries import RECORD, StoreEntry, Term
-from clusterkit.store.protocol.fencing import MARK, token_of
+from clusterkit.store.protocol.fencing import MARK, TICKETS, token_of
 from clusterkit.store.protocol.history import History
 from clusterkit.store.protocol.placement import PARTITIONS, copies_of, slot_of
 
@@ -33,9 +33,10 @@ def meet(
     changes: dict[str, StoreEntry | None] = {}
     for key in {**ours, **theirs}:
         our, their = ours.get(key), theirs.get(key)
-        merged = (
-            max(our, their, key=token_of) if key.startswith(MARK) else _join(our, their, our_history, their_history)
-        )
+        if key.startswith((MARK, TICKETS)):
+            merged = max(our, their, key=token_of)
+        else:
+            merged = _join(our, their, our_history, their_history)
         if merged != our:
             changes[key] = merged
     return changes

@@ -22,7 +22,10 @@ class Outcome(NamedTuple):
     packed: bytes | None = None
     version: str = ""
     ttl: float | None = None
-    """Seconds until the value expires. In the answer about a write: seconds since the last forgotten one."""
+    """Seconds until the value expires. In the answer about a write: seconds since the last forgotten one.
+
+    In a conflict with a missing key: the number of the write's ticket, if it has one.
+    """
     siblings: list[Any] | None = None
     """The entry and its siblings, packed, if it has any."""
 

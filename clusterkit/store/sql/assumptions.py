@@ -15,7 +15,7 @@ from math import inf
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import MARK
 from clusterkit.store.protocol.operations import OK, KeyOperation
-from clusterkit.store.sql.plan import ANY_VERSION, CHANGE_REGISTER, Plan, Row, RowChange, Snapshot
+from clusterkit.store.sql.plan import ANY_VERSION, CHANGE_REGISTER, TICKET, Plan, Row, RowChange, Snapshot
 
 KEEP = inf
 _MAX_ROWS = 2_000
@@ -68,7 +68,7 @@ class Assumptions:
 
     def _remember(self, key: str, row: Row | None) -> None:
         self._rows.pop(key, None)
-        if row is not None and len(row.value) <= _MAX_SIZE:
+        if row is not None and len(row.value) <= _MAX_SIZE and not key.startswith(TICKET):
             self._rows[key] = row._replace(expires=None)
             if len(self._rows) > _MAX_ROWS:
                 del self._rows[next(iter(self._rows))]

@@ -4,11 +4,12 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
+from clusterkit.store.protocol.tickets import RepeatedWrite, needs_ticket, question_about
 from clusterkit.store.sql import additions
 from clusterkit.store.sql.assumptions import Assumptions
 from clusterkit.store.sql.dialect import LOAD, Attempt, Dialect, ServerDialect, Unavailable
 from clusterkit.store.sql.lane import QueuedOperation
-from clusterkit.store.sql.plan import LOWEST, NOTHING_READ, Plan, Row, RowChange, Snapshot, keys_to_read
+from clusterkit.store.sql.plan import LOWEST, NOTHING_READ, Plan, Row, RowChange, Snapshot, keys_to_read, ticket_key
 
 T = TypeVar("T")
 
@@ -48,10 +49,19 @@ class Batches:
         """Decide and commit a batch, and start again whenever another process was faster."""
         await self._settle()
         operations = [queued.operation for queued in batch]
+        if repeats := [each for each in operations if type(each) is RepeatedWrite and needs_ticket(each)]:
+            await self._write(list(map(question_about, repeats)), ())
+        return await self._write(operations, batch)
+
+    async def _write(self, operations: Sequence[KeyOperation], batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
         keys, requests = keys_to_read(operations), [operation.request for operation in operations]
         if not keys:
-            snapshot = NOTHING_READ
-        elif (server := self._server) is not None and (assumed := self._assumptions.plan(operations)) is not None:
+            plan = Plan(operations, NOTHING_READ)
+            if await self._commit(plan, batch):
+                return self._committed(plan, keys)
+        server = self._server if keys else None
+        keys.update(filter(None, map(ticket_key, operations)))
+        if server is not None and (assumed := self._assumptions.plan(operations)) is not None:
             if not (rows := await self._attempt(batch, lambda attempt: server.commit_assumed(assumed, attempt, keys))):
                 return self._committed(assumed, keys)
             snapshot = snapshot_of(rows)

@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 from clusterkit.config import Config
 from clusterkit.errors import ConfigError, NoQuorum, StateError, StoreError
 from clusterkit.runtime import entropy, environment, in_thread, now, until
-from clusterkit.store.protocol.fencing import MARK
+from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.placement import PARTITIONS
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database
@@ -140,7 +140,7 @@ def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
                 replicas = [replica for part, replica in file.load().items() if part >= PARTITIONS]
     except (OSError, StoreError):
         return True  # it cannot be shown to be empty
-    return any(not key.startswith(MARK) for replica in replicas for key in replica.entries)
+    return any(map(count_keys, replicas))
 
 
 def _read_note(note: Path) -> str:

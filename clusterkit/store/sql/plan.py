@@ -11,6 +11,7 @@ again, even after the database was restored from a backup.
 ``<store>\0<key>``     a packed value
 ``\0<store>\0<lock>``  a fence mark: the highest token that a store has seen for a lock, in decimal
 ``\0\0r<key>``         a register of the locks: its version in 8 bytes, then its value unless it is free
+``\0\0t<id in hex>``   the ticket of a repeated write, in decimal: see `clusterkit.store.protocol.tickets`
 ``\0\0lowest``         in decimal, the version of every register without a row: at least that of any removed one
 =====================  ===========================================================================================
 """
@@ -20,11 +21,13 @@ from hashlib import sha256
 from math import inf
 from typing import Final, NamedTuple
 
+from clusterkit.store.protocol import tickets
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import CONFLICT, DONE, OK, STALE, KeyOperation, Outcome
 
 REGISTER: Final = "\0\0r"
 LOWEST: Final = "\0\0lowest"
+TICKET: Final = "\0\0t"
 VERSION_SIZE: Final = 8  # bytes at the start of a register's row
 ANY_VERSION: Final = b""
 """As a guard: the key must have a row, whatever its version."""
@@ -84,6 +87,18 @@ def keys_to_read(operations: Iterable[KeyOperation]) -> set[str]:
     return keys
 
 
+def ticket_key(operation: KeyOperation) -> str:
+    """Return the key of the ticket on which an operation depends, or an empty string.
+
+    It need not be read at first. A plan then assumes that there is no ticket, and guards that.
+    """
+    if tickets.opens_ticket(operation) or (
+        isinstance(operation, tickets.SharedWrite) and tickets.needs_ticket(operation)
+    ):
+        return TICKET + operation.request.hex()
+    return ""
+
+
 class Plan:
     r"""The outcomes of some operations, in their order, and the changes that must be committed before they are reported.
 
@@ -113,8 +128,31 @@ class Plan:
             return self._register(operation)
         if kind == EXPIRE:
             return self._expire(operation.key, operation.request)
+        if (kind == "fence" or type(operation) is not KeyOperation) and (key := ticket_key(operation)):
+            return self._decide_with_ticket(operation, key)
+        return self._decide_write(operation)
+
+    def _decide_with_ticket(self, operation: KeyOperation, key: str) -> Outcome:
+        self._guard(key)
+        ticket = self._number(key)
+        if ticket == tickets.FINISHED:
+            self._applied.add(operation.request)
+        outcome = self._decide_write(tickets.apply_ticket(operation, ticket))
+        outcome, raised = tickets.record_outcome(operation, ticket, outcome)
+        if raised > ticket:
+            time = self._snapshot.now
+            change_id = b"%f/%d/%b" % (
+                time,
+                raised,
+                operation.request,
+            )  # the id of an expired ticket may still be known
+            self._change(key, b"%d" % raised, change_id, time + tickets.TICKET_TTL)
+        return outcome
+
+    def _decide_write(self, operation: KeyOperation) -> Outcome:
+        kind = operation.kind
         if operation.request in self._applied:
-            return Outcome(OK, version=operation.request.hex() if kind == "put" else "")
+            return Outcome(OK, version="" if kind == "delete" else operation.request.hex())
         if operation.fence is not None:
             mark, token = operation.fence
             if (highest := self._number(mark)) > token:
