@@ -92,7 +92,7 @@ class Portal(Program):
 class Hosts:
     """Three Portals on a ring, three agents, and their workers."""
 
-    def __init__(self, folder: Path, lease: float = 3.0) -> None:
+    def __init__(self, folder: Path, lease: float = 10.0) -> None:
         self.folder = folder
         self.lease = lease
         self.portals: list[Portal] = []

@@ -25,6 +25,7 @@ class Way:
         self._keys = keys
         self._rng = rng
         self.is_cut = self.hangs = False
+        self.delays: dict[str, float] = {}  # further seconds for a write, by key
         self._broken = asyncio.Event()
 
     def cut(self) -> None:
@@ -49,6 +50,8 @@ class Way:
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
         await self._travel()
+        if key in self.delays:
+            await asyncio.sleep(self.delays[key])
         written = await self._keys.set(key, value, ttl=ttl, version=version)
         await self._travel()
         return written
@@ -167,9 +170,13 @@ class SimulatedProcesses(WorkerProcesses):
             ] * bool(elsewhere)
             self.machine.world.starts.append(name)
             self.running[name] = Running(task, 1, "", since)
+            if self.machine.world.has_outage:
+                asyncio.get_running_loop().call_later(0.1, self.machine.end, name, 1)
         return {}
 
     def signal(self, name: str, number: int) -> None:
+        if number != 9 and self.machine.world.ignores_sigterm:
+            return
         rng = self.machine.world.rng
         if number == 9 or rng.random() < 0.8:
             asyncio.get_running_loop().call_later(rng.uniform(0.0, 0.1), self.machine.end, name, -number)
@@ -187,8 +194,11 @@ class SimulatedProcesses(WorkerProcesses):
 class World:
     """Three hosts with agents that die, return and are cut off."""
 
-    def __init__(self, keys: PortalKeys, rng: Random) -> None:
+    def __init__(self, keys: PortalKeys, rng: Random, tasks: Mapping[str, Task] = TASKS) -> None:
         self.keys = keys
+        self.tasks = tasks
+        self.has_outage = False  # whether each new process fails, as if its database were down
+        self.ignores_sigterm = False
         self.rng = rng
         self.machines = {name: Machine(name, self) for name in ("one", "two", "three")}
         self.agents: dict[str, Agent] = {}
@@ -198,7 +208,7 @@ class World:
 
     async def start(self, name: str) -> None:
         self.ways[name] = Way(self.keys, self.rng)
-        agent = Agent(name, TASKS, self.ways[name], "nowhere", processes=SimulatedProcesses(self.machines[name]))
+        agent = Agent(name, self.tasks, self.ways[name], "nowhere", processes=SimulatedProcesses(self.machines[name]))
         self.agents[name] = await agent.__aenter__()
 
     async def kill(self, name: str) -> None:

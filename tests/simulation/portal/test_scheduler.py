@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -21,9 +22,9 @@ SETTLED = 20.0  # seconds after the last fault
 
 
 @asynccontextmanager
-async def world(rng: Random) -> AsyncIterator[World]:
+async def world(rng: Random, *, give_up: bool = True) -> AsyncIterator[World]:
     async with LocalStore() as store:
-        made = World(StoreKeys(store), rng)
+        made = World(StoreKeys(store), rng, {name: replace(task, give_up=give_up) for name, task in TASKS.items()})
         try:
             for name in made.machines:
                 await made.start(name)
@@ -32,10 +33,20 @@ async def world(rng: Random) -> AsyncIterator[World]:
             await made.aclose()
 
 
+async def outage(hosts: World) -> None:
+    """Let all workers fail for longer than their ten tries take."""
+    hosts.has_outage = True
+    for machine in hosts.machines.values():
+        machine.kill_all()
+    await asyncio.sleep(100.0)
+    hosts.has_outage = False
+
+
 async def play(seed: int) -> None:  # noqa: C901 - one case for each fault
     """Run two Transfers and three hosts, with faults for a minute and then none."""
     rng = Random(seed)
-    async with world(rng) as hosts, AsyncExitStack() as stack:
+    give_up = seed % 3 != 0
+    async with world(rng, give_up=give_up) as hosts, AsyncExitStack() as stack:
         ways = [Way(hosts.keys, rng) for _ in range(2)]
         transfers = [await stack.enter_async_context(Transfer(way)) for way in ways]
         await asyncio.sleep(6.0)
@@ -54,7 +65,7 @@ async def play(seed: int) -> None:  # noqa: C901 - one case for each fault
                     with suppress(OSError):
                         await rng.choice(transfers).restart(rng.choice(sorted(wanted)))
                 case "agent" if name in hosts.agents:
-                    await hosts.kill(name)
+                    await (hosts.kill(name) if rng.random() < 0.7 else hosts.agents.pop(name).__aexit__())
                     await asyncio.sleep(rng.choice([0.1, 3.0, 6.0]))
                     await hosts.start(name)
                 case "worker" if hosts.machines[name].running:
@@ -76,7 +87,9 @@ async def play(seed: int) -> None:  # noqa: C901 - one case for each fault
         while now() < 60.0:
             await asyncio.gather(*(fault() for _ in range(rng.randint(1, 3))))
             await asyncio.sleep(rng.uniform(0.0, 4.0))
-        await asyncio.sleep(SETTLED)
+        if not give_up:
+            await outage(hosts)
+        await asyncio.sleep(2 * SETTLED)  # a watch that began during a cut can hang for 30 s
         for number in range(3):
             await ask(number)
         await asyncio.sleep(SETTLED)

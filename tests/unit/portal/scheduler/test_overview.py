@@ -15,7 +15,7 @@ WORKERS = {
     "a-10": Worker("a"),
     "a-1": Worker("a", "one"),
     "a-2": Worker("a", "one"),
-    "a-3": Worker("a", "one"),
+    "a-3": Worker("a", "one", "x"),
     "a-4": Worker("a", "gone"),
     "a-5": Worker("a", "one", done=True),
 }
@@ -55,3 +55,14 @@ def test_failed_workers_are_listed_with_the_reason() -> None:
         ("failed", "invalid id: it contains '/'"),
         ("lost", None),
     ]
+
+
+def test_a_worker_of_a_removed_task_is_homeless_once_it_has_exited() -> None:
+    workers = {name: Worker("a", "one", "x") for name in ("a-1", "a-9")}
+    host = AgentHost("x", frozenset({"b"}), workers={"a-9": REPORTS["a-9"]})
+    assert [row["state"] for row in describe_workers(workers, {"one": host})] == ["homeless", "stopping"]
+
+
+def test_a_new_worker_does_not_inherit_the_failure_of_its_id() -> None:
+    rows = describe_workers({"a-3": Worker("a", "one")}, HOSTS)
+    assert {"id": "a-3", "taskName": "a", "host": "one", "state": "starting"} in rows

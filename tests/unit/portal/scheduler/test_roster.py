@@ -6,6 +6,7 @@ from math import inf
 
 import pytest
 
+from clusterkit.portal.scheduler.lifecycle import MAX_TRIES
 from clusterkit.portal.scheduler.records import Worker
 from clusterkit.portal.scheduler.roster import Orders, Roster
 from clusterkit.portal.scheduler.tasks import Task
@@ -136,3 +137,19 @@ def test_an_id_that_is_used_for_another_task_runs_that_task() -> None:
 
 def test_an_invalid_id_is_not_accepted() -> None:
     assert Roster("one", TASKS).records_to_write({"../a": Worker("a", "one")}, "me") == {}
+
+
+@pytest.mark.parametrize(("name", "code"), [("b-1", 0), ("b-1", 3), ("f-1", 0)])
+def test_a_job_with_a_final_result_is_finished(name: str, code: int) -> None:
+    roster = running(name)
+    assert roster.finished == []
+    roster.ended(name, 1.0, code)
+    assert roster.finished == [name]
+
+
+def test_a_worker_that_was_given_up_is_not_finished() -> None:
+    roster = running("f-1")
+    for _ in range(MAX_TRIES):
+        roster.started("f-1", 0.0)
+        roster.ended("f-1", 0.0, 1)
+    assert (roster.report()["f-1"]["state"], roster.finished) == ("failed", [])

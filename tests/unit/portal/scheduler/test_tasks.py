@@ -16,13 +16,19 @@ def test_all_keys_are_read() -> None:
         environment = {LEVEL = "info", SIZE = 4}
         restart = "on-failure"
         stop_timeout = 3
+        give_up = false
 
         [mail]
         command = "sh -c 'echo $HOME'"
     """
     assert read_tasks(tomllib.loads(text)) == {
         "resize": Task(
-            ("python", "-m", "resize", "a b"), "/srv", {"LEVEL": "info", "SIZE": "4"}, "on-failure", stop_timeout=3.0
+            ("python", "-m", "resize", "a b"),
+            "/srv",
+            {"LEVEL": "info", "SIZE": "4"},
+            "on-failure",
+            stop_timeout=3.0,
+            give_up=False,
         ),
         "mail": Task(("sh", "-c", "echo $HOME")),
     }
@@ -61,6 +67,8 @@ def test_all_keys_are_read() -> None:
         ('[t]\ncommand = "a"\nstop_timeout = "5s"', "stop_timeout is '5s': it must be a number of seconds, 0 or more"),
         ('[t]\ncommand = "a"\nstop_timeout = inf', "stop_timeout is inf: it must be a number of seconds, 0 or more"),
         ('[t]\ncommand = "a"\nstop_timeout = -1', "stop_timeout is -1: it must be a number of seconds, 0 or more"),
+        ('[t]\ncommand = "a"\ngive_up = "false"', "task 't': give_up is 'false': it must be true or false"),
+        ('[t]\ncommand = "a"\ngive_up = 0', "task 't': give_up is 0: it must be true or false"),
     ],
 )
 def test_invalid_task_file_is_rejected_with_location_and_reason(text: str, message: str) -> None:
