@@ -24,7 +24,8 @@ from typing import Any
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import rate, take_turns
-from clusterkit import CacheGroup, GenServer, Node, Ref, call, cast, current_job, job
+from clusterkit import CacheGroup, GenServer, Node, Ref, call, cast, connect, current_job, job
+from clusterkit.portal import Portal, PortalClient
 
 TOLERANCE = 0.05
 CALLERS, STEPS, JOBS, CASTS = 64, 20, 200, 200
@@ -175,6 +176,21 @@ def stored_loads(node: Node) -> dict[str, Load]:
     }
 
 
+async def relayed_loads(stack: AsyncExitStack, node: Node, client: Any) -> dict[str, Load]:
+    """Return the loads of writes that reach a node through a client or a Portal."""
+    portal = await stack.enter_async_context(Portal(node.store("portal"), "127.0.0.1:0"))
+    writes = {
+        "a client": (await stack.enter_async_context(client)).store("relayed").put,
+        "a Portal": (await stack.enter_async_context(PortalClient(portal.address))).set,
+    }
+    keys = [*map(str, range(CALLERS))]
+    return {
+        f"a put through {way}, {label}": load_of(partial(write, value=100 * "x"), cycle(keys), callers)
+        for way, write in writes.items()
+        for label, callers in (("one caller", 1), (f"{CALLERS} callers", CALLERS))
+    }
+
+
 async def untyped_loads(stack: AsyncExitStack, here: Node, there: Node) -> dict[str, Load]:
     """Return the loads of stores, topics and caches without ``type=``."""
     store, cache = here.store("rows"), CacheGroup(here, "rows", {"row": ROW, "bytes": VALUE}.__getitem__)
@@ -257,6 +273,7 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
         ),
         **await untyped_loads(stack, here, there),
         **typed_loads(here),
+        **await relayed_loads(stack, here, connect(here.id.address, cookie=servers.COOKIE)),
     }
 
 
@@ -264,7 +281,8 @@ async def serve(database: str) -> None:
     """Print the names of the loads, then run the one that each line names. Without a database they are messages."""
     async with AsyncExitStack() as stack:
         if database:
-            loads = stored_loads(await stack.enter_async_context(Node("benchmark", database=database)))
+            node = await stack.enter_async_context(Node("benchmark", database=database))
+            loads = stored_loads(node) | await relayed_loads(stack, node, connect("benchmark"))
         else:
             loads = await message_loads(stack)
         print(json.dumps([*loads]), flush=True)
