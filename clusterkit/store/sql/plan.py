@@ -92,9 +92,8 @@ def ticket_key(operation: KeyOperation) -> str:
 
     It need not be read at first. A plan then assumes that there is no ticket, and guards that.
     """
-    if tickets.opens_ticket(operation) or (
-        isinstance(operation, tickets.SharedWrite) and tickets.needs_ticket(operation)
-    ):
+    is_shared = isinstance(operation, tickets.SharedWrite)
+    if (is_shared and tickets.needs_ticket(operation)) or tickets.opens_ticket(operation):
         return TICKET + operation.request.hex()
     return ""
 
@@ -129,11 +128,12 @@ class Plan:
         if kind == EXPIRE:
             return self._expire(operation.key, operation.request)
         if (kind == "fence" or type(operation) is not KeyOperation) and (key := ticket_key(operation)):
-            return self._decide_with_ticket(operation, key)
+            self._guard(key)
+            if kind == "fence" or self._row(key) is not None:
+                return self._decide_with_ticket(operation, key)
         return self._decide_write(operation)
 
     def _decide_with_ticket(self, operation: KeyOperation, key: str) -> Outcome:
-        self._guard(key)
         ticket = self._number(key)
         if ticket == tickets.FINISHED:
             self._applied.add(operation.request)
