@@ -1,6 +1,6 @@
 """How a client repeats a write through a Portal, by the rules of `clusterkit.store.client.repeats`.
 
-The question is the write itself, with the step ``ASK``. A Portal of release 0.9 ignores the step, and simply writes.
+The query is the write itself, with the step ``ASK``. A Portal of release 0.9 ignores the step, and simply writes.
 """
 
 import asyncio

@@ -9,7 +9,7 @@ caller gets ``executed="maybe"``.
 
 Leaders of earlier releases do not give that duration, so the write is repeated as they expect.
 
-The question also makes the store record how it decides the write, so that an attempt which arrives after its repetition
+The query also makes the store record how it decides the write, so that an attempt which arrives after its repetition
 changes nothing: see `clusterkit.store.protocol.tickets`.
 """
 
@@ -19,7 +19,7 @@ from math import inf
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.runtime import now
 from clusterkit.store.protocol.operations import MOVED, OK, KeyOperation, Outcome
-from clusterkit.store.protocol.tickets import expects_value, question_about
+from clusterkit.store.protocol.tickets import expects_value, query_about
 
 _FORGOTTEN = "the write may have happened, and its replicas no longer remember: read the key instead of using `retry`"
 
@@ -39,7 +39,7 @@ async def repeat(do: Callable[[KeyOperation], Awaitable[Outcome]], write: KeyOpe
     """Return the outcome of a write, which ``do`` applies if that has not happened. Raises `NoQuorum` if nobody can tell."""
     if doubt.since == -inf:  # another `NoQuorum` would keep a loop of retries running forever
         raise StoreError(_FORGOTTEN, executed="maybe")
-    answer = await do(question_about(write))
+    answer = await do(query_about(write))
     if answer.code >= MOVED or answer.version:
         return answer
     is_new = answer.ttl is None or now() - doubt.since < answer.ttl  # earlier releases do not say

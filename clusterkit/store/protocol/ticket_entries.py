@@ -18,7 +18,7 @@ _DROPPED = 50  # the oldest tickets that are removed together, because finding t
 def decide_with_ticket(
     replica: Replica, operation: KeyOperation, term: Term, stamp: int, now: float
 ) -> tuple[Outcome, list[Change]]:
-    """Return the outcome and the changes of a question about a write, or of a write that has a ticket."""
+    """Return the outcome and the changes of a query about a write, or of a write that has a ticket."""
     key = TICKETS + operation.request.hex()
     ticket = token_of(replica.entries.get(key))
     if ticket == FINISHED and operation.request not in replica.requests:

@@ -1,6 +1,6 @@
 """How a store keeps the abandoned copies of a repeated write from taking effect. This module is pure.
 
-All copies of a write have one id. Before it repeats a write, a sender asks about that id. The question creates a
+All copies of a write have one id. Before it repeats a write, a sender asks about that id. The query creates a
 *ticket*, a hidden number that only rises and that lasts a day. From then on each decision is recorded there:
 
 - After a success the ticket is `FINISHED`, and no further copy changes anything. That includes a delete of a missing
@@ -10,7 +10,7 @@ All copies of a write have one id. Before it repeats a write, a sender asks abou
 - A stale fencing token needs no record, because it stays stale. A write that expects the version of a value needs no
   ticket, because versions never return.
 
-A question never lowers a ticket, so it may arrive late or come from a member that only relays the write. Release 0.9
+A query never lowers a ticket, so it may arrive late or come from a member that only relays the write. Release 0.9
 ignores tickets, and recognizes the id as it always has.
 """
 
@@ -32,7 +32,7 @@ class SharedWrite(KeyOperation):
 
 
 class RepeatedWrite(SharedWrite):
-    """A repeat whose question the database asks itself, so that the later writes of its sender stay behind it."""
+    """A repeat whose query the member makes for it, so that the later writes of its sender stay behind it."""
 
     __slots__ = ()
 
@@ -49,14 +49,14 @@ def needs_ticket(operation: KeyOperation) -> bool:
     return operation.kind == "delete" and operation.version is None
 
 
-def question_about(write: KeyOperation) -> KeyOperation:
+def query_about(write: KeyOperation) -> KeyOperation:
     """Return the operation that asks whether a write was applied. To create a ticket, it names the write's kind."""
     kind = write.kind if needs_ticket(write) else None
     return KeyOperation("fence", write.part, write.key, version=kind, request=write.request)
 
 
 def opens_ticket(operation: KeyOperation) -> bool:
-    """Return whether an operation is a question that creates a ticket."""
+    """Return whether an operation is a query that creates a ticket."""
     return operation.kind == "fence" and operation.version is not None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
-from clusterkit.store.protocol.tickets import RepeatedWrite, needs_ticket, question_about
+from clusterkit.store.protocol.tickets import RepeatedWrite, needs_ticket, query_about
 from clusterkit.store.sql import additions
 from clusterkit.store.sql.assumptions import Assumptions
 from clusterkit.store.sql.dialect import LOAD, Attempt, Dialect, ServerDialect, Unavailable
@@ -49,8 +49,8 @@ class Batches:
         """Decide and commit a batch, and start again whenever another process was faster."""
         await self._settle()
         operations = [queued.operation for queued in batch]
-        if repeats := [each for each in operations if type(each) is RepeatedWrite and needs_ticket(each)]:
-            await self._write(list(map(question_about, repeats)), ())
+        if repeats := [write for write in operations if type(write) is RepeatedWrite and needs_ticket(write)]:
+            await self._write(list(map(query_about, repeats)), ())
         return await self._write(operations, batch)
 
     async def _write(self, operations: Sequence[KeyOperation], batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:

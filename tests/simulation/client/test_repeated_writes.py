@@ -90,7 +90,7 @@ async def test_a_portal_reports_no_conflict_with_a_missing_key(storage, step):
         assert (await portal.get("key")).version == answer.version
 
 
-async def test_a_question_needs_an_id():
+async def test_a_query_needs_an_id():
     async with cluster() as (_, _, portal):
         answer = await portal._calls.ask(proto.DeleteRequest(key="key", step=proto.ASK))
         assert (answer.reason, answer.text) == ("invalid", "the step ASK needs the field once")

@@ -9,7 +9,7 @@ from clusterkit.store.protocol.entries import NO_CLOCK, StoreEntry, Term
 from clusterkit.store.protocol.fencing import TICKETS, count_keys
 from clusterkit.store.protocol.merging import meet
 from clusterkit.store.protocol.operations import CONFLICT, OK, SILENT, STALE, KeyOperation
-from clusterkit.store.protocol.tickets import FINISHED, SharedWrite, next_claim, question_about
+from clusterkit.store.protocol.tickets import FINISHED, SharedWrite, next_claim, query_about
 from clusterkit.store.sql.plan import TICKET, Plan, Row, Snapshot
 from tests.unit.store.protocol.cluster import PART, Cluster, X
 
@@ -60,7 +60,7 @@ def set_value(store, value):
     store.do(KeyOperation("put" if value else "delete", PART, PUT.key, value))
 
 
-EVENTS = st.lists(st.sampled_from(["copy", "question", b"theirs", None]), max_size=6)
+EVENTS = st.lists(st.sampled_from(["copy", "query", b"theirs", None]), max_size=6)
 
 
 @both
@@ -72,8 +72,8 @@ def test_no_copy_changes_anything_after_a_repeat_has_returned(storage, write, be
         """Return whether a copy has changed the key."""
         has_changed = False
         for event in events:
-            if event == "question":
-                store.do(question_about(write))
+            if event == "query":
+                store.do(query_about(write))
             elif event == "copy":
                 former = store.do(READ)
                 for copy in copies:
@@ -84,7 +84,7 @@ def test_no_copy_changes_anything_after_a_repeat_has_returned(storage, write, be
         return has_changed
 
     was_applied = happen(before)
-    if not (outcome := store.do(question_about(write))).version:
+    if not (outcome := store.do(query_about(write))).version:
         was_applied |= happen(between)
         while claim := next_claim(write, outcome := store.do(copies[-1])):
             copies.append(claim)
@@ -99,7 +99,7 @@ def test_no_copy_changes_anything_after_a_repeat_has_returned(storage, write, be
 def test_a_caller_that_still_waits_can_claim_again(storage):
     store = storage()
     set_value(store, b"theirs")
-    store.do(question_about(CLAIM))
+    store.do(query_about(CLAIM))
     assert next_claim(CLAIM, store.do(CLAIM)) is None
     set_value(store, None)
     assert store.do(next_claim(CLAIM, store.do(CLAIM))).code == OK
@@ -110,7 +110,7 @@ def test_a_caller_that_still_waits_can_claim_again(storage):
 @pytest.mark.parametrize("write", [PUT, DELETE])
 def test_a_write_with_a_version_gets_no_ticket(storage, write):
     store, write = storage(), write._replace(version="07")
-    store.do(question_about(write))
+    store.do(query_about(write))
     outcome = store.do(write)
     assert (outcome.code, next_claim(write, outcome), store.tickets()) == (CONFLICT, None, {})
 
@@ -119,7 +119,7 @@ def test_a_write_with_a_version_gets_no_ticket(storage, write):
 def test_a_stale_write_can_be_repeated_with_a_newer_token(storage):
     store = storage()
     store.do(KeyOperation("fence", PART, "s\0lock", fence=("\0lock", 2)))
-    store.do(question_about(PUT))
+    store.do(query_about(PUT))
     assert [store.do(PUT._replace(fence=("\0lock", token))).code for token in (1, 3)] == [STALE, OK]
     assert store.do(READ).packed == b"ours"
 
@@ -128,18 +128,18 @@ def test_a_stale_write_can_be_repeated_with_a_newer_token(storage):
 def test_the_stored_form_of_a_ticket(storage, key):
     store = storage()
     set_value(store, b"theirs")
-    for operation, stored in ((question_about(CLAIM), b"1"), (CLAIM, b"2"), (PUT, b"4611686018427387904")):
+    for operation, stored in ((query_about(CLAIM), b"1"), (CLAIM, b"2"), (PUT, b"4611686018427387904")):
         store.do(operation)
         assert store.tickets() == {key: stored}
 
 
 def test_a_partition_answers_for_a_finished_write_that_it_has_forgotten():
     store, delete = Partition(), DELETE._replace(request=b"delete")
-    for operation in (question_about(delete), delete, question_about(PUT), PUT):
+    for operation in (query_about(delete), delete, query_about(PUT), PUT):
         store.do(operation)
     store.forget()
-    assert (store.do(question_about(PUT))[2:4], store.do(PUT).code) == (("", 0.0), SILENT)
-    assert store.do(question_about(delete)).version
+    assert (store.do(query_about(PUT))[2:4], store.do(PUT).code) == (("", 0.0), SILENT)
+    assert store.do(query_about(delete)).version
     assert (store.do(delete).code, store.do(READ).packed) == (OK, b"ours")
 
 
@@ -147,7 +147,7 @@ def test_a_partition_drops_its_oldest_tickets_and_counts_none(monkeypatch):
     monkeypatch.setattr(ticket_entries, "MAX_TICKETS", 60)
     store = Partition()
     for number in reversed(range(61)):
-        store.do(question_about(PUT._replace(request=bytes([number]))))
+        store.do(query_about(PUT._replace(request=bytes([number]))))
     assert list(store.tickets()) == [f"{TICKETS}{number:02x}" for number in range(11)]
     assert count_keys(store.replica) == 0
 
