@@ -13,17 +13,17 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63lusterkit/portal/portal.proto\x12\x14\x63om.xum.proto.portal\"(\n\nSetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x1a\n\x0bSetResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\"\x19\n\nGetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\")\n\x0bGetResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x19\n\x0bPingRequest\x12\n\n\x02id\x18\x01 \x01(\x04\"\x1a\n\x0cPingResponse\x12\n\n\x02id\x18\x01 \x01(\x04\"@\n\x04Item\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\x12\x0b\n\x03ttl\x18\x04 \x01(\x01\"&\n\x0bItemRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\"D\n\x0cItemResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12(\n\x04item\x18\x02 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\"\x9b\x01\n\nPutRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\t\x12\x0b\n\x03ttl\x18\x04 \x01(\x01\x12\x14\n\x07version\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04once\x18\x06 \x01(\x0c\x12(\n\x04step\x18\x07 \x01(\x0e\x32\x1a.com.xum.proto.portal.StepB\n\n\x08_version\"*\n\x0bPutResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07version\x18\x02 \x01(\t\"\x82\x01\n\rDeleteRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x14\n\x07version\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04once\x18\x04 \x01(\x0c\x12(\n\x04step\x18\x05 \x01(\x0e\x32\x1a.com.xum.proto.portal.StepB\n\n\x08_version\"\x1c\n\x0e\x44\x65leteResponse\x12\n\n\x02id\x18\x01 \x01(\x04\"*\n\x0cWatchRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06prefix\x18\x02 \x01(\t\"\xc5\x01\n\rWatchResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x38\n\x05\x65vent\x18\x02 \x01(\x0e\x32).com.xum.proto.portal.WatchResponse.Event\x12(\n\x04item\x18\x03 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\"D\n\x05\x45vent\x12\x07\n\x03PUT\x10\x00\x12\x0b\n\x07\x44\x45LETED\x10\x01\x12\x0b\n\x07\x45XPIRED\x10\x02\x12\n\n\x06SYNCED\x10\x03\x12\x0c\n\x08RESYNCED\x10\x04\"\xa0\x01\n\rErrorResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04text\x18\x03 \x01(\t\x12(\n\x04item\x18\x04 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\x12\x12\n\nmaybe_done\x18\x05 \x01(\x08\x12\x0e\n\x06memory\x18\x06 \x01(\x01\x12\x17\n\x0fmissing_version\x18\x07 \x01(\t*\xfa\x01\n\x07MsgType\x12\r\n\tMsgSetReq\x10\x00\x12\r\n\tMsgSetRsp\x10\x01\x12\r\n\tMsgGetReq\x10\x02\x12\r\n\tMsgGetRsp\x10\x03\x12\x0e\n\nMsgPingReq\x10\x10\x12\x0e\n\nMsgPingRsp\x10\x11\x12\x0e\n\nMsgItemReq\x10\x12\x12\x0e\n\nMsgItemRsp\x10\x13\x12\r\n\tMsgPutReq\x10\x14\x12\r\n\tMsgPutRsp\x10\x15\x12\x10\n\x0cMsgDeleteReq\x10\x16\x12\x10\n\x0cMsgDeleteRsp\x10\x17\x12\x0f\n\x0bMsgWatchReq\x10\x18\x12\x0f\n\x0bMsgWatchRsp\x10\x19\x12\x0f\n\x0bMsgErrorRsp\x10\x1b*%\n\x04Step\x12\t\n\x05PLAIN\x10\x00\x12\t\n\x05WRITE\x10\x01\x12\x07\n\x03\x41SK\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63lusterkit/portal/portal.proto\x12\x14\x63om.xum.proto.portal\"(\n\nSetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x1a\n\x0bSetResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\"\x19\n\nGetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\")\n\x0bGetResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"1\n\x0bPingRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x16\n\x0ereport_cut_off\x18\x02 \x01(\x08\"+\n\x0cPingResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07\x63ut_off\x18\x02 \x01(\x08\"@\n\x04Item\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\x12\x0b\n\x03ttl\x18\x04 \x01(\x01\"&\n\x0bItemRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\"D\n\x0cItemResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12(\n\x04item\x18\x02 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\"\x9b\x01\n\nPutRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\t\x12\x0b\n\x03ttl\x18\x04 \x01(\x01\x12\x14\n\x07version\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04once\x18\x06 \x01(\x0c\x12(\n\x04step\x18\x07 \x01(\x0e\x32\x1a.com.xum.proto.portal.StepB\n\n\x08_version\"*\n\x0bPutResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07version\x18\x02 \x01(\t\"\x82\x01\n\rDeleteRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x14\n\x07version\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04once\x18\x04 \x01(\x0c\x12(\n\x04step\x18\x05 \x01(\x0e\x32\x1a.com.xum.proto.portal.StepB\n\n\x08_version\"\x1c\n\x0e\x44\x65leteResponse\x12\n\n\x02id\x18\x01 \x01(\x04\"*\n\x0cWatchRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06prefix\x18\x02 \x01(\t\"\xc5\x01\n\rWatchResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x38\n\x05\x65vent\x18\x02 \x01(\x0e\x32).com.xum.proto.portal.WatchResponse.Event\x12(\n\x04item\x18\x03 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\"D\n\x05\x45vent\x12\x07\n\x03PUT\x10\x00\x12\x0b\n\x07\x44\x45LETED\x10\x01\x12\x0b\n\x07\x45XPIRED\x10\x02\x12\n\n\x06SYNCED\x10\x03\x12\x0c\n\x08RESYNCED\x10\x04\"\xa0\x01\n\rErrorResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04text\x18\x03 \x01(\t\x12(\n\x04item\x18\x04 \x01(\x0b\x32\x1a.com.xum.proto.portal.Item\x12\x12\n\nmaybe_done\x18\x05 \x01(\x08\x12\x0e\n\x06memory\x18\x06 \x01(\x01\x12\x17\n\x0fmissing_version\x18\x07 \x01(\t*\xfa\x01\n\x07MsgType\x12\r\n\tMsgSetReq\x10\x00\x12\r\n\tMsgSetRsp\x10\x01\x12\r\n\tMsgGetReq\x10\x02\x12\r\n\tMsgGetRsp\x10\x03\x12\x0e\n\nMsgPingReq\x10\x10\x12\x0e\n\nMsgPingRsp\x10\x11\x12\x0e\n\nMsgItemReq\x10\x12\x12\x0e\n\nMsgItemRsp\x10\x13\x12\r\n\tMsgPutReq\x10\x14\x12\r\n\tMsgPutRsp\x10\x15\x12\x10\n\x0cMsgDeleteReq\x10\x16\x12\x10\n\x0cMsgDeleteRsp\x10\x17\x12\x0f\n\x0bMsgWatchReq\x10\x18\x12\x0f\n\x0bMsgWatchRsp\x10\x19\x12\x0f\n\x0bMsgErrorRsp\x10\x1b*%\n\x04Step\x12\t\n\x05PLAIN\x10\x00\x12\t\n\x05WRITE\x10\x01\x12\x07\n\x03\x41SK\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'clusterkit.portal.portal_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_MSGTYPE']._serialized_start=1200
-  _globals['_MSGTYPE']._serialized_end=1450
-  _globals['_STEP']._serialized_start=1452
-  _globals['_STEP']._serialized_end=1489
+  _globals['_MSGTYPE']._serialized_start=1241
+  _globals['_MSGTYPE']._serialized_end=1491
+  _globals['_STEP']._serialized_start=1493
+  _globals['_STEP']._serialized_end=1530
   _globals['_SETREQUEST']._serialized_start=56
   _globals['_SETREQUEST']._serialized_end=96
   _globals['_SETRESPONSE']._serialized_start=98
@@ -33,29 +33,29 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_GETRESPONSE']._serialized_start=153
   _globals['_GETRESPONSE']._serialized_end=194
   _globals['_PINGREQUEST']._serialized_start=196
-  _globals['_PINGREQUEST']._serialized_end=221
-  _globals['_PINGRESPONSE']._serialized_start=223
-  _globals['_PINGRESPONSE']._serialized_end=249
-  _globals['_ITEM']._serialized_start=251
-  _globals['_ITEM']._serialized_end=315
-  _globals['_ITEMREQUEST']._serialized_start=317
-  _globals['_ITEMREQUEST']._serialized_end=355
-  _globals['_ITEMRESPONSE']._serialized_start=357
-  _globals['_ITEMRESPONSE']._serialized_end=425
-  _globals['_PUTREQUEST']._serialized_start=428
-  _globals['_PUTREQUEST']._serialized_end=583
-  _globals['_PUTRESPONSE']._serialized_start=585
-  _globals['_PUTRESPONSE']._serialized_end=627
-  _globals['_DELETEREQUEST']._serialized_start=630
-  _globals['_DELETEREQUEST']._serialized_end=760
-  _globals['_DELETERESPONSE']._serialized_start=762
-  _globals['_DELETERESPONSE']._serialized_end=790
-  _globals['_WATCHREQUEST']._serialized_start=792
-  _globals['_WATCHREQUEST']._serialized_end=834
-  _globals['_WATCHRESPONSE']._serialized_start=837
-  _globals['_WATCHRESPONSE']._serialized_end=1034
-  _globals['_WATCHRESPONSE_EVENT']._serialized_start=966
-  _globals['_WATCHRESPONSE_EVENT']._serialized_end=1034
-  _globals['_ERRORRESPONSE']._serialized_start=1037
-  _globals['_ERRORRESPONSE']._serialized_end=1197
+  _globals['_PINGREQUEST']._serialized_end=245
+  _globals['_PINGRESPONSE']._serialized_start=247
+  _globals['_PINGRESPONSE']._serialized_end=290
+  _globals['_ITEM']._serialized_start=292
+  _globals['_ITEM']._serialized_end=356
+  _globals['_ITEMREQUEST']._serialized_start=358
+  _globals['_ITEMREQUEST']._serialized_end=396
+  _globals['_ITEMRESPONSE']._serialized_start=398
+  _globals['_ITEMRESPONSE']._serialized_end=466
+  _globals['_PUTREQUEST']._serialized_start=469
+  _globals['_PUTREQUEST']._serialized_end=624
+  _globals['_PUTRESPONSE']._serialized_start=626
+  _globals['_PUTRESPONSE']._serialized_end=668
+  _globals['_DELETEREQUEST']._serialized_start=671
+  _globals['_DELETEREQUEST']._serialized_end=801
+  _globals['_DELETERESPONSE']._serialized_start=803
+  _globals['_DELETERESPONSE']._serialized_end=831
+  _globals['_WATCHREQUEST']._serialized_start=833
+  _globals['_WATCHREQUEST']._serialized_end=875
+  _globals['_WATCHRESPONSE']._serialized_start=878
+  _globals['_WATCHRESPONSE']._serialized_end=1075
+  _globals['_WATCHRESPONSE_EVENT']._serialized_start=1007
+  _globals['_WATCHRESPONSE_EVENT']._serialized_end=1075
+  _globals['_ERRORRESPONSE']._serialized_start=1078
+  _globals['_ERRORRESPONSE']._serialized_end=1238
 # @@protoc_insertion_point(module_scope)

@@ -77,16 +77,20 @@ class GetResponse(_message.Message):
     def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class PingRequest(_message.Message):
-    __slots__ = ("id",)
+    __slots__ = ("id", "report_cut_off")
     ID_FIELD_NUMBER: _ClassVar[int]
+    REPORT_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     id: int
-    def __init__(self, id: _Optional[int] = ...) -> None: ...
+    report_cut_off: bool
+    def __init__(self, id: _Optional[int] = ..., report_cut_off: _Optional[bool] = ...) -> None: ...
 
 class PingResponse(_message.Message):
-    __slots__ = ("id",)
+    __slots__ = ("id", "cut_off")
     ID_FIELD_NUMBER: _ClassVar[int]
+    CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     id: int
-    def __init__(self, id: _Optional[int] = ...) -> None: ...
+    cut_off: bool
+    def __init__(self, id: _Optional[int] = ..., cut_off: _Optional[bool] = ...) -> None: ...
 
 class Item(_message.Message):
     __slots__ = ("key", "value", "version", "ttl")

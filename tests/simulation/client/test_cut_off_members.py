@@ -7,9 +7,11 @@ import pytest
 
 from clusterkit import KeyPut, NoQuorum, connect
 from clusterkit.portal import PortalClient
+from clusterkit.portal.messages import pack, proto
+from clusterkit.store.ring import RingBackend
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from tests.simulation.client.client_law import PortalSender, StoreSender, open_portals
+from tests.simulation.client.client_law import PortalSender, StoreSender, mirror, open_portals
 from tests.simulation.client.test_repeated_writes import cluster
 
 pytestmark = pytest.mark.simulation
@@ -86,11 +88,43 @@ async def test_keys_with_a_quorum_work_while_others_have_none(lost):
             sum(node.name in lost for node in sim["a"].ring.range(store.ring_key(key), 3)): key
             for key in map(str, range(50))
         }
-        await store.put_many(dict.fromkeys(keys.values(), "old"))
+        await store.put_many(dict.fromkeys(keys.values(), "1"))
+        watching = asyncio.create_task(mirror(portal, watched := {}))
+        stack.push_async_callback(asyncio.wait, [watching])
+        stack.callback(watching.cancel)
         await asyncio.sleep(10)
         sim.partition([name for name in sim.names if name not in lost], *lost)
         await asyncio.sleep(30)
         for write in (store.put, portal.set):
             with pytest.raises(NoQuorum):
-                await write(keys[2], "new")
-            assert await write(keys[1], "new") == (await portal.get(keys[1])).version
+                await write(keys[2], "2")
+            assert await write(keys[1], "2") == (await portal.get(keys[1])).version
+        await asyncio.sleep(LIMIT)
+        assert watched[keys[1]] == 2
+
+
+async def test_a_portal_reports_that_it_is_cut_off_only_to_clients_that_ask():
+    async with cluster() as (sim, _, _):
+        stream = await sim.world.network("client").connect(sim.world.network("a").host, 7777)
+        stream.write(pack(proto.WatchRequest(id=1)))
+        assert await stream.read(100) == pack(proto.WatchResponse(id=1, event=proto.WatchResponse.SYNCED))
+        sim.partition("a", ["b", "c"])
+        await asyncio.sleep(LIMIT)
+        stream.write(pack(proto.PingRequest(id=2, report_cut_off=True)))
+        assert await stream.read(100) == pack(proto.PingResponse(id=2, cut_off=True))
+        assert await stream.read(100) == pack(proto.PingResponse(cut_off=True))
+        await stream.aclose()
+
+
+async def test_a_portals_client_stays_when_all_portals_recover_a_moment_apart(monkeypatch):
+    cut_off = set()
+    monkeypatch.setattr(RingBackend, "is_cut_off", property(lambda backend: backend._kernel.id.name in cut_off))
+    async with cluster() as (_, _, portal):
+        for _ in range(4):
+            cut_off.update("abc")
+            await asyncio.sleep(10.5)
+            cut_off.remove("b")
+            await asyncio.sleep(1)
+            cut_off.clear()
+            await asyncio.sleep(10)
+        assert not portal._calls.lost
