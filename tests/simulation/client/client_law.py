@@ -263,7 +263,11 @@ class Episode:
         await asyncio.gather(*(self.read(sender, key) for key in KEYS))
         for name in SWITCHES if jobs is not None else ():
             await self.histories[name].record("", "read", None, read_switch(jobs, name))
-        if any(watched.get(key) != self.seen[key][0] for key in KEYS):
+        for _ in range(20):  # a delayed link takes up to 12 s to recover, and a member's poll up to 10 s
+            if all(watched.get(key) == self.seen[key][0] for key in KEYS):
+                break
+            await asyncio.sleep(1)
+        else:
             self.problems.append(f"the watch of {host} has {watched}, and not {self.seen}")
         await self.check_order(sender)
 
