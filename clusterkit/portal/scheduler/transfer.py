@@ -172,6 +172,7 @@ class Transfer:
             hint = "no agent is connected"
             if self._hosts.values:
                 hint = f"the tasks are {', '.join(sorted(offered))}" if offered else "see the output of the agents"
+                hint += "; a host that is stopping offers none"
             raise NoOffer(f"no host has a task {task!r}: {hint}")
 
     async def _create(self, request: WorkerRequest, check: Callable[[str], None]) -> Created:

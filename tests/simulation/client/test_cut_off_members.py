@@ -19,11 +19,12 @@ pytestmark = pytest.mark.simulation
 LIMIT = 20  # virtual seconds
 
 
-async def until_it_works(attempt):
+async def until_it_works(attempt, gap=0):
     async with asyncio.timeout(LIMIT):
         while True:
             with suppress(TimeoutError):
                 return await asyncio.wait_for(attempt(), 0.5)
+            await asyncio.sleep(gap)
 
 
 @pytest.mark.parametrize("phase", [0, 1.7, 3.4])
@@ -128,3 +129,13 @@ async def test_a_portals_client_stays_when_all_portals_recover_a_moment_apart(mo
             cut_off.clear()
             await asyncio.sleep(10)
         assert not portal._calls.lost
+
+
+@pytest.mark.parametrize(("fault", "gap"), [("split", 5.9), ("freeze", 0)])
+async def test_a_portals_watch_moves_although_it_is_read_with_a_short_timeout(fault, gap):
+    async with cluster() as (sim, _, portal), portal.watch() as events:
+        await anext(events)
+        sim.partition("a", ["b", "c"]) if fault == "split" else sim.pause("a")
+        await sim["b"].store("s").with_(retry=5).put("key", "new")
+        assert (await until_it_works(events.__anext__, gap)).value == "new"
+        sim.heal() if fault == "split" else sim.resume("a")

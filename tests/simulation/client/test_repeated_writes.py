@@ -9,6 +9,7 @@ import pytest
 from clusterkit import Conflict, NoQuorum, connect
 from clusterkit.portal import PortalClient
 from clusterkit.portal.messages import proto
+from clusterkit.store.limits import unpack
 from clusterkit.store.protocol.fencing import ticket_range
 from clusterkit.store.sql.dialect import key_range
 from clusterkit.store.sql.plan import TICKET
@@ -135,18 +136,22 @@ async def test_a_portal_repeats_a_write_after_a_long_outage_if_nothing_was_forgo
 
 
 @pytest.mark.parametrize("way", ["client", "portal"])
-async def test_a_write_that_waits_for_a_connection_stays_behind_a_repeat(way, tmp_path):
+async def test_repeats_and_later_writes_keep_their_order(way, tmp_path):
     with with_sqlite(tmp_path / "shop.db"):
         async with cluster() as (sim, client, portal):
             sender = StoreSender(client.store("s")) if way == "client" else PortalSender(portal)
             for name in sim.names:
                 sim.world.shape(Conditions(latency=0.2, jitter=0), "client", name)
-            first = asyncio.create_task(sender.write("key", 1))
+            sim.pause("a")
+            first = asyncio.gather(*(sender.write("key", number) for number in range(6)))
             await asyncio.sleep(0.01)
             sim.world.reset("client", "a")
             await asyncio.sleep(0.1)
-            await asyncio.gather(first, sender.write("key", 2))
-            assert (await sender.read("key"))[0] == 2
+            await asyncio.gather(first, sender.write("key", 6))
+            sim.resume("a")
+            query = "SELECT value FROM clusterkit_change WHERE key = $1 ORDER BY stamp"
+            changes = await sim["b"].database.query(query, b"s\0key")
+            assert [int(unpack(value)) for (value,) in changes] == list(range(7))
 
 
 async def count_tickets(node):
