@@ -1,4 +1,4 @@
-"""What each request to a Portal does with the store."""
+"""The handlers that perform a Portal's requests on its store."""
 
 from collections.abc import Callable, Coroutine, Mapping
 from math import inf

@@ -397,7 +397,8 @@ class Operator:
             return True
         backend = self.sim[name].store.backend if name in self.running else None
         is_open = backend is not None and backend._has_service and backend.service.member.me == replica
-        return name not in self.on_disk and (name in self.removed or not is_open)
+        has_left = is_open and not self.sim[name].ring.id  # a node that closes slowly runs for a while after its leave
+        return name not in self.on_disk and (name in self.removed or has_left or not is_open)
 
     def violations(self) -> list[str]:
         forced = {forced.part for forced in self.forced}
