@@ -141,11 +141,7 @@ class Plan:
         outcome, raised = tickets.record_outcome(operation, ticket, outcome)
         if raised > ticket:
             time = self._snapshot.now
-            change_id = b"%f/%d/%b" % (
-                time,
-                raised,
-                operation.request,
-            )  # the id of an expired ticket may still be known
+            change_id = b"%f/%d/%b" % (time, raised, operation.request)  # unique, even after a ticket has expired
             self._change(key, b"%d" % raised, change_id, time + tickets.TICKET_TTL)
         return outcome
 

@@ -121,9 +121,9 @@ async def test_a_portals_client_stays_when_all_portals_recover_a_moment_apart(mo
     cut_off = set()
     monkeypatch.setattr(RingBackend, "is_cut_off", property(lambda backend: backend._kernel.id.name in cut_off))
     async with cluster() as (_, _, portal):
-        for _ in range(4):
+        for phase in range(10):
             cut_off.update("abc")
-            await asyncio.sleep(10.5)
+            await asyncio.sleep(10 + phase / 2)
             cut_off.remove("b")
             await asyncio.sleep(1)
             cut_off.clear()
