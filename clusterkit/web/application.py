@@ -81,6 +81,7 @@ def _lifespan_of(
                 async with nullcontext() if app_lifespan is None else app_lifespan(app) as state:
                     await lifespans.settle(node)
                     yield {**(state or {}), "node": node}
+                    node.close_plan.is_imminent = True  # a server also stops a worker without a signal
 
     return open_node
 

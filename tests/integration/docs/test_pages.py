@@ -39,6 +39,7 @@ ELSEWHERE = {
     "# blog/": "integration/docs/test_flask_page.py",
     "# api/": "integration/docs/test_flask_page.py",
     "# migrations/env.py": "integration/docs/test_flask_page.py",
+    "# game/": "integration/frameworks/test_recipes.py",
     "# shop/": "integration/contrib/test_django_workers.py",
     "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }

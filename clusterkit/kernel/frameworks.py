@@ -1,0 +1,162 @@
+"""Looks after the databases of Django and Flask where the program's code runs outside of a request.
+
+Both frameworks clean up when a request ends. `call_and_clean_up` is the hook that does so after a plain function. Async
+code has no such moment, because all of it shares one thread for its queries, so `watch_connections` checks that thread.
+
+Nothing here imports a framework. Connections that work stay open, unless they belong to a pool: the program may keep a
+cursor between two calls, and connecting for each call is slow.
+"""
+
+import asyncio
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.introspection.libraries import has_threads
+from clusterkit.runtime import Tasks, is_simulated, on_beat
+from clusterkit.system.logs import warn_once
+
+logger = logging.getLogger("clusterkit.cache")  # only loads cause warnings
+
+T = TypeVar("T")
+_INTERVAL = 1.0  # seconds between two checks of the thread for async queries
+
+
+def call_and_clean_up(work: Callable[[], T], *, own_session: bool = False) -> T:
+    """Call the program's code in the current thread, which is one of ours, and clean up after it.
+
+    With ``own_session``, it does not use the session that `inherits_session` has found.
+    """
+    try:
+        if not own_session:
+            return work()
+        with _own_app_context(sys.modules["flask"]):
+            return work()
+    finally:
+        _clean_connections(is_done=True)
+
+
+# -- Flask
+
+
+def inherits_session() -> bool:
+    """Return whether the current context holds an application context of Flask, whose session can be replaced.
+
+    With SQLite in memory it cannot. All sessions share one connection, so closing one would roll back the others.
+    """
+    if not (app := getattr(sys.modules.get("flask"), "current_app", None)):
+        return False
+    engines = getattr(app.extensions.get("sqlalchemy"), "engines", {}).values()
+    return not any(type(getattr(engine, "pool", None)).__name__ == "StaticPool" for engine in engines)
+
+
+def warn_of_shared_session(group: str) -> None:
+    """Warn of an async loader that inherits a session. With one of its own, a full pool would block the event loop."""
+    warn_once(
+        logger,
+        "cache %r was created inside a Flask request or application context, and its loader is async. All loads share"
+        " the database session of that context, which returns old rows: if the loader uses it, make it a plain `def`",
+        group,
+    )
+
+
+@contextmanager
+def _own_app_context(flask: Any) -> Iterator[None]:
+    """Enter a new application context. It shows the inherited values of ``g``, except to the teardown functions."""
+    inherited, context = dict(vars(flask.g)), flask.current_app.app_context()
+    context.push()
+    (own := vars(flask.g)).update(inherited)
+    failure = None
+    try:
+        yield
+    except BaseException as error:
+        failure = error
+        raise
+    finally:
+        for name in [name for name in own if name in inherited and own[name] is inherited[name]]:
+            del own[name]  # a teardown function would close it
+        with suppress(Exception):  # now, because Flask skips the other teardown functions if one fails
+            context.app.extensions["sqlalchemy"].session.remove()
+        try:
+            context.pop(failure)
+        except Exception as error:  # noqa: BLE001 - the program's function may expect a request
+            warn_once(logger, "a teardown function of Flask failed after a load: %s", repr(error), key=type(error))
+
+
+# -- Django
+
+
+def watch_connections(tasks: Tasks) -> None:
+    """Close the dead connections of async queries from now on, if the program has imported Django."""
+    if "django" in sys.modules and not is_simulated():
+        tasks.spawn(_watch(), "connections")
+
+
+async def _watch() -> None:
+    while True:
+        await asyncio.sleep(on_beat(_INTERVAL))
+        if (bridge := _async_bridge()) is not None:
+            await _clean_in(bridge.single_thread_executor)
+            if request := bridge.thread_sensitive_context.get(None):  # the node was opened in it
+                await _clean_in(bridge.context_to_thread_executor.get(request))
+
+
+async def _clean_in(executor: Any) -> None:
+    if (cleaning := _begin_cleaning(executor, is_done=False)) is not None:
+        await asyncio.wrap_future(cleaning)
+
+
+class QueryThread:
+    """Gives async code a thread for its queries, if it would inherit that of an ASGI request.
+
+    That request may be blocking its thread while it waits for this code, and nobody cleans up there after it has ended.
+    """
+
+    def __init__(self) -> None:
+        self._context: object = None
+        self._users = 0
+
+    async def run(self, work: Awaitable[T]) -> T:
+        """Await the program's code. This changes the context of the current task."""
+        if (bridge := _async_bridge()) is None or not bridge.thread_sensitive_context.get(None):
+            return await work
+        self._context = self._context or sys.modules["asgiref.sync"].ThreadSensitiveContext()
+        bridge.thread_sensitive_context.set(self._context)
+        self._users += 1
+        try:
+            return await work
+        finally:
+            self._users -= 1
+            _begin_cleaning(bridge.context_to_thread_executor.get(self._context), is_done=not self._users)
+
+
+def _async_bridge() -> Any:
+    return getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None)
+
+
+def _begin_cleaning(executor: Any, *, is_done: bool) -> Future[None] | None:
+    """Clean up in an executor's thread. That is never started here, because a forked child would then wait for it."""
+    cleaning = None
+    if has_threads(executor):
+        with suppress(RuntimeError):  # the executor has been shut down
+            cleaning = executor.submit(_clean_connections, is_done=is_done)
+    return cleaning
+
+
+def _clean_connections(*, is_done: bool) -> None:
+    """Close this thread's dead connections of Django. If its work ``is_done``, also give back those of a pool."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    if connections is None or not sys.modules["django.conf"].settings.configured:
+        return
+    with suppress(Exception):  # it must not replace the outcome of the work
+        for connection in connections.all(initialized_only=True):
+            if connection.connection is None or not connection.autocommit or connection.in_atomic_block:
+                continue  # a transaction is the program's to end
+            gives_back = is_done and connection.settings_dict["OPTIONS"].get("pool")
+            if gives_back or (connection.errors_occurred and not connection.is_usable()):
+                connection.close()
+            connection.errors_occurred = connection.health_check_done = False
