@@ -111,7 +111,7 @@ async def _clean_in(executor: Any) -> None:
 
 
 class QueryThread:
-    """Gives async code a thread for its queries, if it would inherit that of an ASGI request.
+    """Gives async code a thread for its queries, if it would inherit an ASGI request's thread.
 
     That request may be blocking its thread while it waits for this code, and nobody cleans up there after it has ended.
     """
@@ -148,7 +148,7 @@ def _begin_cleaning(executor: Any, *, is_done: bool) -> Future[None] | None:
 
 
 def _clean_connections(*, is_done: bool) -> None:
-    """Close this thread's dead connections of Django. If its work ``is_done``, also give back those of a pool."""
+    """Close this thread's dead connections of Django. If its work ``is_done``, also give back the pooled ones."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
         return

@@ -398,7 +398,8 @@ async def test_a_cancelled_registration_leaves_no_service_or_task(start_node: No
         return True
 
     async def cancelled() -> bool:
-        raise asyncio.CancelledError
+        asyncio.current_task().cancel()
+        return await never()
 
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
