@@ -20,6 +20,16 @@ def target_of(worker: object) -> object:
     return getattr(worker, "_target", None)
 
 
+def is_exiting() -> bool:
+    """Return whether the main thread has ended, and no other thread keeps the program running."""
+
+    def keeps_running(thread: threading.Thread) -> bool:
+        module = getattr(target_of(thread) or thread, "__module__", "")
+        return not (thread.daemon or thread is threading.main_thread() or str(module).startswith("concurrent."))
+
+    return getattr(threading, "_SHUTTING_DOWN", False) and not any(map(keeps_running, threading.enumerate()))
+
+
 def before_threads_are_joined(hook: Callable[[], object]) -> None:
     """Call ``hook`` when the main thread has ended, which is earlier than `atexit`. The latest hook runs first.
 

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 from clusterkit.core.contexts import contextmanager
@@ -79,12 +80,13 @@ def _own_app_context(flask: Any) -> Iterator[None]:
     finally:
         for name in [name for name in own if name in inherited and own[name] is inherited[name]]:
             del own[name]  # a teardown function would close it
-        with suppress(Exception):  # now, because Flask skips the other teardown functions if one fails
-            context.app.extensions["sqlalchemy"].session.remove()
+        inside = copy_context()
         try:
             context.pop(failure)
         except Exception as error:  # noqa: BLE001 - the program's function may expect a request
             warn_once(logger, "a teardown function of Flask failed after a load: %s", repr(error), key=type(error))
+            with suppress(Exception):  # Flask has skipped the other teardown functions
+                inside.run(context.app.extensions["sqlalchemy"].session.remove)
 
 
 # -- Django

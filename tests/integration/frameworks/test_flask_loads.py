@@ -86,3 +86,10 @@ async def test_a_loader_that_shares_the_session_gets_one_warning(node, app, capl
     with app.app_context():
         assert await CacheGroup(node, name, loader).get_many(["a", "b"]) == {"a": 1, "b": 1}
     assert caplog.text.count("its loader is async") == warnings
+
+
+async def test_a_teardown_function_commits_the_changes_of_a_load(node, app):
+    app.teardown_appcontext(lambda _: db.session.commit())
+    with app.app_context():
+        await CacheGroup(node, "players", lambda name: db.session.add(Player(name=name))).get("bob")
+        assert Player.query.count() == 2
