@@ -6,10 +6,15 @@ returns one sentence for each rule that a history violates:
 - A get that begins after an invalidation has returned, on the invalidating node or on a node that the invalidation
   reached, returns no older value.
 - A node that missed an invalidation learns of it soon after it can reach a node that has it.
+- A get returns its own copy of what a load of its key returned, and `UnknownKey` only if a load found no such key.
+- No value is served later than ``ttl`` and ``stale_if_error`` allow.
 - A copy is served only for its lifetime, counted from when it was fetched.
 - A get ends with a value, with `UnknownKey`, with `LoadFailed` if a load did fail, or with `CallTimeout` at its
-  deadline and not before.
+  deadline and not before. A node without a loader also fails while it can reach no owner.
+- In an orderly run, a node with a loader answers every get that has the default timeout.
 - A node runs one load of a key at a time, unless an invalidation came in between.
+- A node holds at most ``max_bytes``, and logs no error.
+- At rest, no node holds or serves an invalidated value, and a new key is loaded once for all nodes.
 """
 
 from collections import defaultdict
@@ -18,14 +23,17 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from clusterkit.cache.invalidations import ALL, KEY
-from tests.simulation.actors import actor_faults
 from tests.simulation.actors.actor_faults import FOR_EVER, LATE, RECOVERY
+from tests.simulation.registry.fault_plans import Planned
 
 SOON = 12.0
-"""Seconds after which one that can be reached again knows what it missed: others tell it once it is known who is gone."""
+"""Seconds until a node that is reachable again has what it missed. This includes finding out which nodes are down."""
 SEARCH = 2.0
 """Seconds that a load may ask around before it asks the source."""
 ABSENT = "there is no such key"
+DEFAULT_TIMEOUT = 5.0
+IN_TRANSIT = 0.5
+"""Seconds by which a value may outlive its ``ttl``, because its time on the network is not counted."""
 
 
 @dataclass(slots=True)
@@ -59,10 +67,15 @@ class Got:
     began: float
     deadline: float
     ended: float = FOR_EVER
-    outcome: str = ""
+    outcome: str = "cancelled"
     number: int = 0
+    """The version of the value. For ABSENT, the latest version that any load had found absent."""
+    loaded: float = FOR_EVER
+    """When the load of the value ended."""
     source: str = ""
     is_copy: bool = False
+    slot_wait: float = 0.0
+    """Seconds by which it may overrun its deadline: a loader that reads has to get its slot back first."""
     text: str = ""
 
     def __str__(self) -> str:
@@ -81,10 +94,13 @@ class Dropped:
     text: str
     began: float
     numbers: dict[str, int]
+    """By key, for those that the writer has changed."""
     returned: float = FOR_EVER
     knowing: dict[str, str] = field(default_factory=dict)
     """Who knows of it when it returned: the lives of the group, and their nodes."""
     missed: list[str] = field(default_factory=list)
+    is_complete: bool = False
+    """Whether the run is orderly, and the invalidation missed no running node."""
 
     def covers(self, key: str) -> bool:
         """Whether the invalidation applies to a key."""
@@ -97,7 +113,7 @@ class Dropped:
 
 
 @dataclass(slots=True)
-class Cached(actor_faults.Evidence):
+class Cached(Planned):
     """The faults, the versions in the source, and the outcome of each get."""
 
     versions: dict[str, list[Version]] = field(default_factory=dict)
@@ -110,7 +126,13 @@ class Cached(actor_faults.Evidence):
     group_ended: dict[str, float] = field(default_factory=dict)
     """When each life of a group began, and when its end did."""
     hot_ttl: float = 10.0
-    at_rest: list[str] = field(default_factory=list)
+    max_age: float = FOR_EVER
+    without_loader: set[str] = field(default_factory=set)
+    """The lives of groups that only ask others."""
+    unlisted: dict[tuple[str, str], list[float]] = field(default_factory=lambda: defaultdict(list))
+    """For two nodes, the times at which the ring of the first did not list the second."""
+    is_unreliable: bool = False
+    """Whether a request may miss every owner without a fault, through loss of packets or a random picker."""
 
     def lived(self, life: str, since: float, until: float) -> bool:
         """Whether an instance of a group existed for this whole period."""
@@ -129,37 +151,40 @@ def broken_promises(evidence: Cached) -> list[str]:
         *old_copies(evidence),
         *strange_ends(evidence),
         *double_loads(evidence),
-        *evidence.at_rest,
+        *expired_values(evidence),
+        *unanswered_gets(evidence),
+        *evidence.wrong,
         *(f"{what} when all was over" for what in evidence.left),
     ]
 
 
-def is_older(evidence: Cached, got: Got, number: int) -> bool:
-    """Whether a get returned a value that the source had only before a given version."""
-    if got.outcome == ABSENT:
-        later = (each for each in evidence.versions[got.key] if each.number >= number and each.at <= got.ended)
-        return not any(each.absent for each in later)
-    return got.outcome == "value" and got.number < number
+def outdated(evidence: Cached) -> Iterator[tuple[Got, Dropped]]:
+    """Yield each get with the earlier invalidations that announced a later version than it returned."""
+    by_key = defaultdict[str, list[tuple[int, Dropped]]](list)
+    for dropped in evidence.dropped:
+        for key, number in dropped.numbers.items():
+            by_key[key].append((number, dropped))
+    for got in evidence.gets:
+        if got.outcome in ("value", ABSENT):
+            for number, dropped in by_key[got.key]:
+                if got.number < number and dropped.returned <= got.began:
+                    yield got, dropped
 
 
 def old_values(evidence: Cached) -> Iterator[str]:
     """Check that a node that an invalidation reached returns no older value."""
-    for got in evidence.gets:
-        for each in evidence.dropped:
-            knew = each.returned <= got.began and got.life in each.knowing and each.covers(got.key)
-            if knew and is_older(evidence, got, each.numbers[got.key]):
-                yield f"old: {got}, after {each}"
+    for got, dropped in outdated(evidence):
+        if got.life in dropped.knowing:
+            yield f"old: {got}, after {dropped}"
 
 
 def late_news(evidence: Cached) -> Iterator[str]:
     """Check that a node that missed an invalidation learns of it soon after it can reach a node that has it."""
-    for got in evidence.gets:
+    for got, dropped in outdated(evidence):
         since = got.began - SOON
-        for each in evidence.dropped:
-            if got.life in each.knowing or not each.covers(got.key) or each.returned > since - RECOVERY:
-                continue
-            if is_older(evidence, got, each.numbers[got.key]) and can_have_heard(evidence, got, each, since):
-                yield f"not told: {got}, after {each}"
+        is_due = got.life not in dropped.knowing and dropped.returned <= since - RECOVERY
+        if is_due and can_have_heard(evidence, got, dropped, since):
+            yield f"not told: {got}, after {dropped}"
 
 
 def can_have_heard(evidence: Cached, got: Got, what: Dropped, since: float) -> bool:
@@ -167,20 +192,61 @@ def can_have_heard(evidence: Cached, got: Got, what: Dropped, since: float) -> b
     if not evidence.lived(got.life, since - RECOVERY, got.began):
         return False
     for life, name in what.knowing.items():
+        if were_strangers(evidence, got.name, name, since, got.began):
+            continue
         if evidence.lived(life, what.returned, got.began) and evidence.is_calm(since, got.began, name, got.name):
             return True
     return False
 
 
+def were_strangers(evidence: Cached, one: str, other: str, since: float, until: float) -> bool:
+    """Whether a fault kept a node from knowing another one, as when that joins on the other side of a split."""
+    has_fault = any(fault.overlaps(since, until) for fault in evidence.faults)
+    return has_fault and any(since - RECOVERY <= at <= until for at in evidence.unlisted[one, other])
+
+
 def old_copies(evidence: Cached) -> Iterator[str]:
     """Check that a copy comes from a request of this node and is kept only for `hot_ttl`."""
-    fetched: dict[tuple[str, str, int], float] = {}
-    for got in sorted(evidence.gets, key=lambda got: got.ended):
-        what = got.life, got.key, got.number
-        if got.is_copy and fetched.get(what, -FOR_EVER) + evidence.hot_ttl + LATE < got.began:
-            yield f"a copy that is too old: {got}"
-        elif got.outcome == "value" and got.source != "hit":
-            fetched[what] = got.ended
+    requests = defaultdict[tuple[str, str], list[Got]](list)
+    for got in evidence.gets:
+        if got.source != "hit" and got.ended > got.began:
+            requests[got.life, got.key].append(got)
+    for got in evidence.gets:
+        if got.is_copy:
+            since = got.began - evidence.hot_ttl - LATE
+            recent = (one for one in requests[got.life, got.key] if one.began <= got.began and since <= one.ended)
+            # A `get_many` that did not return may have fetched any version.
+            if not any(one.number == got.number or one.outcome == "cancelled" for one in recent):
+                yield f"a copy that is too old: {got}"
+
+
+def expired_values(evidence: Cached) -> Iterator[str]:
+    """Check that no value is served after its time. Some faults hold up a value on its way to another node."""
+    delays = [fault for fault in evidence.faults if fault.kind in ("pause", "cut", "partition", "slow")]
+    for got in evidence.gets:
+        excess = got.began - got.loaded - evidence.max_age - IN_TRANSIT
+        if excess > 0:
+            overlaps = (min(fault.ended, got.began) - max(fault.began, got.loaded) for fault in delays)
+            if excess > sum(overlap for overlap in overlaps if overlap > 0):
+                yield f"expired: {got}, loaded at {got.loaded:.3f}"
+
+
+def unanswered_gets(evidence: Cached) -> Iterator[str]:
+    """Check that planned changes and invalidations fail no get while the source works."""
+    if not evidence.plan.is_orderly:
+        return
+    for got in evidence.gets:
+        is_due = got.life not in evidence.without_loader and got.deadline >= got.began + DEFAULT_TIMEOUT
+        is_open = got.ended < evidence.group_ended.get(got.life, FOR_EVER)
+        if is_due and is_open and got.outcome not in ("value", ABSENT, "cancelled"):
+            yield f"not answered: {got}"
+
+
+def may_lack_owner(evidence: Cached, got: Got) -> bool:
+    """Whether a get on a node without a loader may have failed because no owner was within reach."""
+    if got.life not in evidence.without_loader:
+        return False
+    return evidence.is_unreliable or any(fault.overlaps(got.began, got.ended) for fault in evidence.faults)
 
 
 def strange_ends(evidence: Cached) -> Iterator[str]:
@@ -190,7 +256,7 @@ def strange_ends(evidence: Cached) -> Iterator[str]:
         if load.failed:
             failed[load.key].append(load.ended)
     for got in evidence.gets:
-        due = evidence.awake(got.name, got.deadline) + LATE
+        due = evidence.awake(got.name, got.deadline + got.slot_wait) + LATE
         if got.ended == FOR_EVER and evidence.crashes.get(got.life.partition(".")[0], FOR_EVER) <= due:
             continue
         if got.ended > due:
@@ -199,9 +265,10 @@ def strange_ends(evidence: Cached) -> Iterator[str]:
             case "value" | "cancelled":
                 continue
             case outcome if outcome == ABSENT:
-                ok = any(each.absent for each in evidence.versions[got.key])
+                ok = got.number > 0
             case "LoadFailed":
                 ok = any(got.began - RECOVERY <= at <= got.ended for at in failed[got.key])
+                ok = ok or may_lack_owner(evidence, got)
             case "CallTimeout":
                 ok = got.ended >= got.deadline - LATE
             case "UsageError":
@@ -220,7 +287,8 @@ def double_loads(evidence: Cached) -> Iterator[str]:
     for (life, key), loads in by_key.items():
         for one, other in pairwise(sorted(loads, key=lambda load: load.began)):
             if other.began < one.ended and not may_have_come(evidence, life, key, one.began - SEARCH, other.began):
-                yield f"loaded twice at once: {key} on {life} at {one.began:.3f} till {one.ended:.3f} and at {other.began:.3f}"
+                times = f"at {one.began:.3f} till {one.ended:.3f} and at {other.began:.3f}"
+                yield f"loaded twice simultaneously: {key} on {life} {times}"
 
 
 def may_have_come(evidence: Cached, life: str, key: str, since: float, until: float) -> bool:

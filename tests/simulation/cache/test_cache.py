@@ -2,18 +2,20 @@
 
 The suite runs two seeds of `cache_rules`, and ``-m long -k thousands`` on this file runs 3,000. Rare situations are
 scripted in `cache_scenarios`. To replay a failing seed with the full simulation report:
-``pytest tests/simulation/cache/test_cache.py -k one_seed --seed 4711``.
+``pytest tests/simulation/cache/test_cache.py -k one_seed --seed 4711``. For one with a long split, add
+``-m long``.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import pytest
 
 from clusterkit.cache.group import CacheGroup
+from clusterkit.cache.handover import Handover
 from clusterkit.cache.invalidations import Invalidation, InvalidationLog
 from clusterkit.cache.loads import Load, Loads
 from clusterkit.cache.propagation import Propagation
@@ -22,14 +24,15 @@ from clusterkit.cache.store import CacheEntry, CacheStore
 from clusterkit.testing import simulate
 from tests.simulation.cache import cache_scenarios as scenes
 from tests.simulation.cache.cache_histories import broken_promises
-from tests.simulation.cache.cache_rules import Caches, caches_under_faults
+from tests.simulation.cache.cache_programs import Caches
+from tests.simulation.cache.cache_rules import caches_under_faults
 from tests.support.marks import long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
 pytestmark = pytest.mark.quick
 
-SEEDS = 10
-"""Every fault that is found by chance is found within them."""
+SEEDS = 100
+"""They are searched for a planted fault that its likely seed does not find."""
 EVERY_RUN = 2
 Scene = Callable[[], Coroutine[Any, Any, list[str]]]
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -37,11 +40,11 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 @pytest.fixture(autouse=True)
 def few_words(caplog: pytest.LogCaptureFixture) -> None:
-    """Silence the log, because hundreds of nodes are lost here."""
-    caplog.set_level(logging.CRITICAL, logger="clusterkit")
+    """Log only errors, because hundreds of nodes are lost here."""
+    caplog.set_level(logging.ERROR, logger="clusterkit")
 
 
-@lru_cache(SEEDS)
+@lru_cache(EVERY_RUN)
 def played(seed: int) -> Caches:
     """Play a seed once for all tests that plant no fault."""
     return simulate(caches_under_faults, seed=seed)
@@ -63,14 +66,27 @@ def test_cache_rules_hold_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(4 * 3600)
 def test_cache_rules_hold_for_thousands_of_seeds() -> None:
     assert violations_by_seed(range(3_000), broken) == {}
 
 
+@pytest.mark.long
+@pytest.mark.simulation
+async def test_cache_rules_hold_for_one_seed_with_a_long_split() -> None:
+    assert broken_promises(await caches_under_faults(long_split=True)) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_cache_rules_hold_through_long_splits() -> None:
+    scenario = partial(caches_under_faults, long_split=True)
+    assert violations_by_seed(range(300), lambda seed: broken_promises(simulate(scenario, seed=seed))) == {}
+
+
 @pytest.mark.slow
 def test_a_seed_replays_its_trace() -> None:
-    assert simulate(caches_under_faults, seed=1).trace == played(1).trace != played(2).trace
+    assert simulate(caches_under_faults, seed=1).trace == played(1).trace != played(0).trace
 
 
 # -- by hand ------------------------------------------------------------------------------
@@ -298,16 +314,44 @@ def a_question_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CacheGroup, "_ask_former", ask_owner)
 
 
-BY_CHANCE: list[tuple[Plant, str]] = [
-    (nothing_is_stale, "old: "),
-    (questions_tell_nothing, "old: "),
-    (reached_before_it_knows, "old: "),
-    (overtaken_loads_are_joined, "old: "),
-    (copies_outlive_invalidations, "old: "),
-    (copies_live_for_ever, "a copy that is too old"),
-    (each_asks_the_source, "loaded twice at once"),
-    (deadlines_pass_unseen, "too late"),
+def repeated_requests_join_the_newest_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a node that waits for a slow load has to wait for a new one after each invalidation."""
+    call_back = Loads.call_back
+    monkeypatch.setattr(
+        Loads, "call_back", lambda self, key, callback, _, *, brief: call_back(self, key, callback, 0, brief=brief)
+    )
+
+
+def the_handover_sends_no_invalidations(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a new owner fetches values without sending the invalidations that the leaving node may have missed."""
+    monkeypatch.setattr(Handover, "_next_request", lambda _self, _giver, keys: (keys, []))
+
+
+def values_never_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: an owner serves a value after its time to live."""
+    monkeypatch.setattr(CacheStore, "find", lambda self, key, _: self.own.get(key))
+
+
+def every_node_loads_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: no node asks the owner of a key."""
+    monkeypatch.setattr(CacheGroup, "_pick", lambda *_: None)
+
+
+BY_CHANCE: list[tuple[Plant, str, int]] = [
+    (nothing_is_stale, "old: ", 5),
+    (overtaken_loads_are_joined, "old: ", 3),
+    (reached_before_it_knows, "old: ", 3),
+    (questions_tell_nothing, "old: ", 160),
+    (copies_outlive_invalidations, "old: ", 5),
+    (copies_live_for_ever, "a copy that is too old", 5),
+    (each_asks_the_source, "loaded twice simultaneously", 5),
+    (deadlines_pass_unseen, "too late", 5),
+    (repeated_requests_join_the_newest_load, "not answered", 20),
+    (the_handover_sends_no_invalidations, "old: ", 794),
+    (values_never_expire, "expired: ", 0),
+    (every_node_loads_for_itself, "at rest new/0 was loaded", 5),
 ]
+"""Each fault, the violation that it causes, and a seed that is likely to find it."""
 
 BY_HAND: list[tuple[Plant, Scene]] = [
     (the_silent_are_asked_again, scenes.an_owner_that_stands_still),
@@ -336,16 +380,15 @@ BY_HAND: list[tuple[Plant, Scene]] = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("plant", "sentence"),
+    ("plant", "sentence", "likely"),
     [*BY_CHANCE[:2], *(long(*case) for case in BY_CHANCE[2:])],
-    ids=[plant.__name__ for plant, _ in BY_CHANCE],
+    ids=[plant.__name__ for plant, *_ in BY_CHANCE],
 )
-def test_random_runs_find_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
+def test_random_runs_find_a_planted_fault(
+    monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str, likely: int
+) -> None:
     plant(monkeypatch)
-    assert (
-        first_failing_seed(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence)
-        < SEEDS
-    )
+    first_failing_seed(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence, likely)
 
 
 @pytest.mark.slow

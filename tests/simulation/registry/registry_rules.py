@@ -1,45 +1,49 @@
 """Simulation scenario for the registry: nodes register, change and remove services under faults.
 
 Nodes crash, close, restart and pause, are isolated from all nodes or from one, leave and rejoin, and are removed and
-inserted. On each node, callbacks, a watch and a slowly read watch receive service events. `broken_promises` returns one
-sentence for each violated rule:
+inserted, as `fault_plans` decides. Each runs the program in `registry_programs`, while callbacks, a watch and a slowly
+read watch receive service events. `broken_promises` returns one sentence for each violated rule:
 
 - At every moment the offered services match the ring's view, and each is listed once.
 - Within two seconds, a node finds exactly the services that another node registered, if no fault interferes.
-- No node offers the services of a crashed incarnation after the detection time plus two seconds.
+- No node offers the services of a crashed or closed incarnation after the detection time plus two seconds.
 - Every event matches a registration, and online and offline events alternate (`service_histories`).
 - A wait for a resource ends when the resource is offered, or at its deadline if it is not.
+- In an orderly run, no node that has a choice resolves to a closing node once the actors of that node stop.
+- No error is logged.
 - At the end every node finds exactly the running services, and all nodes agree on the requirements.
 """
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
+from itertools import product
 from random import Random
 from typing import Any
 
-from clusterkit import Node, NoOffer, OfferTimeout, ServiceOnline
+from clusterkit import Node, OfferTimeout
 from clusterkit.core.identity import NodeId
+from clusterkit.gossip.metadata import WITHDRAWN_KEY
 from clusterkit.runtime import now, rng
 from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.actors.actor_faults import (
-    LATE,
     UNNOTICED,
     Fault,
     all_of,
     close,
     come_to_rest,
     crash,
-    cut,
     in_each_life,
     node_of,
     pause,
 )
-from tests.simulation.registry.registry_evidence import FIRST, INTERVAL, LISTENERS, SLOW, Registries, Service
+from tests.simulation.registry.fault_plans import UNTIL_REMOVED, ErrorLog, FaultPlan, cut, inject, partition, rejoin
+from tests.simulation.registry.registry_evidence import FIRST, LISTENERS, SLOW, Registries
+from tests.simulation.registry.registry_programs import begin, work
 from tests.simulation.registry.service_histories import Key, broken_turns, key_of, online_at_the_end, version_of
 
 META = "clusterkit.services"
-RESOURCES = ("red", "green", "blue")
 TURNS = 2
 LONGEST = 12.0  # seconds that a fault lasts: some are longer than the detector needs
 DETECTOR = 8.0
@@ -51,124 +55,44 @@ CALM = 6.0  # seconds at the most after the last fault
 LOOK = 0.7
 
 
-# -- what nodes do ------------------------------------------------------------------------
-
-
-async def work(evidence: Registries, node: Node) -> None:
-    """Register, change, remove, wait for and look up services until the run ends."""
-    life = evidence.life(node.id.name)
-    chance, registrations = rng(f"work {life}"), dict[Service, Any]()
-    while evidence.sending:
-        await asyncio.sleep(4.5 * chance.random())
-        service = f"m{chance.randrange(2)}", chance.choice(RESOURCES)
-        requirements = tuple(chance.sample(("common", *RESOURCES), chance.randrange(3)))
-        mine = evidence.registered[life]
-        match chance.choice(["register", "register", "update", "sick", "deregister", "wait", "resolve"]):
-            case "wait":
-                await wait(evidence, node, chance)
-            case "resolve":
-                resolve(evidence, node, chance)
-            case "update" if service in registrations:
-                await update(evidence, life, service, registrations[service], requirements)
-            case "deregister" if service in registrations:
-                await registrations.pop(service).deregister()
-                evidence.note(life, service, None)
-            case "sick" if service in registrations and service[0] == "m0":
-                mine.changed = now() + INTERVAL
-                if mine.sick.pop(service, 0) == 0:
-                    mine.sick[service] = None
-            case _:
-                mine.sick.pop(service, None)
-                registrations[service] = await evidence.register(node, life, service, requirements)
-
-
-async def update(
-    evidence: Registries, life: str, service: Service, registration: Any, requirements: tuple[str, ...]
-) -> None:
-    """Announce another version of a service."""
-    version = len(evidence.announced) + 1
-    evidence.announced[version] = life, service, now()
-    await registration.update(meta={"v": version}, requirements=requirements)
-    evidence.note(life, service, version, requirements)
-
-
-async def wait(evidence: Registries, node: Node, chance: Random) -> None:
-    """Wait for some resources, whenever they appear."""
-    began, timeout, name = now(), 3.0 * chance.random(), node.id.name
-    wanted = chance.sample(RESOURCES, chance.randint(1, 2))
-    complete = [began]
-
-    def note(_: ServiceOnline) -> None:
-        if all(map(node.services.offers, wanted)):
-            complete.append(now())
-
-    end = node.services.on(ServiceOnline, note)
-    try:
-        found = await node.services.wait_for(*wanted, timeout=timeout)
-    except OfferTimeout as error:
-        there = [each for each in wanted if node.services.offers(each)]
-        told = set(error.missing) == set(wanted) - set(there) != set()
-        right = told and began + timeout <= now() <= evidence.awake(name, began + timeout) + LATE
-        outcome = f"{error.missing} missed, {there} there"
-    else:
-        right = found == {each: node.services.offers(each) for each in wanted} and all(found.values())
-        right = right and now() <= evidence.awake(name, complete[-1]) + LATE
-        outcome = f"found {found}, all there at {complete[-1]:.3f}"
-    finally:
-        end()
-    if not right:
-        evidence.wrong.append(f"{name} waited for {wanted} from {began:.3f} to {now():.3f}, {timeout:.3f}: {outcome}")
-
-
-def resolve(evidence: Registries, node: Node, chance: Random) -> None:
-    """Resolve one of several resources."""
-    resource = chance.choice(("common", *RESOURCES))
-    offers = node.services.offers(resource)
-    try:
-        chosen = [
-            node.services.resolve(resource),
-            node.services.resolve(resource, "least"),
-            node.services.resolve(resource, "ring", key=str(chance.random())),
-        ]
-    except NoOffer as error:
-        if offers or error.missing != (resource,):
-            evidence.wrong.append(f"{node.id.name} resolved none of {offers}: {error.missing} at {now():.3f}")
-    else:
-        if not all(each in offers for each in chosen):
-            evidence.wrong.append(f"{node.id.name} resolved {chosen}, of {offers} at {now():.3f}")
-
-
 # -- faults -------------------------------------------------------------------------------
 
 
-async def befall(sim: SimCluster, evidence: Registries) -> None:
+async def befall(sim: SimCluster, evidence: Registries, chance: Random) -> None:
     """Inject a sequence of faults."""
-    chance = rng("faults")
     for _ in range(TURNS):
         await asyncio.sleep(2 * chance.random())
-        one, other = chance.sample(sim.names, 2)
-        mortal = chance.choice(sim.names[1:])
-        lasting = LONGEST * chance.random() ** 2
-        match chance.choice(FAULTS):
-            case "half open":
-                sim.world.forget(one, other)
-                evidence.faults.append(Fault("half open", frozenset((one, other)), now(), now() + UNNOTICED))
-            case "pause":
-                await pause(sim, evidence, one, lasting)
-            case "crash" | "kill" as how:
-                await crash(sim, evidence, mortal, lasting, reset=how == "kill")
-            case "close":
-                await close(sim, evidence, mortal, lasting)
-            case "cut" | "one way" as how:
-                await cut(sim, evidence, one, other, lasting, both=how == "cut")
-            case "partition":
-                await partition(sim, evidence, one, lasting, reset=chance.random() < 0.5)
-            case "rejoin":
-                await rejoin(sim, evidence, mortal, lasting)
-            case _:
-                await remove(sim, evidence, mortal, lasting)
+        kind = chance.choice(ORDERLY if evidence.plan.is_orderly else FAULTS)
+        names = sim.names[1:] if kind in ("crash", "kill", "remove", *ORDERLY) else sim.names
+        with evidence.plan.victim(names, chance) as name:
+            await one_fault(sim, evidence, kind, name, chance)
 
 
+async def one_fault(sim: SimCluster, evidence: Registries, kind: str, name: str, chance: Random) -> None:
+    """Inject a fault, and wait for its end."""
+    other = chance.choice([other for other in sim.names if other != name])
+    lasting = UNTIL_REMOVED if chance.random() < 0.12 else LONGEST * chance.random() ** 2
+    match kind:
+        case "half open":
+            sim.world.forget(name, other)
+            evidence.faults.append(Fault("half open", frozenset((name, other)), now(), now() + UNNOTICED))
+        case "pause":
+            await pause(sim, evidence, name, lasting)
+        case "crash" | "kill":
+            await crash(sim, evidence, name, lasting, reset=kind == "kill")
+        case "close":
+            await close(sim, evidence, name, lasting)
+        case "cut" | "one way":
+            await cut(sim, evidence, name, other, lasting, both=kind == "cut")
+        case "partition":
+            await partition(sim, evidence, name, lasting, reset=chance.random() < 0.5)
+        case "remove" if evidence.plan.sequences == 1 and not evidence.plan.has_long_split:
+            await remove(sim, evidence, name, lasting)  # the administering node has to reach it
+        case _:
+            await rejoin(sim, evidence, name, lasting)
+
+
+ORDERLY = ("close", "rejoin")
 FAULTS = (
     "half open",
     "pause",
@@ -183,25 +107,6 @@ FAULTS = (
     "rejoin",
     "remove",
 )
-
-
-async def partition(sim: SimCluster, evidence: Registries, name: str, lasting: float, *, reset: bool) -> None:
-    """Cut one node off from all others."""
-    evidence.faults.append(fault := Fault("partition", frozenset((name,)), now()))
-    sim.partition(name, [each for each in sim.names if each != name], reset=reset)
-    await asyncio.sleep(lasting)
-    sim.heal()
-    fault.ended = now()
-
-
-async def rejoin(sim: SimCluster, evidence: Registries, name: str, lasting: float) -> None:
-    """Let a node leave and rejoin as a new incarnation, while its work keeps running."""
-    evidence.faults.append(fault := Fault("rejoin", frozenset((name,)), now()))
-    await sim.run(name, sim[name].ring.leave())
-    await asyncio.sleep(lasting)
-    seeds = [sim.address(each) for each in sim.names if each != name]
-    await sim.run(name, sim[name].ring.join("simulation", seeds))
-    fault.ended = now()
 
 
 async def remove(sim: SimCluster, evidence: Registries, name: str, lasting: float) -> None:
@@ -234,7 +139,8 @@ def read_ring(node: Node) -> Iterator[tuple[Key, int]]:
     if node.ring.ready:
         yield from read_meta(node.id, node.ring.presence.meta)
     for member in node.ring.members:
-        if member.name != node.id.name and member.ready and not member.is_out:
+        is_ready = member.ready or WITHDRAWN_KEY in member.meta  # a node that is about to leave is the last resort
+        if member.name != node.id.name and is_ready and not member.is_out:
             yield from read_meta(member.node, member.meta)
 
 
@@ -247,7 +153,7 @@ def read_meta(peer: NodeId, meta: Any) -> Iterator[tuple[Key, int]]:
 async def look(sim: SimCluster, evidence: Registries) -> None:
     """Repeatedly check the services that each node finds."""
     while evidence.sending:
-        await asyncio.sleep(LOOK)
+        await evidence.plan.sleep(LOOK)
         for node in sim.running:
             name = node.id.name
             if sim._life(name).machine.halted:
@@ -265,7 +171,7 @@ def wrong_between(sim: SimCluster, evidence: Registries, node: Node, peer: str, 
     """Check what one node finds of another, once no fault affects the two."""
     at, name, life = now(), node.id.name, evidence.life(peer)
     seen = {key: version for key, version in found.items() if key[0] == peer}
-    dead = evidence.crashes.get(life)
+    dead = evidence.ends.get(life)
     if dead is not None:
         if seen and at > dead + DETECTOR + SOON and evidence.is_calm(dead, at, name):
             yield f"{name} finds {seen} at {at:.3f}, dead since {dead:.3f}"
@@ -304,23 +210,42 @@ def wrong_at_rest(sim: SimCluster, evidence: Registries) -> Iterator[str]:
                 yield f"at rest {node.id.name} finds {got} for {me.name}, not {wanted}"
             if node.services.unmet(me.name) != sorted(set(each.required) - offered):
                 yield f"at rest {node.id.name} knows {node.services.unmet(me.name)} to lack for {me.name}"
-    for key in map(str, range(5)):
-        if len({node.services.resolve("common", "ring", key=key).peer for node in sim.running}) > 1:
-            yield f"at rest {key!r} has more than one first"
+    for resource, key in product(sorted(offered), "uvwxyz"):
+        finders = [node.services for node in sim.running if node.services.offers(resource)]
+        if len({key_of(services.resolve(resource, "ring", key=key)) for services in finders}) != 1:
+            yield f"at rest the nodes do not resolve {key!r} to the same offer of {resource}"
+
+
+async def check_requirements(evidence: Registries, node: Node) -> None:
+    """Check at rest the requirements of each offer, and that `wait_for` misses exactly the unmet ones."""
+    for offer in node.services.offers():
+        entry = evidence.registered[evidence.life(offer.peer.name)].services.get(offer.service)
+        if entry and offer.requirements != entry.requirements:
+            evidence.wrong.append(f"at rest {node.id.name} finds {offer}, which requires {entry.requirements}")
+    missing = []
+    try:
+        await node.services.wait_for(timeout=0.01)
+    except OfferTimeout as error:
+        missing = list(error.missing)
+    if missing != node.services.unmet():
+        evidence.wrong.append(f"at rest {node.id.name} waits for {missing}, not {node.services.unmet()}")
 
 
 # -- the scenario -------------------------------------------------------------------------
 
 
-async def services_under_faults() -> Registries:
+async def services_under_faults(*, long_split: bool = False) -> Registries:
     """Run the scenario in the running simulation."""
-    evidence, chance = Registries(), rng("network")
+    plan = FaultPlan.draw(long_split=long_split)
+    evidence, chance = Registries(plan=plan), rng("network")
     latency = chance.choice([0.0005, 0.005, 0.02])
-    network = Conditions(latency, latency, loss=chance.choice([0.0, 0.0, 0.02, 0.1]), fragmentation=0.2)
-    async with SimCluster(chance.choice((3, 3, 3, 3, 4)), app=evidence.begin, conditions=network) as sim:
+    loss = 0.0 if plan.is_orderly else chance.choice([0.0, 0.0, 0.02, 0.1])
+    network = Conditions(latency, latency, loss=loss, fragmentation=0.2)
+    sim = SimCluster(plan.nodes, app=partial(begin, evidence), config=plan.config, conditions=network)
+    async with ErrorLog(evidence), sim:
 
         async def until_it_is_over() -> None:
-            await befall(sim, evidence)
+            await inject(sim, evidence, partial(befall, sim, evidence))
             await asyncio.sleep(CALM * chance.random())
             evidence.sending = False
 
@@ -330,6 +255,8 @@ async def services_under_faults() -> Registries:
         await come_to_rest(sim, evidence, lambda node: [])
         evidence.wrong.extend(wrong_at_rest(sim, evidence))
         evidence.wrong.extend(wrong_in_the_end(sim, evidence))
+        for node in sim.running:
+            await check_requirements(evidence, node)
     return evidence
 
 
@@ -340,6 +267,9 @@ def wrong_in_the_end(sim: SimCluster, evidence: Registries) -> Iterator[str]:
             listener = f"{evidence.life(node.id.name)} {how}"
             if (online := online_at_the_end(evidence.histories[listener])) != found_by(node):
                 yield f"{listener} in the end {difference(online, found_by(node))}"
+            heard = {told.key: told.requirements for told in evidence.histories[listener]}
+            if any(heard.get(key_of(offer)) != offer.requirements for offer in node.services.offers()):
+                yield f"{listener} in the end has missed a change of requirements"
 
 
 def broken_promises(evidence: Registries) -> list[str]:

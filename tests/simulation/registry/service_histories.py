@@ -5,7 +5,8 @@
 - For each incarnation of a node, module and resource, online and offline events alternate.
 - A change is reported only for a service that is online, and only if something changed.
 - An earlier incarnation of a node goes offline before a later one comes online, and produces no events after that.
-- The announcements of an incarnation are reported in the order in which it made them.
+- The announcements of an incarnation are reported in the order in which it made them. A node that leaves the ring
+  forgets the others, so this order starts again when it rejoins.
 
 The announcing node puts the number of the announcement into the metadata, as "v".
 """
@@ -28,12 +29,16 @@ class Told:
     version: int
     at: float = field(compare=False)
     why: str = ""
+    requirements: tuple[str, ...] = ()
+    observer: int = field(default=0, compare=False)
+    """The incarnation of the node that received it."""
 
     @classmethod
-    def of(cls, event: ServiceEvent, at: float) -> "Told":
+    def of(cls, event: ServiceEvent, at: float, observer: int = 0) -> "Told":
         """Note an event."""
         why = event.why if isinstance(event, ServiceOffline) else ""
-        return cls(type(event).__name__, key_of(event.offer), version_of(event.offer), at, why)
+        offer = event.offer
+        return cls(type(event).__name__, key_of(offer), version_of(offer), at, why, offer.requirements, observer)
 
     def __str__(self) -> str:
         name, incarnation, module, resource = self.key
@@ -67,10 +72,11 @@ def online_at_the_end(history: Iterable[Told]) -> dict[Key, int]:
 def broken_turns(history: Sequence[Told]) -> list[str]:
     """What is wrong in the order of a history."""
     found: list[str] = []
-    online: dict[Key, int] = {}
+    online: dict[Key, tuple[int, tuple[str, ...]]] = {}
     latest: dict[str, int] = {}
-    versions: dict[Key, int] = {}
+    versions_by_observer: dict[int, dict[Key, int]] = {}
     for told in history:
+        versions = versions_by_observer.setdefault(told.observer, {})
         name, incarnation = told.key[:2]
         began = told.kind == ServiceOnline.__name__
         if began == (told.key in online):
@@ -80,12 +86,12 @@ def broken_turns(history: Sequence[Told]) -> list[str]:
             found.append(f"{late}: {told}, after {name}/{latest[name]}")
         if told.version < versions.get(told.key, 0):
             found.append(f"back in time: {told}, after v{versions[told.key]}")
-        if told.kind == "ServiceChanged" and told.version == online.get(told.key):
+        if told.kind == "ServiceChanged" and (told.version, told.requirements) == online.get(told.key):
             found.append(f"no change: {told}")
         if told.kind == ServiceOffline.__name__:
             online.pop(told.key, None)
         else:
-            online[told.key] = told.version
+            online[told.key] = told.version, told.requirements
             latest[name] = max(incarnation, latest.get(name, 0))
         versions[told.key] = max(told.version, versions.get(told.key, 0))
     return found

@@ -2,7 +2,8 @@
 
 The suite runs three seeds, and ``-m long -k thousands`` on this file runs 5,000. To replay a failing seed with the full
 simulation report:
-``pytest tests/simulation/registry/test_registry.py -k one_seed --seed 4711``.
+``pytest tests/simulation/registry/test_registry.py -k one_seed --seed 4711``. For one with a long split, add
+``-m long``.
 """
 
 import asyncio
@@ -10,15 +11,17 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import pytest
 
 from clusterkit.core.identity import NodeId
+from clusterkit.gossip import metadata
 from clusterkit.gossip.members import Lagged, Member, State
 from clusterkit.kernel.callbacks import Callbacks
 from clusterkit.registry import services
 from clusterkit.registry.offers import META_KEY, Catalogue, Offer, ServiceEvent, ServiceOffline, ServiceOnline
+from clusterkit.registry.own_services import OwnServices
 from clusterkit.registry.services import Services
 from clusterkit.testing import simulate
 from tests.simulation.registry.registry_evidence import Registries
@@ -35,8 +38,8 @@ EVERY_RUN = 3
 
 @pytest.fixture(autouse=True)
 def few_words(caplog: pytest.LogCaptureFixture) -> None:
-    """Silence the log, because hundreds of nodes are removed or fail here on purpose."""
-    caplog.set_level(logging.CRITICAL, logger="clusterkit")
+    """Log only errors, because hundreds of nodes are removed or fail here on purpose."""
+    caplog.set_level(logging.ERROR, logger="clusterkit")
 
 
 @lru_cache(SEEDS)
@@ -60,9 +63,22 @@ def test_registry_rules_hold_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(3 * 3600)
 def test_registry_rules_hold_for_thousands_of_seeds() -> None:
     assert violations_by_seed(range(5_000), broken) == {}
+
+
+@pytest.mark.long
+@pytest.mark.simulation
+async def test_registry_rules_hold_for_one_seed_with_a_long_split() -> None:
+    assert broken_promises(await services_under_faults(long_split=True)) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_registry_rules_hold_through_long_splits() -> None:
+    scenario = partial(services_under_faults, long_split=True)
+    assert violations_by_seed(range(300), lambda seed: broken_promises(simulate(scenario, seed=seed))) == {}
 
 
 @pytest.mark.slow
@@ -184,6 +200,21 @@ def who_waits_is_not_woken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Services, "_look", look_quietly)
 
 
+def a_cancelled_check_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a health check that raises `CancelledError` ends the task that calls it."""
+    monkeypatch.setattr(metadata, "is_cancelled", lambda _: True)
+
+
+def stopped_actors_are_offered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: a service stays online after its actor has stopped."""
+    monkeypatch.setattr(OwnServices, "_actor_stopped", lambda *_: None)
+
+
+def closing_nodes_are_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fault: `resolve` does not avoid a node that is about to leave."""
+    monkeypatch.setattr(Services, "_is_leaving", lambda *_: False)
+
+
 PLANTED: list[tuple[Plant, str]] = [
     (a_run_is_as_good_as_another, "out of turn"),
     (the_dead_are_offered, "dead since"),
@@ -193,12 +224,17 @@ PLANTED: list[tuple[Plant, str]] = [
     (slow_readers_lose_the_oldest, "slow: out of turn"),
     (callbacks_are_told_in_the_middle, "in different orders"),
     (who_waits_is_not_woken, "waited for"),
+    (a_cancelled_check_is_not_repeated, "could not register"),
+    (stopped_actors_are_offered, "at rest"),
+    (closing_nodes_are_chosen, "chooses the closing node"),
 ]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("plant", "sentence"), with_long(PLANTED, {the_dead_are_offered}), ids=[plant.__name__ for plant, _ in PLANTED]
+    ("plant", "sentence"),
+    with_long(PLANTED, {the_dead_are_offered, stopped_actors_are_offered, closing_nodes_are_chosen}),
+    ids=[plant.__name__ for plant, _ in PLANTED],
 )
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)
