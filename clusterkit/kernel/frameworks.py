@@ -84,7 +84,8 @@ def _own_app_context(flask: Any) -> Iterator[None]:
         try:
             context.pop(failure)
         except Exception as error:  # noqa: BLE001 - the program's function may expect a request
-            warn_once(logger, "a teardown function of Flask failed after a load: %s", repr(error), key=type(error))
+            text = "a teardown function of Flask failed after a load: %s"
+            warn_once(logger, text, repr(error), key=type(error).__name__)
             with suppress(Exception):  # Flask has skipped the other teardown functions
                 inside.run(context.app.extensions["sqlalchemy"].session.remove)
 
