@@ -176,7 +176,7 @@ class Stage:
             await asyncio.sleep(0.01)
         if not process.task.done():
             return ""
-        assert process._reason == "shutdown"
+        assert process.exit_reason == "shutdown"
         assert not self.alive
         assert [each.name for each in self.node.inspect()] == ["clusterkit.command", "anchor"]
         self.process = None
