@@ -1,16 +1,27 @@
-"""Compares the table of expected supervisor behaviour with Erlang/OTP, which serves as the reference."""
+"""Compares supervisors with those of Erlang/OTP: the table of expected behaviour, the state machine and whole trees."""
 
 import os
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from clusterkit.actors.process import Process
+from clusterkit.actors.supervision import machine
+from clusterkit.actors.watching import ActorMonitors
+from clusterkit.testing import simulate
+from tests.integration.actors import tree_traces
+from tests.integration.actors.tree_player import play
+from tests.integration.actors.tree_scripts import Script, term
+from tests.support.marks import with_long
 from tests.unit.actors.supervision_runner import rehearse
 from tests.unit.actors.supervision_table import ROWS, Row, erlang, random_row
 
 ORACLE = Path(__file__).with_name("supervisor_oracle.erl")
+TREE_ORACLE = Path(__file__).with_name("tree_oracle.erl")
+TREES = 25  # in one test
 RANDOM_SCRIPTS = 200
 SEED = int(os.environ.get("CLUSTERKIT_SUPERVISOR_SEED", "0"))  # another seed generates other scripts
 
@@ -21,9 +32,9 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def otp(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The oracle, compiled."""
+    """The oracles, compiled."""
     where = tmp_path_factory.mktemp("otp")
-    subprocess.run(["erlc", "-o", str(where), str(ORACLE)], check=True, timeout=60)
+    subprocess.run(["erlc", "-o", str(where), str(ORACLE), str(TREE_ORACLE)], check=True, timeout=60)
     return where
 
 
@@ -51,3 +62,40 @@ def test_otp_and_our_supervisor_state_machine_agree_on_random_scripts(otp: Path)
     seen = ask(otp, rows)
     differences = {row: (rehearse(row), steps) for row, steps in zip(rows, seen, strict=True) if rehearse(row) != steps}
     assert not differences, "the seed stands in the title of a row"
+
+
+def different_trees(otp: Path, first: int) -> dict[int, list[object]]:
+    """Play some generated trees on both sides, and return the first differences by seed."""
+    scripts = [Script(seed) for seed in range(first, first + TREES)]
+    (otp / "trees").write_text("".join(term((script.tree, script.steps)) + ".\n" for script in scripts))
+    command = ["erl", "+S", "1:1", "+P", "1024", "+sbwt", "none", "-noshell", "-run", "tree_oracle", "main", "trees"]
+    done = subprocess.run(command, cwd=otp, stdout=subprocess.PIPE, text=True, timeout=90, check=True)
+    found, compared = {}, 0
+    for script, line in zip(scripts, done.stdout.splitlines(), strict=True):
+        ours = simulate(partial(play, script), seed=script.seed)
+        different, events = tree_traces.differences(script.steps, tree_traces.parse(line), ours)
+        compared += events
+        if wrong := [*different, *tree_traces.broken_rules(ours)]:
+            found[script.seed] = wrong[:3]
+    assert compared > 10 * TREES, "the comparisons end too early to show anything"
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", with_long(range(0, 1_000, TREES), range(2 * TREES, 1_000)))
+def test_nested_trees_with_links_and_slow_starts_and_stops_behave_as_on_otp(otp: Path, first: int) -> None:
+    assert different_trees(otp, SEED + first) == {}
+
+
+FAULTS = {
+    "children stop in start order": (machine, "reversed", list),
+    "links do nothing": (ActorMonitors, "link", lambda *_: None),
+    "a kill waits for terminate": (Process, "kill", lambda process: process.stop("shutdown")),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_trees_find_a_planted_fault(otp: Path, fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(*FAULTS[fault], raising=False)
+    assert any(different_trees(otp, first) for first in range(0, 100, TREES))

@@ -1,0 +1,72 @@
+"""Generated trees keep the law of monitors and owners, and planted faults break it."""
+
+from functools import partial
+
+import pytest
+
+from clusterkit.actors import ownership, table
+from clusterkit.actors.process import Process
+from clusterkit.actors.watching import ActorMonitors
+from clusterkit.kernel.monitors import Monitors
+from clusterkit.testing import simulate
+from tests.simulation.actors.owner_law import check
+from tests.support.marks import with_long
+
+
+@pytest.fixture(autouse=True)
+def no_records(caplog):
+    """Formatting hundreds of tracebacks would take longer than the scene."""
+    caplog.set_level("CRITICAL", "clusterkit")
+
+
+def run(seed):
+    return simulate(partial(check, seed), seed=seed)
+
+
+@pytest.mark.parametrize("seed", with_long(range(300), range(2, 300)))
+def test_each_monitor_fires_once_and_no_owned_actor_is_left_behind(seed):
+    assert run(seed) == []
+
+
+def nothing(*args):
+    pass
+
+
+async def terminate_last(process, reason, terminate=Process._terminate):
+    await process._stop_owned(reason)
+    await terminate(process, reason)
+
+
+def stop_at_once(process, reason, drain=True, stop=Process.stop):
+    stop(process, reason, drain=drain and not process.is_owned)
+
+
+def adopt_with_link(owner, process):
+    ownership.adopt(owner, process)
+    owner.watching.link(process.ref)
+
+
+def close_and_stay(process, reason, close=Process._close):
+    close(process, reason)
+    if process.is_owned:
+        process.parent.owned[process] = None
+
+
+FAULTS = {
+    "an owner forgets its actors": (table, "adopt", nothing, "is left behind"),
+    "owned actors stop first": (Process, "_terminate", terminate_last, "stops before its owner"),
+    "owned actors drop their queues": (Process, "stop", stop_at_once, "is not drained"),
+    "an owner is not told": (table, "report_exit", nothing, "exits unnoticed"),
+    "a failed start reaches the owner": (table, "adopt", adopt_with_link, "wrong exits"),
+    "an owner keeps exited actors": (Process, "_close", close_and_stay, "stays in a table"),
+    "a removed monitor fires": (ActorMonitors, "demonitor", nothing, "fires 1 times"),
+    "a remote exit is lost": (Monitors, "down", nothing, "fires 0 times"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_is_caught(fault, monkeypatch):
+    holder, name, replacement, symptom = FAULTS[fault]
+    monkeypatch.setattr(holder, name, replacement)
+    assert any(symptom in problem for seed in range(20) for problem in run(seed))
