@@ -1,4 +1,4 @@
-"""Errors in the tasks of an actor: those of a `TaskGroup` under ``crash_on``, and those that a turn outlasts."""
+"""Errors in the tasks of an actor: inside a `TaskGroup` under ``crash_on``, and while a turn is running."""
 
 import asyncio
 
