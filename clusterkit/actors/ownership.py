@@ -40,10 +40,14 @@ def adopt(owner: Process, process: Process) -> None:
     owner.drain_owned = _drain_owned
 
 
-def report_exit(owner: Process, process: Process) -> None:
-    """Tell an owner of an actor's exit as a link would, unless the owner is ending too."""
-    if owner.phase < Phase.CANCELLED:
+def link_to_owner(owner: Process, process: Process) -> None:
+    """Link an actor that has started. If it has exited already, report its real reason and not "noproc"."""
+    if owner.exit_reason:
+        return
+    if process.exit_reason:
         owner.exited(process.ref.address, process.exit_reason)
+    else:
+        owner.watching.link(process.ref)
 
 
 async def _drain_owned(owner: Process) -> None:
@@ -55,5 +59,8 @@ async def _drain_owned(owner: Process) -> None:
         return  # a whole tree is killed, and its levels must not add up their times
     else:
         timeout, overtime = OWNED_AFTER_KILL, OWNED_OVERTIME_AFTER_KILL
+    for process in owner.owned:
+        if not process.started.done():
+            process.kill()  # after one error, ``gather`` lets the other starts continue
     limit = f"{timeout:g} s (the time left after its owner {owner.mailbox.shown} has stopped)"
     await stop_in_order(lambda: list(owner.owned), now() + timeout, limit, overtime)

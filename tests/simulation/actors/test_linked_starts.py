@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import Child, GenServer, NameInUse, ServerDown, Stop, call
+from clusterkit import CallCycle, Child, GenServer, NameInUse, ServerDown, Stop, call
 from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.testing import SimCluster
 from tests.simulation.actors.test_overdue_stops import Tree
@@ -61,6 +61,31 @@ async def test_a_restart_waits_for_the_name_of_its_linked_actor(strategy, victim
         await asyncio.sleep(30)
         assert sim["a"].whereis("shop")
         assert sim["a"].whereis("cache")
+
+
+async def test_a_restart_and_a_linked_actor_that_calls_it_do_not_wait_for_each_other():
+    errors = []
+
+    class Helper(GenServer):
+        async def terminate(self, reason):
+            try:
+                await self.node.ref(Hub, "hub").with_(retry=5).call(Hub.ping)
+            except CallCycle as error:
+                errors.append(error)
+
+    class Hub(GenServer):
+        async def init(self):
+            await self.node.start(Helper(), name="helper", link=True)
+
+        @call
+        async def ping(self) -> str:
+            return "pong"
+
+    async with SimCluster(1) as sim:
+        await sim["a"].start(Tree(Child(Hub, name="hub")))
+        await sim["a"].stop("hub", "broken")
+        assert await sim["a"].ref(Hub, "hub").call(Hub.ping) == "pong"
+        assert len(errors) == 1
 
 
 async def test_an_ordinary_handler_does_not_wait_for_such_a_name():

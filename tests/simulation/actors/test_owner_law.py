@@ -56,7 +56,7 @@ FAULTS = {
     "an owner forgets its actors": (table, "adopt", nothing, "is left behind"),
     "owned actors stop first": (Process, "_terminate", terminate_last, "stops before its owner"),
     "owned actors drop their queues": (Process, "stop", stop_at_once, "is not drained"),
-    "an owner is not told": (table, "report_exit", nothing, "exits unnoticed"),
+    "an owner is not told": (table, "link_to_owner", nothing, "exits unnoticed"),
     "a failed start reaches the owner": (table, "adopt", adopt_with_link, "wrong exits"),
     "an owner keeps exited actors": (Process, "_close", close_and_stay, "stays in a table"),
     "a removed monitor fires": (ActorMonitors, "demonitor", nothing, "fires 1 times"),

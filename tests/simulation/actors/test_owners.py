@@ -228,6 +228,47 @@ async def test_an_owner_does_not_keep_exited_actors_in_memory():
         assert part() is None
 
 
+async def test_unlink_spares_the_owner_and_keeps_the_ownership():
+    async with SimCluster(1) as sim:
+        ref = await sim["a"].start(owner := Part(log := [], "w", partial(Part, [], "x"), partial(Part, log, "y")))
+        for part in owner.parts:
+            owner.unlink(part)
+        await sim["a"].stop("x", timeout=0)
+        await ref.call(Part.ask)
+        await sim["a"].stop(ref)
+        assert log == ["w ended", "y flushed", "y ended"]
+
+
+async def test_a_failed_start_in_gather_cancels_the_starts_that_are_unfinished():
+    log = []
+    parts = (
+        partial(Part, log, "x"),
+        partial(Part, log, "y", starting=1, error=OSError()),
+        partial(Part, log, "z", starting=3),
+    )
+    async with SimCluster(1) as sim:
+        with pytest.raises(OSError):
+            await sim["a"].start(Part(log, "w", *parts))
+        assert log == ["x ended"]
+        assert sim["a"].whereis("z") is None
+
+
+async def test_an_owner_gets_the_reason_of_an_actor_that_exits_before_its_start_returns():
+    class Brief(GenServer):
+        async def init(self):
+            self.continue_with(None)
+
+        async def handle_continue(self, arg):
+            raise Stop("done")
+
+    async with SimCluster(1) as sim:
+        await sim["a"].start(owner := Part(log := [], "w"))
+        owner.trap_exit = True
+        ref = await sim["a"].start(Brief(), owner=owner)
+        await asyncio.sleep(1)
+        assert log == [(ref, "done")]
+
+
 async def test_an_unfit_owner_is_refused_and_nothing_starts():
     class Device(GenServer):
         @call
