@@ -1,7 +1,7 @@
 FROM python:3.13-slim
 RUN apt-get update && apt-get install -y --no-install-recommends tini && rm -rf /var/lib/apt/lists/*
 COPY dist/ /dist/
-RUN pip install --no-cache-dir "$(ls /dist/clusterkit-*.whl)[cli]"
+RUN pip install --no-cache-dir "$(ls /dist/clusterkit-*.whl)[cli,encryption]"
 WORKDIR /app
 COPY counter.py ./
 USER 1000

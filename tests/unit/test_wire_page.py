@@ -34,7 +34,7 @@ from clusterkit.transport.base import Listener
 from clusterkit.transport.base import Stream as AnyStream
 from clusterkit.values import payload
 from clusterkit.values.payload import encode
-from clusterkit.wire import channel, handshake, messages, record, session
+from clusterkit.wire import channel, encryption, handshake, messages, record, session
 from clusterkit.wire import proof as proof_of
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
@@ -52,6 +52,7 @@ from tests.unit.ring_vectors import (
     ring_whole_reads,
     ring_whole_vectors,
 )
+from tests.unit.wire.encrypted_meeting import handshake_vectors, record_vectors
 from tests.unit.wire_page import CLIENT, PAGE, ROOT, page_client, rows
 
 T = TypeVar("T")
@@ -415,6 +416,8 @@ BLOCKS: dict[str, Callable[[], str]] = {
     "ring news": lambda: anatomy(of_story("NEWS")["NEWS of a"], RING_NEWS),
     "ring others": lambda: block({name: pack(message) for name, message in ring_others().items()}),
     "actor messages": lambda: block(actor_messages()),
+    "encrypted handshake": lambda: block(handshake_vectors()),
+    "encrypted records": lambda: block(record_vectors()),
     "client session": lambda: block(client_session()),
     "client keys": lambda: block(client_keys()),
     "nodes call": lambda: anatomy(client_session()["I1 DATA[CALL]"], NODES_CALL),
@@ -510,6 +513,8 @@ VALUES = {
         *kib(pushback._FIRST, pushback._UNSURE, pushback.WINDOW, pushback._AGAIN),
         *(f"{size >> 20} MiB" for size in (pushback._SELDOM, admission.OUTBOX.size)),
     ],
+    "14.1": [proof_of.OFFER.decode(), proof_of.AUTH_LENGTHS_AFTER_OFFER[-1]],
+    "14.3": [encryption.RECORDS_PER_KEY],
     "9.1": [
         *(proof_of.OPENING_SIZE, proof_of.MAX_COOKIES, Outbox().control, session._MAX_ELEMENTS, channel._MAX_PONGS),
         *(payload.MAX_DEPTH, payload.MAX_WIDTH, f"{tcp._PAUSE * 1000:g} ms"),

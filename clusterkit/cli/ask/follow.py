@@ -15,6 +15,7 @@ from clusterkit.admin.replies import Call, Ping, typed_replies
 from clusterkit.cli.ask.failure import ExitCode, Failure, not_found, of_answer, of_request
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.cli.ask.request import config_beyond
+from clusterkit.config import Config
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, RemoteError, UnknownNode
@@ -43,7 +44,8 @@ class ReconnectingSession:
         self.peer: NodeId | None = None
         """The node that answered last."""
 
-        self._given: dict[str, Any] = {"config": config_beyond(timeout), **given}
+        self._given = dict(given)
+        self._config = config_beyond(timeout, given.get("config", Config()).encryption)
         self._find: Callable[[], Awaitable[Mapping[str, Any]]] | None = self._given.pop("find", None)
         self._was_opened = False
         self._through = through
@@ -86,7 +88,7 @@ class ReconnectingSession:
         if self._find is not None and self._was_opened:
             self._given |= await self._find()
         self._was_opened = True
-        client = await self._client.connect([self._given])
+        client = await self._client.connect([self._given | {"config": self._config}])
         self.peer = client.peer
         return client
 

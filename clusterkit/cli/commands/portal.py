@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from clusterkit.cli.ask.failure import check_packages, usage
+from clusterkit.cli.ask.failure import as_usage, check_packages, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.start import (
     CONFIG_OPTION,
@@ -21,6 +21,7 @@ from clusterkit.cli.commands.start import (
 
 if TYPE_CHECKING:
     from clusterkit.cli.run.portal import Server
+    from clusterkit.config import Config
     from clusterkit.transport.tls import TLS
 
 _OF_A_MEMBER = (
@@ -110,10 +111,11 @@ def portal(
     raise_file_limit()
     more = _transfer(http, names, options.pop("http_token_file"))
     if ring is None:
-        _check_alone()
+        has_node = data is None and bool(options["database"])
+        _check_alone(has_node=has_node)
         servers = [portal_server(portal, _choose_tls(tls, tls_of(settings, options))), *more]
-        if data is None and options["database"]:
-            return run_with_database(options["database"], servers, debug=settings.debug)
+        if has_node:
+            return run_with_database(options["database"], servers, _config_alone(), debug=settings.debug)
         if options["database"] and _is_given("database"):
             raise usage("cannot combine --data and --database", _ALONE)
         return run_alone(data, servers, debug=settings.debug)
@@ -154,12 +156,25 @@ def _is_given(option: str) -> bool:
     return source in {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}
 
 
-def _check_alone() -> None:
+def _config_alone() -> "Config":
+    """Return the settings of the node of a standalone Portal with a database. Only ``encryption`` applies to it."""
+    from clusterkit.config import Config
+    from clusterkit.settings.encryption import VARIABLE
+    from clusterkit.settings.fields import read_config
+
+    file = click.get_current_context().meta.get(SETTINGS_OF_FILE)
+    with as_usage():
+        return read_config(file, {VARIABLE: os.environ.get(VARIABLE, "")}, {}, base=Config(), defaults={})
+
+
+def _check_alone(*, has_node: bool) -> None:
     """Reject options that have no effect without a ring. Variables are allowed: other commands may need them."""
     context = click.get_current_context()
     for option in context.command.params:
         if option.name in _OF_A_MEMBER and _is_given(str(option.name)):
             name = option.opts[0] if isinstance(option, click.Option) else "NAME@HOST:PORT"
             raise usage(f"{name} needs --ring ID", _ALONE)
-    if (file := context.meta.get(SETTINGS_OF_FILE)) and file.values:
-        raise usage(f"{next(iter(file.values))} in {file.origin} needs --ring ID", _ALONE)
+    if file := context.meta.get(SETTINGS_OF_FILE):
+        for name in file.values:
+            if name != "encryption" or not has_node:
+                raise usage(f"{name} in {file.origin} needs --ring ID", _ALONE)

@@ -338,7 +338,8 @@ class Prompt:
             return self._host
         settings = replace(self.settings, cookie_file=cookie_files or self.settings.cookie_file)
         cookies = find_cookies(settings.cookie_file, os.environ, hint=_NO_COOKIE).read()
-        return HostedNode(cookies, target_of(settings).tls, settings.timeout, settings.node_alias)
+        target = target_of(settings)
+        return HostedNode(cookies, target.tls, settings.timeout, settings.node_alias, target.encryption)
 
     def _host_it(self, host: HostedNode, cookie_files: tuple[str, ...]) -> None:
         """Address the node of the prompt from now on, with the cookie that it was started with."""

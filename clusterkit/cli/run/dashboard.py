@@ -39,7 +39,7 @@ def run_dashboard(settings: Settings, host: str, port: int, period: float, *, al
     settings.speaks_json = settings.output == "json"  # not for every pipe: a service's log is read by people
     first = client_of(settings)
     find = first.pop("find", None)
-    target = Target(first["host"], first["port"], first["cookie"], settings.timeout, first["expect"], first["tls"])
+    target = Target.of(first, settings.timeout)
     ring = ask(target, lambda session: session.call("ping"))["ring"]
 
     status = StatusSettings(settings.target_options(), period)

@@ -3,7 +3,7 @@ FROM python:3.13-slim
 RUN apt-get update && apt-get install -y --no-install-recommends tini && rm -rf /var/lib/apt/lists/*
 COPY pyproject.toml README.md LICENSE /src/
 COPY clusterkit/ /src/clusterkit/
-RUN pip install --no-cache-dir "/src[cli,web,postgres,uvloop]" fastapi
+RUN pip install --no-cache-dir "/src[cli,encryption,web,postgres,uvloop]" fastapi
 WORKDIR /app
 COPY examples/shop/app.py examples/shop/page.html ./
 USER 1000

@@ -66,6 +66,8 @@ spec:
               value: "false"
             - name: CLUSTERKIT_STATE_DIR
               value: /var/lib/shop/state
+            - name: CLUSTERKIT_ENCRYPTION # a cluster that already runs without it needs "preferred" first
+              value: required
             - name: CLUSTERKIT_COOKIE_FILE
               value: /run/secrets/shop/cookie:/run/secrets/shop/cookie.next
           readinessProbe:
