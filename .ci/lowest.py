@@ -29,6 +29,7 @@ TESTS = {
     "protobuf": ["unit/portal/test_messages.py", "integration/portal/test_portal.py"],
     "psutil": ["unit/portal/scheduler/test_processes.py"],
     "cronsim": ["unit/jobs/model/test_cron.py"],
+    "cryptography": ["unit/wire", "integration/security/test_encryption.py"],
     "httpx": ["integration/locks/test_locks_etcd.py"],
     "asyncpg": ["integration/storages/test_postgres.py", "integration/storages/test_postgres_environment.py"],
     "uvloop": [

@@ -36,9 +36,14 @@ class ReadmeRow(NamedTuple):
 README_ROWS = [
     ReadmeRow("Calls between two nodes, 64 callers", "calls", "calls, 64 callers", "tuned Erlang/OTP"),
     ReadmeRow("", "python-calls", "asyncio, 64 callers", "grpc.aio on streams"),
-    ReadmeRow("", "python-calls", "asyncio, 64 callers", "grpc.aio in batches"),
-    ReadmeRow("The same, one caller", "calls", "calls, one caller", "tuned Erlang/OTP"),
+    ReadmeRow(
+        "The same, both sides in batches", "python-calls", "asyncio, 64 callers in batches", "grpc.aio in batches"
+    ),
+    ReadmeRow("Calls, one caller", "calls", "calls, one caller", "tuned Erlang/OTP"),
     ReadmeRow("", "python-calls", "asyncio, one caller", "grpc.aio on streams"),
+    ReadmeRow(
+        "Encrypted calls of 64 KiB, 64 callers", "encrypted-calls", "64 KiB, 64 callers", "grpc.aio on streams over TLS"
+    ),
     ReadmeRow(
         "Requests to a Django site with jobs, and a `disposable` cache and rate limits",
         "whole-site",

@@ -2,6 +2,7 @@
 
 python -m benchmarks.message_path calls     # calls and casts, compared with Erlang/OTP
 python -m benchmarks.message_path python    # calls, compared with xoscar and grpc.aio
+python -m benchmarks.message_path encrypted # encrypted calls, compared with signed ones, TLS and those two
 python -m benchmarks.message_path large     # large values, and small calls at the same time
 python -m benchmarks.message_path link      # small calls on a link that bulk traffic fills
 python -m benchmarks.message_path ring      # the cost of a call by the number of peers
@@ -10,11 +11,12 @@ python -m benchmarks.message_path actors    # the memory and CPU time of an acto
 
 import sys
 
-from benchmarks.message_path import calls, full_link, growth, large_values, python_rivals
+from benchmarks.message_path import calls, encryption, full_link, growth, large_values, python_rivals
 
 TABLES = {
     "calls": calls.main,
     "python": python_rivals.main,
+    "encrypted": encryption.main,
     "large": large_values.main,
     "link": full_link.main,
     "ring": growth.main_ring,

@@ -45,7 +45,6 @@ LATE_ANSWER = "ask again; if it stays so, check whether that process is frozen, 
 """What to do if a member or a database has not answered in time."""
 ALL_ENCRYPTED = "all links are encrypted"
 ENCRYPTION_REQUIRED = f"{ALL_ENCRYPTED}, and that is required"
-NOT_ENCRYPTED = "off: links are not encrypted, unless they use TLS"
 
 
 class Thresholds(NamedTuple):

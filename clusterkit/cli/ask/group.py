@@ -42,8 +42,9 @@ async def find_node(group: str, given: Mapping[str, Any], other: bytes | None, t
             async with asyncio.timeout(part), Client(**found):
                 return found
         except (OSError, ClusterError) as error:
-            failure = of_request(error, format_host_port(node.host, node.port), timeout)
-            failure.__cause__ = error
+            if failure is None or failure.code != "encryption":  # that refusal shows that the cookie was right
+                failure = of_request(error, format_host_port(node.host, node.port), timeout)
+                failure.__cause__ = error
     assert failure is not None
     message = f"no node of group {group!r} answers; the last error: {failure.message}"
     hint = _REFUSES if isinstance(failure.__cause__, ConnectionRefusedError) else failure.hint

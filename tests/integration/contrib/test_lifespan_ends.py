@@ -161,6 +161,20 @@ async def test_a_job_in_memory_ends_before_its_result_moves_to_the_database(
     assert long_job.starts == 1
 
 
+async def test_a_lifespan_that_requires_encryption_waits_for_the_job_of_a_plain_member(
+    group, blocking, long_job, caplog
+):
+    blocking.jobs.work(long_job)
+    handle = await in_thread(blocking.jobs.enqueue, long_job)
+    await eventually(lambda: long_job.starts, WAIT)
+    creating = asyncio.create_task(in_thread(web.lifespan, group, config=Config(encryption="required")))
+    await eventually(lambda: "has to wait" in caplog.text, WAIT)
+    long_job.may_end.set()
+    async with running(await creating) as node:
+        assert (await node.jobs.handle(handle.id).info()).state == "done"
+    assert long_job.starts == 1
+
+
 async def test_threads_keep_waiting_for_a_job_through_a_whole_lifespan(group, blocking):
     handle = await in_thread(blocking.jobs.enqueue, double, 2)
     states = handle.watch()

@@ -12,6 +12,7 @@ from typing import Any
 
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
+from clusterkit.wire.encryption import X25519Share
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
@@ -30,7 +31,7 @@ from clusterkit.wire.handshake import (
     Write,
 )
 from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
-from clusterkit.wire.proof import Party, RecordKeys, Status
+from clusterkit.wire.proof import Encryption, Party, RecordKeys, Status
 from clusterkit.wire.session import Session
 
 LIMIT = 1 << 20
@@ -39,6 +40,11 @@ OPENING = 37
 RESUME_SIZE = 53
 
 Tamper = Callable[[int, bytes], bytes]
+
+
+def _encryption(rng: Random) -> Encryption:
+    share = X25519Share(rng.randbytes(32))
+    return Encryption(lambda: share, is_required=True)
 
 
 class End:
@@ -57,15 +63,21 @@ class End:
         self._channel: Channel | None = None
 
     @classmethod
-    def dialling(cls, me: Party, cookie: bytes, rng: Random, *, expected: str | None = None) -> "End":
+    def dialling(
+        cls, me: Party, cookie: bytes, rng: Random, *, expected: str | None = None, encrypts: bool = False
+    ) -> "End":
         """The end that dials; ``cookie`` is a key of `prepare_cookies`."""
-        nonce = rng.randbytes(32)
-        return cls(me, Initiator(me, cookie, nonce, expected=expected, known_boot=lambda name: 0, now=0.0))
+        nonce, encryption = rng.randbytes(32), _encryption(rng) if encrypts else None
+        return cls(
+            me,
+            Initiator(me, cookie, nonce, expected=expected, known_boot=lambda name: 0, now=0.0, encryption=encryption),
+        )
 
     @classmethod
-    def listening(cls, me: Party, cookie: bytes, rng: Random) -> "End":
+    def listening(cls, me: Party, cookie: bytes, rng: Random, *, encrypts: bool = False) -> "End":
         """The end that was dialled."""
-        return cls(me, Responder(me, [cookie], rng.randbytes(32), now=0.0))
+        encryption = _encryption(rng) if encrypts else None
+        return cls(me, Responder(me, [cookie], rng.randbytes(32), now=0.0, encryption=encryption))
 
     @property
     def open(self) -> bool:
@@ -116,7 +128,7 @@ class End:
                 case Admit():
                     out += self._step(Admitted())
                 case Judge(caller=caller):
-                    self.status = judge(caller, Here(self.me))
+                    self.status = judge(caller, Here(self.me, encryption=self._machine._encryption))
                     out += self._step(Judged(self.status, self.me.boot))
                 case Proven(peer=peer, keys=keys):
                     self.peer, self.keys = peer, keys

@@ -34,8 +34,8 @@ def note(number: int, size: int = 0) -> bytes:
 class Link:
     """A recorded link between A and B with all its traffic; either end can be recreated."""
 
-    def __init__(self, seed: str) -> None:
-        self._seed = seed
+    def __init__(self, seed: str, encrypts: bool) -> None:
+        self._seed, self._encrypts = seed, encrypts
         a, b = self._ends()
         hello = a.begin()
         chal = b.hear(hello)
@@ -50,7 +50,8 @@ class Link:
 
     def _ends(self) -> tuple[End, End]:
         rng = Random(self._seed)
-        return End.dialling(A, COOKIE, rng, expected="node-b"), End.listening(B, COOKIE, rng)
+        dialling = End.dialling(A, COOKIE, rng, expected="node-b", encrypts=self._encrypts)
+        return dialling, End.listening(B, COOKIE, rng, encrypts=self._encrypts)
 
     def _say(self, end: End, other: End) -> list[bytes]:
         rng, said = Random(f"{self._seed} {end.me.name}"), list[bytes]()
@@ -80,12 +81,13 @@ class Link:
 
 
 @pytest.mark.parametrize("scale", SCALES)
-def test_a_corrupted_record_and_all_later_records_are_rejected(scale: int) -> None:
+@pytest.mark.parametrize("encrypts", [False, True], ids=["signed", "encrypted"])
+def test_a_corrupted_record_and_all_later_records_are_rejected(scale: int, encrypts: bool) -> None:
     done = dict.fromkeys(MUTATIONS, 0)
-    before = Link("the one before")
+    before = Link("the one before", encrypts)
     refused = 0
     for number in range(BETWEEN_MACHINES // scale // 6):
-        link = Link(f"link {number}")
+        link = Link(f"link {number}", encrypts)
         rng = Random(number)
         for listening in (True, False) * 3:
             true, back = (link.out, link.back) if listening else (link.back, link.out)

@@ -7,7 +7,7 @@ import hmac
 import logging
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -39,10 +39,12 @@ from tests.integration.support.attackers import (
     start_inbox,
     until_closed,
 )
+from tests.support.encryption import encryption_required
 
 pytestmark = pytest.mark.quick
 
 MARK = "the marked message"
+LONG = MARK * 200  # its size identifies its record, even an encrypted one
 TRANSPORT = "clusterkit.transport"
 SECRET = "xSbD9aH3fUeYvTqLr0Wk"
 
@@ -62,15 +64,22 @@ async def lie() -> AsyncIterator[LiarFactory]:
         yield dial
 
 
+@pytest.fixture(params=[nullcontext, encryption_required], ids=["signed", "encrypted"])
+def both_modes(request):
+    with request.param():
+        yield
+
+
 # -- replay
 
 
+@pytest.mark.usefixtures("both_modes")
 async def test_a_captured_frame_cannot_be_replayed(start_node: NodeFactory) -> None:
     """The second copy of a frame ends the link, and is not delivered."""
 
     async def twice(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
         passage.send(way, frame)
-        if MARK.encode() in frame:
+        if len(frame) > len(LONG):
             passage.send(way, frame)
 
     a, b = await start_node("a"), await start_node("b", ring=None)
@@ -78,14 +87,15 @@ async def test_a_captured_frame_cannot_be_replayed(start_node: NodeFactory) -> N
     async with Interceptor(a, twice) as between:
         await b.ring.join("test", [between.address])
         ref = b.ref(Inbox, "inbox", on="a")
-        await ref.cast(Inbox.take, MARK)
+        await ref.cast(Inbox.take, LONG)
         await between.passages[0].over.wait()
         assert a.stats()["invalid_checksum"] == 1
         await ref.cast(Inbox.take, "after")
         await eventually(lambda: "after" in inbox.seen)
-    assert inbox.seen == [MARK, "after"]
+    assert inbox.seen == [LONG, "after"]
 
 
+@pytest.mark.usefixtures("both_modes")
 async def test_a_recorded_session_cannot_be_replayed_to_either_side(start_node: NodeFactory) -> None:
     """A whole recorded session gets a challenge, and nothing else."""
     a = await start_node("a", config=SLOW)
@@ -353,21 +363,22 @@ async def test_a_hello_that_announces_another_identity_is_ignored(start_node: No
 # -- direction and destination
 
 
+@pytest.mark.usefixtures("both_modes")
 async def test_a_record_reflected_to_its_sender_is_rejected(start_node: NodeFactory) -> None:
     """A record that is sent back to its author ends the link."""
 
     async def reflect(passage: Connection, way: Direction, _: int, frame: bytes) -> None:
         passage.send(way, frame)
-        if MARK.encode() in frame:
+        if len(frame) > len(LONG):
             passage.send(Direction.BACK if way is Direction.OUT else Direction.OUT, frame)
 
     a, b = await start_node("a"), await start_node("b", ring=None)
     inboxes = [await start_inbox(a), await start_inbox(b)]
     async with Interceptor(a, reflect) as between:
         await b.ring.join("test", [between.address])
-        await b.ref(Inbox, "inbox", on="a").cast(Inbox.take, MARK)
+        await b.ref(Inbox, "inbox", on="a").cast(Inbox.take, LONG)
         await between.passages[0].over.wait()
-    await eventually(lambda: inboxes[0].seen == [MARK])
+    await eventually(lambda: inboxes[0].seen == [LONG])
     assert inboxes[1].seen == []
 
 

@@ -1,6 +1,7 @@
 """Any chunking of any byte stream gives the same messages, or the same refusal."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 import msgpack
 from hypothesis import given
@@ -24,8 +25,9 @@ from clusterkit.wire.handshake import (
 )
 from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
 from clusterkit.wire.proof import Party, RecordKeys, prepare_cookies
-from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
+from clusterkit.wire.record import Kind, Part, part
 from clusterkit.wire.session import Resume, Session
+from tests.support.encryption import both_modes
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)
 [COOKIE_KEY] = prepare_cookies(bytes(32))
@@ -57,8 +59,8 @@ def damaged(data: bytes, how: tuple[int, int] | None) -> bytes:
     return data[:at] + bytes((data[at] ^ mask,)) + data[at + 1 :]
 
 
-def read_records(chunks: Iterable[bytes]) -> tuple[list[list[Part]], str]:
-    reader, got = RecordReader(KEYS.by_initiator, MOST), list[list[Part]]()
+def read_records(mode, chunks: Iterable[bytes]) -> tuple[list[list[Part]], str]:
+    reader, got = mode.reader(KEYS.by_initiator, MOST), list[list[Part]]()
     try:
         for chunk in chunks:
             for parts in reader.feed(chunk):
@@ -68,13 +70,14 @@ def read_records(chunks: Iterable[bytes]) -> tuple[list[list[Part]], str]:
     return got, "inside" if reader.inside_record else "between"
 
 
+@both_modes
 @given(st.lists(st.lists(later_parts, min_size=1, max_size=3), max_size=6), damage, cuts)
 def test_records_are_independent_of_chunking(
-    later: list[list[bytes]], how: tuple[int, int] | None, sizes: list[int]
+    mode, later: list[list[bytes]], how: tuple[int, int] | None, sizes: list[int]
 ) -> None:
-    writer = RecordWriter(KEYS.by_initiator)
+    writer = mode.writer(KEYS.by_initiator)
     stream = damaged(b"".join(map(writer.seal, [[part(Kind.RESUME, bytes(28))], *later])), how)
-    assert read_records(chunked(stream, sizes)) == read_records([stream])
+    assert read_records(mode, chunked(stream, sizes)) == read_records(mode, [stream])
 
 
 def converse(machine: Initiator | Responder, stream: bytes, sizes: Iterable[int]) -> list[Effect]:
@@ -146,11 +149,12 @@ def test_the_initiator_handshake_is_independent_of_chunking(
     assert shown(converse(initiator(), stream, sizes)) == shown(converse(initiator(), stream, []))
 
 
-def run_channel(chunks: Iterable[bytes]) -> tuple[list[object], str, int, int]:
+def run_channel(mode, chunks: Iterable[bytes]) -> tuple[list[object], str, int, int]:
     """What a responder's channel makes of a stream."""
     session = Session(7, Outbox())
     assert session.put(Outgoing(b"\xc0", Lane.REQUEST))
-    channel = Channel(KEYS, initiator=False, limit=MOST, health=Health(), expects_reply=lambda: False)
+    keys = replace(KEYS, is_encrypted=mode.is_encrypted)
+    channel = Channel(keys, initiator=False, limit=MOST, health=Health(), expects_reply=lambda: False)
     effects: list[object] = []
     why = ""
     try:
@@ -177,11 +181,12 @@ channel_parts = st.one_of(
 )
 
 
+@both_modes
 @given(st.lists(channel_parts, max_size=8), damage, cuts)
 def test_a_channel_is_independent_of_chunking(
-    later: list[bytes], how: tuple[int, int] | None, sizes: list[int]
+    mode, later: list[bytes], how: tuple[int, int] | None, sizes: list[int]
 ) -> None:
-    writer = RecordWriter(KEYS.by_initiator)
+    writer = mode.writer(KEYS.by_initiator)
     first = part(Kind.RESUME, Resume(3, 0, 0, MOST).pack())
     stream = damaged(b"".join(writer.seal([each]) for each in [first, *later]), how)
-    assert run_channel(chunked(stream, sizes)) == run_channel([stream])
+    assert run_channel(mode, chunked(stream, sizes)) == run_channel(mode, [stream])

@@ -6,7 +6,7 @@ from itertools import cycle, permutations
 
 import pytest
 
-from clusterkit import AuthFailed, Config, Node, NoQuorum
+from clusterkit import AuthFailed, Config, MemberDown, MemberSuspect, Node, NoQuorum
 from clusterkit.testing import Conditions, World, simulate
 from clusterkit.transport.links import Links
 from tests.support.nodes import COOKIE, eventually
@@ -403,5 +403,32 @@ def test_a_cookie_that_is_corrected_later_lets_the_node_join():
         await assert_waits(late, "cookie")
         late.set_cookies(COOKIE)
         await assert_has_stock(late)
+
+    run(story)
+
+
+@pytest.mark.parametrize("expected", [None, 2])
+@pytest.mark.parametrize(("theirs", "ours"), [("required", ""), ("", "required")])
+def test_added_machines_wait_if_a_seed_refuses_them_over_encryption(theirs, ours, expected):
+    async def story(machines):
+        old = await machines.start("a", "a", encryption=theirs)
+        await old.store("stock").put("pears", 7)
+        added = [await machines.open(name, encryption=ours, expected_machines=expected) for name in "bc"]
+        await asyncio.gather(*(node.ring.join("shop", machines.seeds("abc"), alone=True) for node in added))
+        await assert_waits(added[0], "another setting of encryption")
+        assert "cookie" not in added[0].why_not_ready
+
+    run(story)
+
+
+def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody():
+    async def story(machines):
+        middle = await machines.start("a", "a", encryption="preferred")
+        middle.ring.on(MemberDown, (accused := []).append)
+        middle.ring.on(MemberSuspect, accused.append)
+        await machines.start("b", "a", encryption="required")
+        await machines.start("c", "a")
+        await asyncio.sleep(30)
+        assert (len(middle.ring.alive), accused) == (3, [])
 
     run(story)

@@ -12,6 +12,7 @@ from clusterkit.gossip.protocol.reported import ReportedMembers
 from clusterkit.runtime import now
 from clusterkit.testing import simulate
 from tests.simulation.membership.verb_programs import Program
+from tests.support.encryption import encryption_required
 from tests.support.marks import with_long
 
 
@@ -66,3 +67,9 @@ def test_a_quick_seed_finds_a_planted_bug(bug, tmp_path, monkeypatch):
     monkeypatch.setattr(*replacement)
     with pytest.raises(AssertionError):
         run(seed, tmp_path)
+
+
+@pytest.mark.parametrize("seed", with_long(range(40), set(range(40)) - {4, 27}))
+def test_the_law_holds_with_encryption(seed, tmp_path, caplog):
+    with encryption_required():
+        test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog)

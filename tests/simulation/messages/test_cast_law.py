@@ -6,6 +6,7 @@ from clusterkit.kernel import admission, inbound
 from clusterkit.kernel.flow import bursts, pushback
 from clusterkit.testing import simulate
 from tests.simulation.messages.floods import FULL, SMALL, Flood, draw
+from tests.support.encryption import encryption_required
 from tests.support.marks import with_long
 
 
@@ -46,4 +47,10 @@ def test_a_quick_seed_finds_a_planted_bug(bug, monkeypatch):
     seed, *replacement = BUGS[bug]
     monkeypatch.setattr(*replacement)
     with pytest.raises(AssertionError):
+        run(seed, SMALL, monkeypatch)
+
+
+@pytest.mark.parametrize("seed", with_long(range(40), set(range(40)) - {9, 14}))
+def test_the_law_holds_with_encryption(seed, monkeypatch):
+    with encryption_required():
         run(seed, SMALL, monkeypatch)

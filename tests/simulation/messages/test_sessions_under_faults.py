@@ -28,7 +28,8 @@ from tests.simulation.messages.restarts_under_faults import broken_promises as v
 from tests.simulation.messages.restarts_under_faults import restarts_under_faults
 from tests.simulation.messages.sessions_under_faults import BrokenLinks, sessions_under_faults
 from tests.simulation.messages.sessions_under_faults import broken_promises as verdict
-from tests.support.marks import long
+from tests.support.encryption import encryption_required
+from tests.support.marks import long, with_long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
 SEEDS = 20
@@ -266,3 +267,10 @@ def test_a_fault_planted_in_restarts_is_found(
 ) -> None:
     plant(monkeypatch)
     assert first_failing_seed(200, partial(broken, restarts_under_faults), sentence, likely) < 200
+
+
+@pytest.mark.parametrize("scenario", [sessions_under_faults, restarts_under_faults])
+@pytest.mark.parametrize("seed", with_long(range(40), set(range(2, 40))))
+def test_the_law_holds_with_encryption(scenario: Scenario, seed: int) -> None:
+    with encryption_required():
+        assert broken(scenario, seed) == []

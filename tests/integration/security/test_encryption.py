@@ -1,0 +1,178 @@
+"""``Config.encryption`` for members and clients on real sockets."""
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from clusterkit import Client, Config, ConfigError, EncryptionRequired, Node, connect, sync
+from clusterkit.wire import encryption
+from tests.conftest import COOKIE, QUICK
+from tests.integration.support.attackers import Direction, Inbox, Interceptor, start_inbox
+from tests.unit.wire_page import PAGE
+
+MARK = "the card of a customer"
+PREFERRED, REQUIRED = replace(QUICK, encryption="preferred"), replace(QUICK, encryption="required")
+
+
+def traffic(between):
+    return b"".join(frame for passage in between.passages for frames in passage.frames.values() for frame in frames)
+
+
+async def python(program, *arguments):
+    command = [sys.executable, "-c", program, *map(str, arguments)]
+    return await asyncio.to_thread(subprocess.check_output, command, text=True, timeout=60)
+
+
+async def as_member(port, config):
+    async with Node("b@127.0.0.1:0", cookie=COOKIE, config=config) as node:
+        await node.ring.join("test", [f"127.0.0.1:{port}"])
+        for value in (MARK, MARK.encode() * 100_000):
+            assert await node.ref(Inbox, "inbox", on="a").with_(timeout=30).call(Inbox.echo, value) == value
+
+
+async def as_client(port, config):
+    async with connect(f"127.0.0.1:{port}", cookie=COOKIE, config=config) as client:
+        assert await client.ref(Inbox, "inbox", on="a").call(Inbox.echo, MARK) == MARK
+
+
+async def as_blocking_client(port, config):
+    def work():
+        with sync.connect(f"127.0.0.1:{port}", cookie=COOKIE, config=config) as client:
+            client.store("cards").put("ada", MARK)
+
+    await asyncio.to_thread(work)
+
+
+async def as_admin_client(port, config):
+    async with Client("127.0.0.1", port, cookie=COOKIE, config=config) as client:
+        await client.call("ask", "a", "nobody", MARK)
+
+
+each_way = pytest.mark.parametrize("way", [as_member, as_client, as_blocking_client, as_admin_client])
+
+
+@pytest.mark.quick
+@each_way
+@pytest.mark.parametrize("value", ["", "off", "preferred", "required"])
+async def test_traffic_is_unreadable_if_both_sides_encrypt(start_node, way, value):
+    await start_inbox(a := await start_node("a", config=PREFERRED))
+    async with Interceptor(a) as between:
+        await way(between.port, Config(encryption=value))
+    assert (MARK.encode() in traffic(between)) == (value == "off" or (not value and way is as_member))
+
+
+@each_way
+@pytest.mark.parametrize("source", ["argument", "variable", "file", "peer"])
+async def test_no_record_is_sent_if_one_side_requires_and_the_other_is_plain(
+    start_node, way, source, monkeypatch, tmp_path
+):
+    a = await start_node("a", config=REQUIRED if source == "peer" else QUICK)
+    (file := tmp_path / "node.toml").write_text(f'encryption = "{"required" if source == "file" else "off"}"')
+    monkeypatch.setenv("CLUSTERKIT_CONFIG", str(file))
+    monkeypatch.setenv("CLUSTERKIT_ENCRYPTION", {"argument": "off", "variable": "required"}.get(source, ""))
+    async with Interceptor(a) as between:
+        with pytest.raises(EncryptionRequired):
+            await way(between.port, REQUIRED if source == "argument" else None)
+    assert {len(frames) for passage in between.passages for frames in passage.frames.values()} == {2}
+
+
+@each_way
+async def test_a_misspelt_value_is_refused_with_the_right_ones(start_node, way, monkeypatch):
+    a = await start_node("a")
+    monkeypatch.setenv("CLUSTERKIT_ENCRYPTION", "require")
+    with pytest.raises(ConfigError, match="'off', 'preferred' or 'required'.*CLUSTERKIT_ENCRYPTION"):
+        await way(a.id.port, None)
+
+
+async def test_each_connection_has_fresh_shares(start_node):
+    async with Interceptor(await start_node("a", config=REQUIRED)) as between:
+        for _ in range(2):
+            await as_admin_client(between.port, None)
+    assert len({passage.frames[way][1][-64:-32] for passage in between.passages for way in Direction}) == 4
+
+
+async def test_the_longest_names_leave_room_for_the_shares(start_node):
+    a = await start_node("a" * 64, "r" * 64, config=REQUIRED)
+    b = await start_node("b" * 64, "r" * 64, (a,), config=REQUIRED)
+    assert len(b.ring) == 2
+
+
+class PanicException(BaseException):
+    """What an extension in Rust raises when it cannot start."""
+
+
+@pytest.mark.parametrize("fault", [ImportError, RuntimeError, PanicException, "42.0.0"])
+async def test_without_a_working_package_the_setting_fails_and_a_client_without_it_works(
+    start_node, fault, monkeypatch
+):
+    def fail(_):
+        raise fault("broken")
+
+    await start_inbox(a := await start_node("a", config=PREFERRED))
+    if isinstance(fault, str):
+        monkeypatch.setattr("cryptography.__version__", fault)
+    else:
+        monkeypatch.setattr(encryption, "X25519Share", fail)
+    await as_client(a.id.port, None)
+    for way in (as_member, as_client, as_admin_client):
+        with pytest.raises(ConfigError, match="pip install -U cryptography") as caught:
+            await way(a.id.port, PREFERRED)
+        assert "clusterkit[" not in str(caught.value)
+
+
+WITHOUT_THE_SETTING = """
+import asyncio, sys
+from clusterkit import Client, Node
+
+async def main(seed, cookie):
+    async with Node("b@127.0.0.1:0", cookie=cookie) as node:
+        await node.ring.join("test", [seed])
+        async with Client(node.id.host, node.id.port, cookie=cookie) as client:
+            print("encrypt" in str([await client.call("links"), await client.call("status")]))
+    print("cryptography" in sys.modules)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+async def test_a_member_without_the_setting_neither_reports_encryption_nor_imports_the_package(start_node):
+    a = await start_node("a", config=Config(encryption="preferred"))
+    assert (await python(WITHOUT_THE_SETTING, a.id.address, COOKIE)).split() == ["False", "False"]
+
+
+BARE_FORK = """
+import asyncio, ctypes, os, sys
+from clusterkit import Config, Node
+
+async def main(seed, cookie):
+    async with Node("b@127.0.0.1:0", cookie=cookie, config=Config(encryption="required")) as node:
+        await node.ring.join("test", [seed])
+        [connection] = [link.connection for link in node.kernel.links]
+        if not (child := ctypes.PyDLL(None).fork()):
+            connection.channel.probe(7)
+            connection.share()
+            os._exit(0)
+        os.waitpid(child, 0)
+        print(await connection.alive(30))
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+async def test_the_child_of_a_fork_without_hooks_cannot_use_a_nonce_of_its_parent(start_node):
+    a = await start_node("a", config=Config(encryption="required"))
+    assert (await python(BARE_FORK, a.id.address, COOKIE), a.stats()["invalid_checksum"]) == ("True\n", 0)
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="node.js is not installed")
+def test_node_js_computes_the_vectors_of_the_wire_page():
+    section = re.sub(r"\n {5,}", "", PAGE.partition("### 14.4")[2])
+    printed = subprocess.check_output(["node", Path(__file__).with_name("encryption_vectors.mjs")], timeout=60)
+    assert dict(json.loads(printed)) == dict(re.findall(r"^    (\w+) +([0-9a-f]+)$", section, re.MULTILINE))
