@@ -9,7 +9,7 @@
     REGISTRY.register(clusterkit.metrics.NodeCollector(node))   # alongside your own metrics
 
 It needs the extra ``metrics``. docs/reference/metrics.md lists the metrics; dashboard.json in this folder shows them
-in Grafana.
+in Grafana, and alerts.yml has alerts for Prometheus.
 
 To read the code, start with `collector`, which reads a node, and then `serving`.
 """

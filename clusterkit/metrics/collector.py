@@ -7,15 +7,20 @@ loop. If the loop is blocked, the only result is ``clusterkit_node_up`` with the
 import asyncio
 from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.multicall import to_many
 from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.metrics import Sample
 from clusterkit.admin.metrics_table import CACHE_METRICS, METRICS, TASK_METRICS, Metric
 from clusterkit.admin.server import metrics_of
-from clusterkit.errors import UsageError
+from clusterkit.errors import NoSuchMethod, UsageError
+from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.node import Node
+from clusterkit.sync.cluster import Node as BlockingNode
 from clusterkit.system.loops import run_on
 
 try:
@@ -41,17 +46,23 @@ class NodeCollector:
     """Collects the metrics of nodes: ``REGISTRY.register(NodeCollector(node))``.
 
     Each node may be given as a function that returns it, or None while there is none. Nodes that are not open have no
-    metrics.
+    metrics, and the collector does not open a `clusterkit.sync.Node`, so you can create it before a fork.
+
+    With ``workers=True``, it also reports the other members on this machine. It then waits for their replies, so
+    collecting on the node's own event loop raises `UsageError`.
     """
 
-    def __init__(self, *nodes: Node | Callable[[], Node | None]) -> None:
+    def __init__(
+        self, *nodes: Node | BlockingNode | Callable[[], Node | BlockingNode | None], workers: bool = False
+    ) -> None:
         self._nodes = nodes
+        self._workers = workers
         for node in self._open_nodes():
             metrics_of(node).begin()
 
     def _open_nodes(self) -> list[Node]:
-        found = [node if isinstance(node, Node) else node() for node in self._nodes]
-        return [host_of(node) for node in found if node is not None and is_open(node)]
+        found = [node() if callable(node) and not isinstance(node, Node) else node for node in self._nodes]
+        return [node for node in map(_open_node, found) if node is not None]
 
     def describe(self) -> list[Any]:
         """Return the metrics without values, because a registry asks for them before the node is open."""
@@ -59,11 +70,25 @@ class NodeCollector:
 
     def collect(self) -> list[Any]:
         """Read all nodes."""
-        return to_families({node.id.name: _read(node) for node in self._open_nodes()})
+        readings: dict[str, Reading] = {}
+        for node in self._open_nodes():
+            readings[node.id.name] = own = _read(node)
+            if self._workers and own and own is not SILENT:
+                readings = _ask_neighbours(node) | readings
+        return to_families(readings)
+
+
+def _open_node(node: Node | BlockingNode | None) -> Node | None:
+    """Return the plain node that does the work, if it is open in this process."""
+    if isinstance(node, BlockingNode):
+        node = node._shared.opened  # noqa: SLF001 - every public method would open it
+    return host_of(node) if node is not None and is_open(node) else None
 
 
 def is_open(node: Node) -> bool:
-    """Return whether a node has been opened, and not closed."""
+    """Return whether a node has been opened, and not closed. Raises `UsageError` for anything but a node."""
+    if not isinstance(node, Node):
+        raise UsageError(f"cannot read metrics from {type(node).__module__}.{type(node).__name__}: pass a node")
     try:
         return not host_of(node).kernel.closed
     except UsageError:
@@ -100,6 +125,27 @@ def _ask(node: Node) -> Reading:
         return run_on(node.kernel.loop, read(), READ_TIMEOUT)
     except TimeoutError:
         return SILENT
+
+
+def _ask_neighbours(node: Node) -> dict[str, Reading]:
+    if _is_running(node.kernel.loop):
+        raise UsageError("workers=True would block the node's event loop: use clusterkit.metrics.app(workers=True)")
+    try:
+        return run_on(node.kernel.loop, read_neighbours(node), 2 * READ_TIMEOUT)
+    except (CancelledError, UsageError, TimeoutError):  # the node is closing, or has just become blocked
+        return {}
+
+
+async def read_neighbours(node: Node) -> dict[str, Reading]:
+    """Read the other members on this machine. Members that run a release without metrics are skipped."""
+    members = [member.node for member in node.ring.members if member.node.host == node.id.host and not member.is_out]
+    others = [peer for peer in members if peer.name != node.id.name]
+    replies = await to_many(
+        [(peer, partial(node.ref, GenServer, COMMAND_SERVER, on=peer)) for peer in others],
+        lambda ref: ref.with_(timeout=READ_TIMEOUT).call("metrics"),
+    )
+    silent = [peer for peer, error in replies.failed.items() if not isinstance(error, NoSuchMethod)]
+    return {peer.name: reading for peer, reading in replies.ok.items()} | {peer.name: SILENT for peer in silent}
 
 
 def all_families() -> list[Any]:
