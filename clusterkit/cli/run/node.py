@@ -203,6 +203,8 @@ def make_node(plan: StartPlan, cookies: list[bytes], **of_program: Any) -> Node:
     environ = dict(os.environ) | {f"CLUSTERKIT_{name}": "" for name in settled}
     files = [Path(file) for file in plan.cookies.files] if plan.cookies else []
     given = {name: getattr(plan.config, name) for name in FIELDS if plan.config.is_set(name)}
+    if "config" in of_program and of_program["config"].encryption == "required":
+        given.pop("encryption", None)  # a variable or a file must not weaken it
     options: dict[str, Any] = {
         "listen": plan.listen,
         "advertise": plan.advertise,

@@ -22,6 +22,13 @@ from tests.support import forked
 
 OFF, PREFERRED, REQUIRED = (Config(encryption=value) for value in ("off", "preferred", "required"))
 CLUSTERKIT = sys.executable, "-m", "clusterkit"
+TASKS = """
+from clusterkit import Config, job, sync
+node = sync.Node("shop", config=Config(encryption="required"))
+
+@job
+def nothing(): ...
+"""
 OF_PROJECT = """
 import sys
 from clusterkit import Config
@@ -81,9 +88,23 @@ async def test_a_command_warns_of_an_unreadable_file_and_refuses_a_wrong_value(s
     monkeypatch.setenv("CLUSTERKIT_CONFIG", str(file := tmp_path / "node.toml"))
     done = await run(*CLUSTERKIT, "-p", a.id.port, "ping")
     assert (done.returncode, "cannot read CLUSTERKIT_CONFIG" in done.stderr) == (ExitCode.OK, True)
-    file.write_text("encryption = true")
-    done = await run(*CLUSTERKIT, "-p", a.id.port, "ping")
-    assert (done.returncode, "'required'" in done.stdout + done.stderr) == (ExitCode.USAGE, True)
+    for wrong in ("encryption = true", "encryption = required", '[timers]\nencryption = "required"'):
+        file.write_text(wrong)
+        done = await run(*CLUSTERKIT, "-p", a.id.port, "ping")
+        assert (done.returncode, file.name in done.stdout + done.stderr) == (ExitCode.USAGE, True)
+
+
+async def test_a_variable_does_not_weaken_what_the_module_of_a_worker_requires(monkeypatch, tmp_path):
+    (tmp_path / "tasks.py").write_text(TASKS)
+    monkeypatch.setenv("CLUSTERKIT_ENCRYPTION", "preferred")
+    worker = await forked.start(*CLUSTERKIT, "jobs", "work", "tasks", "--group", "shop", stdout=PIPE, stderr=STDOUT)
+    try:
+        await asyncio.wait_for(worker.stdout.readuntil(b"nothing"), 60)
+        with pytest.raises(EncryptionRequired):
+            await connect("shop", config=OFF)
+    finally:
+        worker.terminate()
+        await worker.communicate()
 
 
 @pytest.mark.usefixtures("required")

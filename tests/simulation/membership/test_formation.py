@@ -421,7 +421,7 @@ def test_added_machines_wait_if_a_seed_refuses_them_over_encryption(theirs, ours
     run(story)
 
 
-def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody():
+def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody(caplog):
     async def story(machines):
         middle = await machines.start("a", "a", encryption="preferred")
         middle.ring.on(MemberDown, (accused := []).append)
@@ -430,5 +430,6 @@ def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody():
         await machines.start("c", "a")
         await asyncio.sleep(30)
         assert (len(middle.ring.alive), accused) == (3, [])
+        assert "'b' requires encryption" in caplog.text
 
     run(story)
