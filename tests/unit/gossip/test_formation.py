@@ -83,6 +83,11 @@ def test_a_seed_that_refuses_the_cookie_is_named():
     assert rejecting_seeds(seeds("mr?")) == rejecting_seeds(None) == ""
 
 
+def test_a_seed_that_refuses_over_encryption_is_named_with_that_cause():
+    cause = rejecting_seeds([seeds("x")[0]._replace(has_other_encryption=True)])
+    assert ("encryption (seed0)" in cause, "cookie" in cause) == (True, False)
+
+
 def test_only_missing_evidence_is_overridden():
     assert "seed1: why" in overridden_seeds(seeds("m?"))
     assert overridden_seeds(seeds("mm?")) == overridden_seeds(seeds("mrr")) == overridden_seeds(None) == ""
