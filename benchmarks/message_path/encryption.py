@@ -1,7 +1,7 @@
-"""Encrypted calls, compared with signed ones, TLS, xoscar and grpc.aio: ``python -m benchmarks.message_path encrypted``.
+"""Encrypted calls against signed ones, TLS, xoscar and grpc.aio: ``python -m benchmarks.message_path encrypted``.
 
-The processes and the checks are those of `benchmarks.message_path.python_rivals`, on asyncio's own loop. "signed" is the
-package of release 0.9.0, which is taken from the git history. xoscar has no TLS.
+The processes and the checks are those of `benchmarks.message_path.python_rivals`, on asyncio's own loop.
+The package of release 0.9.0 is taken from the git history. xoscar has no TLS.
 """
 
 import asyncio

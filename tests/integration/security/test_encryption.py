@@ -105,7 +105,7 @@ async def test_the_longest_names_leave_room_for_the_shares(start_node):
 
 
 class PanicException(BaseException):
-    """What an extension in Rust raises when it cannot start."""
+    """The error of an extension in Rust that cannot start."""
 
 
 @pytest.mark.parametrize("fault", [ImportError, RuntimeError, PanicException, "42.0.0"])
