@@ -132,6 +132,11 @@ def test_the_nodes_of_the_demo_get_the_setting():
     assert child_environment(COOKIE, os.environ)["CLUSTERKIT_ENCRYPTION"] == "required"
 
 
+async def test_the_demo_refuses_a_misspelt_value(monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_ENCRYPTION", "on")
+    assert (await run(*CLUSTERKIT, "demo", "--once")).returncode == ExitCode.USAGE
+
+
 @job
 def double(number: int) -> int:
     return 2 * number

@@ -11,7 +11,19 @@ from typing import Any
 
 import pytest
 
-from clusterkit import TLS, AuthFailed, Client, Config, ConfigError, GenServer, JoinError, Node, call, cast
+from clusterkit import (
+    TLS,
+    AuthFailed,
+    Client,
+    Config,
+    ConfigError,
+    EncryptionRequired,
+    GenServer,
+    JoinError,
+    Node,
+    call,
+    cast,
+)
 from clusterkit.runtime import now
 from clusterkit.testing.proxy import ChaosProxy
 from clusterkit.transport.tcp import TcpNetwork
@@ -76,6 +88,15 @@ async def test_two_nodes_call_each_other(start: Starter, version: ssl.TLSVersion
     b = await start("b", OURS.tls("b", least=version, most=version), seeds=(a.id.address,))
     assert await echo(b, "a").call(Echo.echo, "to a") == "to a"
     assert await echo(a, "b").call(Echo.echo, b"x" * 500_000) == b"x" * 500_000
+
+
+async def test_encryption_works_inside_tls_and_is_still_required_there(start: Starter) -> None:
+    required = PATIENT.with_defaults(encryption="required")
+    a = await start("a", OURS.tls("a"), config=required)
+    b = await start("b", OURS.tls("b"), seeds=(a.id.address,), config=required)
+    assert await echo(b, "a").call(Echo.echo, b"x" * 500_000) == b"x" * 500_000
+    with pytest.raises(EncryptionRequired):
+        await start("c", OURS.tls("c"), seeds=(a.id.address,))
 
 
 async def test_a_client_certificate_needs_no_node_name(start: Starter) -> None:

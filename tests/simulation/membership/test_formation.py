@@ -3,10 +3,13 @@
 import asyncio
 from contextlib import AsyncExitStack
 from itertools import cycle, permutations
+from unittest.mock import create_autospec
 
 import pytest
 
 from clusterkit import AuthFailed, Config, MemberDown, MemberSuspect, Node, NoQuorum
+from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.protocol.events import ConnectFailed
 from clusterkit.testing import Conditions, World, simulate
 from clusterkit.transport.links import Links
 from tests.support.nodes import COOKIE, eventually
@@ -421,7 +424,9 @@ def test_added_machines_wait_if_a_seed_refuses_them_over_encryption(theirs, ours
     run(story)
 
 
-def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody(caplog):
+def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody(caplog, monkeypatch):
+    monkeypatch.setattr(Driver, "step", step := create_autospec(Driver.step, side_effect=Driver.step))
+
     async def story(machines):
         middle = await machines.start("a", "a", encryption="preferred")
         middle.ring.on(MemberDown, (accused := []).append)
@@ -431,5 +436,7 @@ def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody(caplog
         await asyncio.sleep(30)
         assert (len(middle.ring.alive), accused) == (3, [])
         assert "'b' requires encryption" in caplog.text
+        events = [called.args[1] for called in step.call_args_list]
+        assert {event.refused for event in events if isinstance(event, ConnectFailed)} == {False}
 
     run(story)
