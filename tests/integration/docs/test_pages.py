@@ -45,7 +45,6 @@ ELSEWHERE = {
 }
 # The same for commands.
 COMMANDS = {
-    "pip install '.[cli]'": "integration/docs/test_readme.py",
     'pip install "': "integration/docs/test_readme.py",
     "pip wheel": "integration/docs/test_readme.py",
     ".venv/bin/clusterkit demo --once": "integration/cli/test_demo.py",

@@ -1,4 +1,4 @@
-"""The ways to install of the README work. So do its programs."""
+"""The ways to install that the README and the page on deployment show work. So do the README's programs."""
 
 import os
 import re
@@ -9,13 +9,15 @@ from pathlib import Path
 import pytest
 
 README = Path(__file__).parents[3] / "README.md"
+DEPLOYMENT = README.parent / "docs/operations/deployment.md"
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_each_installation_command_works(tmp_path: Path) -> None:
     """The commands run as printed, in a separate environment in which the dependencies are already present."""
-    lines = re.findall(r"^\$ (pip .*?) *(?:#.*)?$", README.read_text(encoding="utf-8"), re.MULTILINE)
+    lines = re.findall(r"`(pip install .*?)`", README.read_text(encoding="utf-8"))
+    lines += re.findall(r"^\$ (pip .*?) *(?:#.*)?$", DEPLOYMENT.read_text(encoding="utf-8"), re.MULTILINE)
     assert len(lines) == 4
     subprocess.run(["git", "clone", "-q", README.parent, tmp_path / "checkout"], check=True, timeout=60)
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True, timeout=120)
@@ -66,11 +68,20 @@ def test_the_ring_program_calls_the_owner_of_each_key(tmp_path: Path) -> None:
     assert output == "hello ada, this is c\nhello bob, this is a\n"
 
 
+def test_the_job_program_prints_its_result(tmp_path: Path) -> None:
+    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
+    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True, timeout=120
+    )
+    assert output == "small-cat.png\n"
+
+
 def test_the_commands_and_the_installation_come_first() -> None:
     start = "\n".join(README.read_text(encoding="utf-8").splitlines()[:35])
     assert re.search(r"(?m)^python3 -m venv .*pip install .*clusterkit demo", start)
     assert re.search(r"(?m)^python3 -m venv .*pip install .* -m pytest", start)
-    assert start.count("\n$ pip ") == 4
+    assert "`pip install '.[cli]'`" in start
 
 
 def test_the_page_stays_short() -> None:
