@@ -5,11 +5,12 @@ loop. If the loop is blocked, the only result is ``clusterkit_node_up`` with the
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError
 from functools import partial
 from itertools import accumulate
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.multicall import to_many
@@ -20,8 +21,10 @@ from clusterkit.admin.server import metrics_of
 from clusterkit.errors import NoSuchMethod, UsageError
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.node import Node
-from clusterkit.sync.cluster import Node as BlockingNode
 from clusterkit.system.loops import run_on
+
+if TYPE_CHECKING:
+    from clusterkit.sync.cluster import Node as BlockingNode
 
 try:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -53,7 +56,7 @@ class NodeCollector:
     """
 
     def __init__(
-        self, *nodes: Node | BlockingNode | Callable[[], Node | BlockingNode | None], workers: bool = False
+        self, *nodes: "Node | BlockingNode | Callable[[], Node | BlockingNode | None]", workers: bool = False
     ) -> None:
         self._nodes = nodes
         self._workers = workers
@@ -78,21 +81,26 @@ class NodeCollector:
         return to_families(readings)
 
 
-def _open_node(node: Node | BlockingNode | None) -> Node | None:
+def is_blocking(node: object) -> "TypeGuard[BlockingNode]":
+    """Recognize a `clusterkit.sync.Node`. Importing that package here would stall the event loop of ``--metrics``."""
+    return issubclass(type(node), getattr(sys.modules.get("clusterkit.sync.cluster"), "Node", ()))
+
+
+def _open_node(node: Any) -> Node | None:
     """Return the plain node that does the work, if it is open in this process."""
-    if isinstance(node, BlockingNode):
+    if is_blocking(node):
         node = node._shared.opened  # noqa: SLF001 - every public method would open it
     return host_of(node) if node is not None and is_open(node) else None
 
 
-def is_open(node: Node) -> bool:
+def is_open(node: Any) -> bool:
     """Return whether a node has been opened, and not closed. Raises `UsageError` for anything but a node."""
-    if not isinstance(node, Node):
-        raise UsageError(f"cannot read metrics from {type(node).__module__}.{type(node).__name__}: pass a node")
     try:
         return not host_of(node).kernel.closed
     except UsageError:
         return False
+    except AttributeError:
+        raise UsageError(f"cannot read metrics from {type(node)}: pass a node") from None
 
 
 def _read(node: Node) -> Reading:
