@@ -81,6 +81,6 @@ async def test_the_view_of_the_manual_reports_all_workers_of_gunicorn(tmp_path):
     async with serve("gunicorn", *options, "shop:app") as server, asyncio.timeout(TIMEOUT):
         found = []
         while found != [["shop-1", "shop-2"]] * 6:
-            texts = await asyncio.gather(*(get(server, "/metrics") for _ in range(6)))
-            found = [nodes_in(text_string_to_metric_families(text)) for text in texts]
+            replies = await asyncio.gather(*(get(server, "/metrics") for _ in range(6)))
+            found = [nodes_in(text_string_to_metric_families(text)) for text in replies]
             assert all(found)

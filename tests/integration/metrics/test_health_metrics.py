@@ -1,4 +1,4 @@
-"""What a node says about its readiness, its certificate and its jobs, in the metrics, the log and the status."""
+"""The reports of a node about its readiness, its certificate and its jobs: metrics, log and status."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
