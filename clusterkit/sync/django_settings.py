@@ -8,6 +8,8 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from clusterkit.errors import ConfigError
+
 
 class Backend(NamedTuple):
     """``CLUSTERKIT``, or one entry of ``CACHES``, ``CHANNEL_LAYERS`` or ``TASKS``."""
@@ -37,3 +39,12 @@ def configured_backends() -> Iterator[Backend]:
         for entry in getattr(settings, setting, {}).values():
             options = entry.get(key) or {}
             yield Backend(entry.get("BACKEND", ""), options.get("group"), options)
+
+
+def options_of(group: str) -> list[Mapping[str, Any]]:
+    """Return the options of each of a group's back ends. Raises `ConfigError` rather than ignore a wish to encrypt."""
+    found = [backend.options for backend in configured_backends() if backend.group == group]
+    for options in found:
+        if (value := options.get("encryption")) in ("preferred", "required"):
+            raise ConfigError(f"Django's settings take no 'encryption': write 'config': Config(encryption={value!r})")
+    return found

@@ -11,7 +11,7 @@ from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.settings.encryption import find_encryption
 from clusterkit.settings.variables import warn_of_settings
-from clusterkit.sync.django_settings import configured_backends
+from clusterkit.sync.django_settings import options_of
 from clusterkit.transport.tls import TLS
 
 MAX_STALL = 15
@@ -125,12 +125,11 @@ def warn_of_second_member(group: str, key: str) -> None:
 def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
     """Add the settings that the caches and channel layers of a Django project give to a group."""
     merged = dict(settings)
-    for backend in configured_backends():
-        if backend.group == group:
-            given: Any = {key: value for key, value in backend.options.items() if key in Settings.__annotations__}
-            for key, value in normalized(given).items():
-                if merged.setdefault(key, value) != value:
-                    raise conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
+    for options in options_of(group):
+        given: Any = {key: value for key, value in options.items() if key in Settings.__annotations__}
+        for key, value in normalized(given).items():
+            if merged.setdefault(key, value) != value:
+                raise conflict(group, f"was given two different values of {key}=, one in CACHES or CHANNEL_LAYERS")
     return merged
 
 

@@ -203,3 +203,18 @@ async def test_status_names_a_plain_client_that_has_gone(start_node, config, out
     row = await row_of(a)
     assert (row["state"], row["text"]) == ("warn", "")
     assert f"127.0.0.1 {outcome}" in row["problems"][-1]["what"]
+
+
+@pytest.mark.parametrize("use", ["sync.Node('shop').open()", "call_command('clusterkit', 'status')"])
+def test_encryption_in_the_wrong_place_of_djangos_settings_is_refused(use):
+    program = """
+import django
+from django.conf import settings
+from django.core.management import call_command
+from clusterkit import sync
+settings.configure(CLUSTERKIT={"group": "shop", "encryption": "required"}, INSTALLED_APPS=["clusterkit.contrib.django"])
+django.setup()
+"""
+    done = forked.run([sys.executable, "-c", program + use], capture_output=True, text=True, timeout=120)
+    assert done.returncode
+    assert "'config': Config(encryption='required')" in done.stderr

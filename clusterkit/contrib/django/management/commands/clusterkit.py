@@ -13,7 +13,7 @@ from django.core.management.base import BaseCommand, CommandError
 from clusterkit.contrib.django.checks import problems_of_setting
 from clusterkit.contrib.django.project import default_group
 from clusterkit.errors import ClusterError
-from clusterkit.sync.django_settings import configured_backends
+from clusterkit.sync.django_settings import options_of
 
 # Django's own options. It has applied the first two already, wherever they stand, and the output ignores the others.
 _OF_DJANGO = ("--settings", "--pythonpath", "--verbosity", "-v")
@@ -60,8 +60,7 @@ class Command(BaseCommand):
 
 def _settings_of(group: str) -> dict[str, Any]:
     """Return the options of ``CLUSTERKIT`` and of the group's back ends."""
-    options = [backend.options for backend in configured_backends() if backend.group == group]
-    return {name: value for own in reversed(options) for name, value in own.items() if value is not None}
+    return {name: value for own in reversed(options_of(group)) for name, value in own.items() if value is not None}
 
 
 def _without_options_of_django(words: Sequence[str]) -> Iterator[str]:
