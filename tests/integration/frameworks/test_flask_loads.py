@@ -4,7 +4,7 @@ import pytest
 from flask import Flask, g
 from flask_sqlalchemy import SQLAlchemy
 
-from clusterkit import CacheGroup, LoadFailed, Node
+from clusterkit import CacheGroup, LoadFailed, Node, register_type
 
 db = SQLAlchemy()
 
@@ -41,6 +41,20 @@ async def count_later(key):
     return count(key)
 
 
+@pytest.mark.quick
+async def test_a_row_is_packed_while_it_can_still_load_its_fields(node, app):
+    def create(name):
+        db.session.add(player := Player(name=name))
+        db.session.commit()  # the next use of a field loads it again
+        return player
+
+    register_type(Player, pack=lambda player: player.name, unpack=lambda name: Player(name=name))
+    with app.app_context():
+        players = CacheGroup(node, "players", create, type=Player)
+    assert (await players.get("bob")).name == "bob"
+
+
+@pytest.mark.quick
 async def test_teardown_functions_get_the_error_and_only_the_values_of_the_load(node, app):
     def load(key):
         g.own = key
