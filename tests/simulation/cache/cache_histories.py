@@ -133,6 +133,8 @@ class Cached(Planned):
     """For two nodes, the times at which the ring of the first did not list the second."""
     is_unreliable: bool = False
     """Whether a request may miss every owner without a fault, through loss of packets or a random picker."""
+    is_distant: bool = False
+    """Whether a round trip may take more than a tenth of ``owner_timeout``."""
 
     def lived(self, life: str, since: float, until: float) -> bool:
         """Whether an instance of a group existed for this whole period."""
@@ -246,6 +248,9 @@ def may_lack_owner(evidence: Cached, got: Got) -> bool:
     """Whether a get on a node without a loader may have failed because no owner was within reach."""
     if got.life not in evidence.without_loader:
         return False
+    timeouts = (one.ended for one in evidence.gets if (one.life, one.outcome) == (got.life, "CallTimeout"))
+    if evidence.is_distant and any(got.began - 1.0 <= at <= got.ended for at in timeouts):
+        return True  # a limit that the guide states
     return evidence.is_unreliable or any(fault.overlaps(got.began, got.ended) for fault in evidence.faults)
 
 

@@ -246,9 +246,11 @@ async def ask(group: CacheGroup, method: str, gets: list[Got], timeout: float) -
     if method == "get":
         return {got.key: await group.get(got.key, timeout=timeout)}
     copies = group.stats.hot_hits
+    has_waited = asyncio.Event()  # other gets then count too, even if no time passes
+    asyncio.get_running_loop().call_soon(has_waited.set)
     fetched = await group.fetch(got.key, timeout=timeout)
     got.source = fetched.source
-    got.is_copy = got.source == "hit" and now() == got.began and group.stats.hot_hits > copies
+    got.is_copy = got.source == "hit" and not has_waited.is_set() and group.stats.hot_hits > copies
     return {got.key: fetched.value}
 
 

@@ -205,6 +205,7 @@ async def caches_under_faults(*, long_split: bool = False) -> Caches:
     latency = chance.choice([0.0005, 0.005, 0.02])
     loss = 0.0 if plan.is_orderly else chance.choice([0.0, 0.0, 0.02])
     evidence.is_unreliable = loss > 0 or evidence.choice.disagree
+    evidence.is_distant = latency >= 0.02
     network = Conditions(latency, latency, loss=loss, fragmentation=0.1)
     sim = SimCluster(plan.nodes, app=evidence.begin, config=plan.config, conditions=network)
 
