@@ -261,10 +261,17 @@ async def look_at_rest(sim: SimCluster, evidence: Caches) -> None:
 
 async def read_new_keys(sim: SimCluster, evidence: Caches) -> None:
     """Check that a new key is loaded once for all nodes, and stays cached."""
+
+    def invalidations() -> int:
+        return sum(group._store.log.seq for group in evidence.held.values())
+
     for key in NEW_KEYS:
+        before = invalidations()
         for _ in range(2):
             names = [*evidence.held] * 2
             await all_of(*(sim.run(name, read(evidence, name, "get", [key], DEFAULT_TIMEOUT)) for name in names))
-        if (loads := sum(load.key == key for load in evidence.loads)) != 1:
+        # A node that was removed has emptied its cache. A request may still bring it an old invalidation.
+        late = invalidations() - before if any(fault.kind == "removed" for fault in evidence.faults) else 0
+        if not 1 <= (loads := sum(load.key == key for load in evidence.loads)) <= 1 + late:
             evidence.wrong.append(f"at rest {key} was loaded {loads} times")
     evidence.wrong += [f"at rest {got}" for got in evidence.gets if got.key in NEW_KEYS and got.outcome != "value"]
