@@ -173,7 +173,9 @@ def wrong_between(sim: SimCluster, evidence: Registries, node: Node, peer: str, 
     seen = {key: version for key, version in found.items() if key[0] == peer}
     dead = evidence.ends.get(life)
     if dead is not None:
-        if seen and at > dead + DETECTOR + SOON and evidence.is_calm(dead, at, name):
+        # A node that reaches nobody takes longer, also if a split has isolated it.
+        witnesses = (evidence.is_calm(dead, at, name, other) for other in sim.names if other not in (name, peer))
+        if seen and at > dead + DETECTOR + SOON and any(witnesses):
             yield f"{name} finds {seen} at {at:.3f}, dead since {dead:.3f}"
         return
     running = {each.id.name: each for each in sim.running}
