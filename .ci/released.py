@@ -88,7 +88,11 @@ def run_tests(release: Path, parts: list[str]) -> bool:
     cores = str(runpy.run_path(str(ROOT / "tests/support/cores.py"))["usable_cores"]())
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", cores, "-m", "not long", *tests]
     command += [f"--deselect={test}" for test in PLAN["excluded"]]
+    shutil.copy(ROOT / "tests/support/resuming.py", release / "tests/support")
+    command += ["-p", "tests.support.resuming"]
     environment = os.environ | {"PYTHONPATH": str(release)}
+    if "CLUSTERKIT_TEST_RECORD" in environment:  # these tests have the same names as today's
+        environment["CLUSTERKIT_TEST_RECORD"] += f"-{PLAN['commit']}"
     return not tests or not subprocess.run(command, cwd=release, env=environment, check=False).returncode  # noqa: S603
 
 

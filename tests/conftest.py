@@ -27,7 +27,7 @@ from tests.support.nodes import COOKIE, QUICK, eventually
 
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
-pytest_plugins = ["tests.support.selection", "tests.support.pausing"]
+pytest_plugins = [f"tests.support.{name}" for name in ("selection", "pausing", "law_seeds", "resuming")]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved CLI contexts
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
@@ -42,6 +42,7 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # by nohup; programs do n
 
 # The same examples in each run, however slow the machine is: no result depends on time or chance.
 settings.register_profile("suite", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("fresh", settings.get_profile("suite"), derandomize=False, database=None)  # .ci/run laws
 settings.load_profile("suite")
 
 ROOT = Path(__file__).parents[1]

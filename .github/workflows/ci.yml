@@ -3,10 +3,15 @@ name: CI
 
 on:
   push:
+    branches: [main] # other branches run through their pull requests
   pull_request:
   schedule:
     - cron: "17 3 * * 1"
   workflow_dispatch:
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 permissions:
   contents: read
@@ -35,6 +40,9 @@ jobs:
         timeout-minutes: 60
       - if: env.WITH_RELEASE == 'true'
         run: .ci/run release
+        timeout-minutes: 120
+      - if: ${{ env.WITH_RELEASE == 'true' && !cancelled() }}
+        run: .ci/run laws 40
 
   readme:
     strategy:

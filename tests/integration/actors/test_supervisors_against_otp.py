@@ -81,10 +81,11 @@ def different_trees(otp: Path, first: int) -> dict[int, list[object]]:
     return found
 
 
+@pytest.mark.law
 @pytest.mark.slow
-@pytest.mark.parametrize("first", with_long(range(0, 1_000, TREES), range(2 * TREES, 1_000)))
-def test_nested_trees_with_links_and_slow_starts_and_stops_behave_as_on_otp(otp: Path, first: int) -> None:
-    assert different_trees(otp, SEED + first) == {}
+@pytest.mark.parametrize("seed", with_long(range(40), range(2, 40)))
+def test_nested_trees_with_links_and_slow_starts_and_stops_behave_as_on_otp(otp: Path, seed: int) -> None:
+    assert different_trees(otp, SEED + seed * TREES) == {}
 
 
 FAULTS = {

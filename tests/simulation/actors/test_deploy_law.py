@@ -16,6 +16,7 @@ def run(seed, caplog):
     return simulate(partial(check, seed, caplog), seed=seed)
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", range(12))
 def test_accepted_work_is_done_or_reported(seed, caplog):
     assert run(seed, caplog) == []

@@ -23,6 +23,7 @@ def run(seed):
     return simulate(partial(check, seed), seed=seed)
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", with_long(range(300), range(2, 300)))
 def test_each_monitor_fires_once_and_no_owned_actor_is_left_behind(seed):
     assert run(seed) == []

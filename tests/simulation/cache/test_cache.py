@@ -55,6 +55,7 @@ def broken(seed: int) -> list[str]:
     return broken_promises(played(seed))
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_cache_rules_hold_for_one_seed() -> None:
     assert broken_promises(await caches_under_faults()) == []
@@ -71,6 +72,7 @@ def test_cache_rules_hold_for_thousands_of_seeds() -> None:
     assert violations_by_seed(range(3_000), broken) == {}
 
 
+@pytest.mark.law
 @pytest.mark.long
 @pytest.mark.simulation
 async def test_cache_rules_hold_for_one_seed_with_a_long_split() -> None:

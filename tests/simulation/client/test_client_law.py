@@ -8,6 +8,7 @@ from tests.simulation.client.client_law import SETTINGS, violations
 from tests.support.marks import long
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", [*range(5), *map(long, range(5, 500))])
 def test_each_key_behaves_like_one_copy(seed):
     assert violations(seed) == []

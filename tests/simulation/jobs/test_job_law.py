@@ -38,6 +38,7 @@ def test_a_job_does_what_a_straight_run_does(seed, faults):
     assert simulate(lambda: violations(FAULTS[faults]), seed=seed) == []
 
 
+@pytest.mark.law
 @pytest.mark.long
 @pytest.mark.parametrize("faults", FAULTS)
 @pytest.mark.parametrize("seed", range(100, 200))

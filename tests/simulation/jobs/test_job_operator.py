@@ -41,10 +41,12 @@ async def test_job_guarantees_hold_for_one_seed():
     assert any(operator.accepted.values())
 
 
+@pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.usefixtures("_no_crashes")
-def test_job_guarantees_hold_for_a_fixed_seed():
-    assert violations(1) == []
+@pytest.mark.parametrize("seed", [1])
+def test_job_guarantees_hold_for_a_fixed_seed(seed):
+    assert violations(seed) == []
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ from tests.support.marks import long
 from tests.support.seeds import first_failing_seed, violations_by_seed
 
 
+@pytest.mark.law
 @pytest.mark.simulation(seed=1)
 async def test_the_bank_is_right():
     bank = await a_day_at_the_bank()
@@ -56,6 +57,7 @@ def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
 # -- drawn classes
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", [*range(4), *map(long, range(4, 500))])
 def test_a_call_of_a_drawn_class_takes_effect_once(seed):
     assert receipt_law.violations(seed) == []

@@ -21,6 +21,7 @@ def violations(seed, caplog):
     return compare_runs(seed, lambda: caplog.text)[1]
 
 
+@pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2, 3, 4, 5, 10, 16])
 def test_callers_cannot_tell_that_an_actor_was_stopped_moved_or_killed(seed, caplog):

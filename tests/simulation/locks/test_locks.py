@@ -53,6 +53,14 @@ def test_no_two_holders_overlap_under_faults(place: Any, seeds: range, faults: l
     assert check(seeds, place).keys() >= {"enter", "write", "fenced", "done", *faults}
 
 
+@pytest.mark.law
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("place", [OneFile, Etcd, Voters])
+def test_no_two_holders_overlap_for_one_seed(place: Any, seed: int) -> None:
+    assert faults_of(simulate_locks(seed, place)) == []
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("place", [OneFile, Etcd, Voters])

@@ -55,6 +55,7 @@ def run(seed, folder):
     simulate(main, seed=seed)
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", with_long(range(1_000), set(range(1_000)) - QUICK))
 def test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog):
     run(seed, tmp_path)

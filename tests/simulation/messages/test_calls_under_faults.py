@@ -20,6 +20,7 @@ SEEDS = 20
 EVERY_RUN = 3
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_nothing_lost_or_duplicated_and_every_call_error_is_explained() -> None:
     evidence = await calls_under_faults()

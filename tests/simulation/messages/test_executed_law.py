@@ -222,6 +222,7 @@ def run(seed, *, has_faults):
     return history
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", with_long(range(100), range(2, 100)))
 def test_every_error_of_a_handler_arrives_with_its_class_and_says_maybe(seed):
     history = run(seed, has_faults=False)
@@ -235,6 +236,7 @@ def test_every_error_of_a_handler_arrives_with_its_class_and_says_maybe(seed):
             assert claims(error) == ["maybe"], attempt
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", with_long(range(300), range(4, 300)))
 def test_no_means_that_the_handler_never_ran_whatever_fails(seed):
     history = run(seed, has_faults=True)

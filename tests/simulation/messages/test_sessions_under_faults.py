@@ -47,6 +47,7 @@ def broken(scenario: Scenario, seed: int) -> list[str]:
 # -- connections break, incarnations live ------------------------------------------------
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_nothing_is_lost_duplicated_or_reordered_when_connections_break() -> None:
     assert verdict(await sessions_under_faults()) == []
@@ -66,6 +67,7 @@ def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> Non
 # -- incarnations come and go ------------------------------------------------------------
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_nodes_restart_and_every_message_is_accounted_for() -> None:
     assert verdict_on_restarts(await restarts_under_faults()) == []
@@ -269,6 +271,7 @@ def test_a_fault_planted_in_restarts_is_found(
     assert first_failing_seed(200, partial(broken, restarts_under_faults), sentence, likely) < 200
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("scenario", [sessions_under_faults, restarts_under_faults])
 @pytest.mark.parametrize("seed", with_long(range(40), set(range(2, 40))))
 def test_the_law_holds_with_encryption(scenario: Scenario, seed: int) -> None:

@@ -212,6 +212,14 @@ def test_store_guarantees_hold_with_sick_disks(copies, caplog):
     assert any(operation.ok for operation in operator.evidence.history)
 
 
+@pytest.mark.law
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("copies", [3, 5])
+def test_store_guarantees_hold_with_sick_disks_for_one_seed(seed, copies, caplog):
+    play(seed, copies, caplog)
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("copies", [3, 5])

@@ -32,6 +32,7 @@ def violations(seed, kind=None, actions=None):
     return simulate(an_ordinary_day, kind, actions, seed=seed, limit=LIMIT).violations()
 
 
+@pytest.mark.law
 @pytest.mark.simulation(limit=LIMIT)
 async def test_store_guarantees_hold_for_one_seed():
     operator = await an_ordinary_day()

@@ -39,6 +39,7 @@ def check_seeds(family: str, seeds: range) -> None:
         assert any(verdict.with_gap for verdict in verdicts.values())
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 @pytest.mark.parametrize("family", FAMILIES)
 async def test_gap_rules_hold_for_one_seed(family):
