@@ -10,13 +10,12 @@ cursor between two calls, and connecting for each call is slow.
 import asyncio
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, TypeVar
 
-from clusterkit.core.contexts import contextmanager
 from clusterkit.introspection.libraries import has_threads
 from clusterkit.runtime import Tasks, is_simulated, on_beat
 from clusterkit.system.logs import warn_once
@@ -33,10 +32,7 @@ def call_and_clean_up(work: Callable[[], T], *, own_session: bool = False) -> T:
     With ``own_session``, it does not use the session that `inherits_session` has found.
     """
     try:
-        if not own_session:
-            return work()
-        with _own_app_context(sys.modules["flask"]):
-            return work()
+        return copy_context().run(_with_own_session, work) if own_session else work()
     finally:
         _clean_connections(is_done=True)
 
@@ -45,13 +41,16 @@ def call_and_clean_up(work: Callable[[], T], *, own_session: bool = False) -> T:
 
 
 def inherits_session() -> bool:
-    """Return whether the current context holds an application context of Flask, whose session can be replaced.
+    """Return whether the current context holds a session of Flask-SQLAlchemy that can be replaced.
 
     With SQLite in memory it cannot. All sessions share one connection, so closing one would roll back the others.
     """
     if not (app := getattr(sys.modules.get("flask"), "current_app", None)):
         return False
-    engines = getattr(app.extensions.get("sqlalchemy"), "engines", {}).values()
+    database = app.extensions.get("sqlalchemy")
+    if not isinstance(database, getattr(sys.modules.get("flask_sqlalchemy"), "SQLAlchemy", ())):
+        return False
+    engines = database.engines.values()
     return not any(type(getattr(engine, "pool", None)).__name__ == "StaticPool" for engine in engines)
 
 
@@ -65,29 +64,21 @@ def warn_of_shared_session(group: str) -> None:
     )
 
 
-@contextmanager
-def _own_app_context(flask: Any) -> Iterator[None]:
-    """Enter a new application context. It shows the inherited values of ``g``, except to the teardown functions."""
-    inherited, context = dict(vars(flask.g)), flask.current_app.app_context()
+def _with_own_session(work: Callable[[], T]) -> T:
+    """Call ``work`` in a new application context, for which Flask-SQLAlchemy makes a new session.
+
+    The context is never popped, and ends with the caller's copy of the context variables. Popping would run the
+    program's teardown functions, which may roll back the work of a view that waits for this call.
+    """
+    flask = sys.modules["flask"]
+    context = flask.current_app.app_context()
+    context.g = flask.globals.app_ctx.g
     context.push()
-    (own := vars(flask.g)).update(inherited)
-    failure = None
     try:
-        yield
-    except BaseException as error:
-        failure = error
-        raise
+        return work()
     finally:
-        for name in [name for name in own if name in inherited and own[name] is inherited[name]]:
-            del own[name]  # a teardown function would close it
-        inside = copy_context()
-        try:
-            context.pop(failure)
-        except Exception as error:  # noqa: BLE001 - the program's function may expect a request
-            text = "a teardown function of Flask failed after a load: %s"
-            warn_once(logger, text, repr(error), key=type(error).__name__)
-            with suppress(Exception):  # Flask has skipped the other teardown functions
-                inside.run(context.app.extensions["sqlalchemy"].session.remove)
+        with suppress(Exception):  # it must not replace the outcome of the work
+            context.app.extensions["sqlalchemy"].session.remove()
 
 
 # -- Django

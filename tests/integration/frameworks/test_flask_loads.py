@@ -3,6 +3,7 @@
 import pytest
 from flask import Flask, g
 from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy.orm import Session
 
 from clusterkit import CacheGroup, LoadFailed, Node, register_type
 
@@ -55,30 +56,20 @@ async def test_a_row_is_packed_while_it_can_still_load_its_fields(node, app):
 
 
 @pytest.mark.quick
-async def test_teardown_functions_get_the_error_and_only_the_values_of_the_load(node, app):
+async def test_loads_share_g_and_end_nothing_but_their_own_session(node, app):
     def load(key):
-        g.own = key
-        return g.tenant * int(key)
+        g.loads += count(key)
+        return g.loads * int(key)
 
-    seen = []
-    app.teardown_appcontext(lambda error: seen.append((list(g), type(error))))
+    ended = []
+    app.teardown_appcontext(ended.append)
     with app.app_context():
-        g.tenant = "x"
+        g.loads = 0
         group = CacheGroup(node, "labels", load)
-        assert await group.get("2") == "xx"
+        assert await group.get("2") == 2
         with pytest.raises(LoadFailed):
             await group.get("two")
-        assert seen == [(["own"], type(None)), (["own"], ValueError)]
-        assert list(g) == ["tenant"]
-
-
-async def test_a_teardown_function_that_needs_a_request_fails_no_load_and_keeps_no_connection(node, app, caplog):
-    app.teardown_appcontext(lambda _: g.began)
-    with app.app_context():
-        g.began = 1
-        assert await CacheGroup(node, "counts", count).get_many(["a", "b"]) == {"a": 1, "b": 1}
-        assert db.engine.pool.checkedout() == 0
-    assert caplog.text.count("a teardown function of Flask failed") == 1
+        assert (g.loads, ended, db.engine.pool.checkedout()) == (2, [], 0)
 
 
 @pytest.mark.parametrize("app", ["sqlite://"], indirect=True)
@@ -102,8 +93,18 @@ async def test_a_loader_that_shares_the_session_gets_one_warning(node, app, capl
     assert caplog.text.count("its loader is async") == warnings
 
 
-async def test_a_teardown_function_commits_the_changes_of_a_load(node, app):
-    app.teardown_appcontext(lambda _: db.session.commit())
+async def test_an_application_without_the_extension_keeps_its_transaction_and_gets_no_warning(node, app, caplog):
+    async def load_later(key):
+        return key
+
     with app.app_context():
-        await CacheGroup(node, "players", lambda name: db.session.add(Player(name=name))).get("bob")
-        assert Player.query.count() == 2
+        session = Session(db.engine)
+    plain = Flask("plain")
+    plain.teardown_appcontext(lambda _: session.close())
+    with plain.app_context():
+        session.add(Player(name="bob"))
+        await CacheGroup(node, "upper", str.upper).get("a")
+        await CacheGroup(node, "later", load_later).get("a")
+        session.commit()
+        assert session.query(Player).count() == 2
+    assert "its loader is async" not in caplog.text
