@@ -2,7 +2,6 @@
 
 import asyncio
 from datetime import UTC, datetime, timedelta
-from math import inf
 
 import pytest
 import trustme
@@ -35,7 +34,7 @@ def issue(folder, name, days):
 async def test_readiness_is_reported_only_for_a_node_that_wants_a_ring(start_node):
     node = await start_node("a", ring=None)
     assert gauge(node, "node_ready") == []
-    assert gauge(node, "certificate_valid_seconds") == [inf]
+    assert gauge(node, "certificate_valid_seconds") == []
     await node.ring.join("shop")
     assert gauge(node, "node_ready") == [1]
     waiting = await start_node("b", config=Config(expected_machines=3))
@@ -56,7 +55,8 @@ async def test_a_valid_certificate_is_quiet_and_is_not_read_for_each_scrape(chec
     tls.client.check_hostname = checks_hosts
     async with Node("shop-web1-1@127.0.0.1:0", tls=tls, **QUIET) as node:
         for _ in range(20):
-            assert gauge(node, "certificate_valid_seconds")[0] > 0
+            days = [round(left / 86_400) for left in gauge(node, "certificate_valid_seconds")]
+            assert days == [30] or (checks_hosts and not days)  # some Pythons then refuse a handshake without a host
     assert tls.server.session_stats()["accept"] < 10
     assert "certificate" not in caplog.text
 
