@@ -1,5 +1,7 @@
 """Format text for logs and terminals: make text from users and other nodes safe, and write durations and counts."""
 
+import re
+
 _JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
 _SPACES = "\u00a0\u2009\u202f\u3000"  # no-break, thin and ideographic
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
@@ -76,3 +78,13 @@ def counted(count: int, noun: str) -> str:
     ('1 member', '3 members')
     """
     return f"{count} {noun}{'s' * (count != 1)}"
+
+
+def version_numbers(version: str) -> list[int]:
+    """Return the leading numbers of a version.
+
+    >>> version_numbers("8.2") < version_numbers("8.10.1rc1")
+    True
+    """
+    release = re.split("[^0-9.]", version)[0]
+    return [int(number) for number in release.split(".") if number]

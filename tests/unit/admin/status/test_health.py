@@ -306,3 +306,8 @@ def test_jobs_that_cannot_be_counted_are_reported_although_the_stores_work() -> 
         return await ask_status(Failing(1), 60.0)
 
     assert {each["name"]: each["state"] for each in simulate(ask)["rows"]}["jobs"] == "warn"
+
+
+def test_versions_are_ordered_by_their_numbers() -> None:
+    members = [member("a", version="0.10.0"), member("b", version="0.9.0"), member("c", version=None)]
+    assert shown(judge("r", "a", members))[2] == "warn  versions  unknown on c; 0.9.0 on b; 0.10.0 on a"
