@@ -10,7 +10,19 @@ from itertools import cycle, product
 
 import pytest
 
-from clusterkit import GenServer, Mailbox, MailboxFull, NoReply, NoSuchMethod, OperationError, call, connect, errors
+from clusterkit import (
+    CallTimeout,
+    Config,
+    GenServer,
+    Mailbox,
+    MailboxFull,
+    NoReply,
+    NoSuchMethod,
+    OperationError,
+    call,
+    connect,
+    errors,
+)
 from clusterkit.actors import dispatch
 from clusterkit.actors.streams import reader, source
 from clusterkit.kernel import exceptions, inbound
@@ -29,6 +41,7 @@ WAYS = [*product(["name"], HANDLERS), ("retry", "plain"), ("multicall", "plain")
 WAYS += [("key", handler) for handler in HANDLERS if handler != "event"]
 CALLERS = ["own node", "member", "client of the node", "client of another"]
 FAULTS = ["none", "none", "reset", "split", "suspend", "restart"]
+TIMEOUT = 2  # seconds, for every route but multicall, which has the node's default
 
 
 @dataclass(frozen=True)
@@ -41,9 +54,17 @@ class Attempt:
     caller: str
     delay: float  # before the handler raises
 
+    @property
+    def outlasts_call(self):
+        return self.delay > timeout_of(self.route)
+
 
 class Failures(ExceptionGroup):
     pass
+
+
+def timeout_of(route):
+    return Config().call_timeout if route == "multicall" else TIMEOUT
 
 
 def claims(error):
@@ -54,14 +75,21 @@ def claims(error):
 
 
 def draw(seed):
-    """Return one attempt for each way and caller. Together they have every cause."""
+    """Return one attempt for each way and caller. Together they have every cause.
+
+    Each caller also makes two attempts whose handlers outlast the call. With many more, few others would get a turn.
+    """
     rng = random.Random(seed)
     causes = cycle(rng.sample(CAUSES, len(CAUSES)))
-    pairs = [(way, caller) for way, caller in product(WAYS, CALLERS) if way[0] != "multicall" or "client" not in caller]
-    rng.shuffle(pairs)
+    plans = []
+    for caller in CALLERS:
+        ways = [way for way in WAYS if way[0] != "multicall" or "client" not in caller]
+        plans += [(next(causes), way, caller, rng.choice([0, 0, 0.01, 0.5])) for way in ways]
+        plans += [(rng.choice(CAUSES), way, caller, timeout_of(way[0]) + 1) for way in rng.sample(ways, 2)]
+    rng.shuffle(plans)
     return [
-        Attempt(number, next(causes), rng.choice(SHAPES), *way, caller, rng.choice([0, 0, 0.01, 0.5]))
-        for number, (way, caller) in enumerate(pairs)
+        Attempt(number, cause, rng.choice(SHAPES), *way, caller, delay)
+        for number, (cause, way, caller, delay) in enumerate(plans)
     ]
 
 
@@ -174,7 +202,7 @@ class History:
             await asyncio.sleep(self.rng.choice([1, 8]))
             sim.heal()
         elif fault == "suspend":
-            await sim["b"].suspend("mailer")
+            await sim["b"].suspend("mailer", timeout=30)  # it waits for the running handler
             await asyncio.sleep(3)
             await sim["b"].resume("mailer")
         elif fault == "restart":
@@ -187,6 +215,8 @@ class History:
             await self.send(attempt)
         except Exception as error:
             self.errors[attempt] = error
+        if attempt.outlasts_call:
+            await asyncio.sleep(1)  # so that its handler does not hold up the next attempts
 
     async def send(self, attempt):
         caller, name, number = self.callers[attempt.caller], attempt.handler.replace(" ", "_"), attempt.number
@@ -195,12 +225,12 @@ class History:
                 raise error
             return
         if attempt.route == "key":
-            keys, key = caller.actors(Mailer).with_(timeout=2), f"key {number % 7}"
+            keys, key = caller.actors(Mailer).with_(timeout=TIMEOUT), f"key {number % 7}"
             start = (
                 partial(keys.stream, key) if name.endswith("item") else lambda _, *args: getattr(keys[key], name)(*args)
             )
         else:
-            ref = caller.ref(Mailer, "mailer", on="b").with_(timeout=2, retry=3 * (attempt.route == "retry"))
+            ref = caller.ref(Mailer, "mailer", on="b").with_(timeout=TIMEOUT, retry=3 * (attempt.route == "retry"))
             start = ref.stream if name.endswith("item") else ref.call
         if name.endswith("item"):
             async with start(getattr(Mailer, name), number) as items:
@@ -225,11 +255,14 @@ def run(seed, *, has_faults):
 @pytest.mark.parametrize("seed", with_long(range(100), range(2, 100)))
 def test_every_error_of_a_handler_arrives_with_its_class_and_says_maybe(seed):
     history = run(seed, has_faults=False)
-    assert {attempt.cause for attempt in history.attempts} == set(CAUSES)
-    assert set(history.errors) == {attempt for attempt in history.attempts if attempt.cause != "nothing"}
+    late = {attempt for attempt in history.attempts if attempt.outlasts_call}
+    assert {attempt.cause for attempt in history.attempts if attempt not in late} == set(CAUSES)
+    assert set(history.errors) == late | {attempt for attempt in history.attempts if attempt.cause != "nothing"}
     assert {executed for _, executed in history.originals} == {"no"}
     for attempt, error in history.errors.items():
-        if attempt.shape == "plain" and attempt.cause in CLASSES:
+        if attempt in late:
+            assert (type(error), claims(error), history.begun[attempt.number]) == (CallTimeout, ["maybe"], 1), attempt
+        elif attempt.shape == "plain" and attempt.cause in CLASSES:
             assert type(error) is CLASSES[attempt.cause]
         if attempt.shape != "nested groups":  # only four levels travel
             assert claims(error) == ["maybe"], attempt
