@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, DeadLetter, GenServer, LinkFull, Node, NoSuchServer, call, cast
-from clusterkit.kernel.starting import GRACE
+from clusterkit.kernel.starting import GRACE, SET_UP
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -132,3 +132,18 @@ async def test_the_outbox_limits_the_backlog() -> None:
         await asyncio.sleep(1)
         assert lines == list(range(accepted))
         assert accepted > 490
+
+
+async def test_the_grace_outlasts_the_set_up_even_if_no_message_waits() -> None:
+    lines: list[int] = []
+    async with SimCluster(2) as sim:
+        await go_down(sim, "kill")
+        await sim["a"].ref(Log, "early", on="b").cast(Log.write, 1)
+        b = await sim.start("b")
+        await sim.run("b", b.start(Log(lines), name="early"))
+        await asyncio.sleep((SET_UP + GRACE) / 2)
+        await sim["a"].ref(Log, "late", on="b").cast(Log.write, 2)
+        await asyncio.sleep(0.1)
+        await sim.run("b", b.start(Log(lines), name="late"))
+        await asyncio.sleep(GRACE)
+        assert lines == [1, 2]

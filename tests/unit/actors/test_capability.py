@@ -48,3 +48,12 @@ def test_capability_of_an_unopened_node_raises_usage_error() -> None:
     with pytest.raises(UsageError, match="not started"):
         _ = node.services
     assert isinstance(Node.services, Provided)
+
+
+def test_load_all_imports_each_declared_class() -> None:
+    class Owner:
+        present = Provided(Desks)
+        missing = Provided("no_such_capability:Desks")
+
+    with pytest.raises(ModuleNotFoundError, match="no_such_capability"):
+        Provided.load_all(Owner)

@@ -57,10 +57,12 @@ class Mesh:
     def __getitem__(self, name: str) -> Membership:
         return self.machines[name]
 
-    def start(self, name: str, boot: int = 10, *, saved: Full | None = None, seeds: bool = False) -> Membership:
+    def start(
+        self, name: str, boot: int = 10, *, saved: Full | None = None, seeds: bool = False, **how: Any
+    ) -> Membership:
         """Start an incarnation of a node."""
         rng = Random(f"{self._seed}:{name}:{boot}")
-        machine = Membership(node_of(name, boot), rng, lambda: WALL + self.now, **self._how)
+        machine = Membership(node_of(name, boot), rng, lambda: WALL + self.now, **self._how, **how)
         self.machines[name] = machine
         self.effects[name] = []
         self.step(name, Started(saved, seeds))

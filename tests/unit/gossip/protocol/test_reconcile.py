@@ -2,9 +2,10 @@
 
 import pytest
 
-from clusterkit.gossip.members import State
-from clusterkit.gossip.protocol.events import ConnectFailed, KeepLink, Remove, SetVerdict, SetWeight
+from clusterkit.gossip.members import MemberRemoved, State
+from clusterkit.gossip.protocol.events import ConnectFailed, KeepLink, Notify, Remove, SetVerdict, SetWeight
 from clusterkit.gossip.protocol.messages import News, Pull
+from clusterkit.gossip.protocol.reported import ReportedMembers
 from tests.unit.gossip.memberships import Mesh, node_of, sent
 
 MEMBERS = "abcdefghi"
@@ -86,3 +87,15 @@ def test_members_that_meet_repeat_no_news_and_pull_within_a_budget(mesh):
     assert len(sent(mesh.effects["z"], Pull)) <= 4
     mesh.wait(5)
     assert mesh.agree()
+
+
+def test_a_node_that_returns_reports_a_removal_that_it_has_missed():
+    mesh, reported = Mesh("a", "b"), ReportedMembers()
+    reported.update("b", None, mesh["a"].members["b"], fence=0)  # during its earlier stay
+    mesh.step("a", Remove("b"))
+    mesh.run()
+    mesh.start("z", seeds=True, reported=reported)
+    mesh.link("a", "z")
+    mesh.run()
+    events = [effect.event for effect in mesh.of("z", Notify)]
+    assert [event.member.name for event in events if isinstance(event, MemberRemoved)] == ["b"]
