@@ -1,7 +1,7 @@
 """The demo's cluster: start, call, kill and stop node processes. It prints nothing, and knows none of the demo's steps.
 
-Every wait is limited to ``timeout`` seconds, and raises `Broken` with the reason if that is not enough. After
-`DemoCluster.aclose`, no process is left.
+Every wait is limited to ``timeout`` seconds, and raises `Broken` with the reason if that is not enough. Starting may
+take longer, unless a process exits. After `DemoCluster.aclose`, no process is left.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ _NAMES = (
     "kilo lima mike november oscar papa quebec romeo sierra tango"
 )
 _MARGIN = 1.0  # seconds added at each hop, so that the innermost timeout expires first and its error is reported
+_START_FACTOR = 6  # starting needs far more processor time than any check, so a busy machine delays it most
 _KILL_TIMEOUT = 10.0  # seconds
 _TIMEOUT = 60.0  # seconds for a reply; a dead node is noticed sooner, because its port refuses connections
 _INTERVAL_PER_NODE = 0.01  # seconds; with more nodes, each is polled less often
@@ -122,6 +123,7 @@ class DemoCluster:
     def __init__(self, folder: Path, count: int, cookie: str, timeout: float, app: str = APP) -> None:
         self.folder = folder
         self.timeout = timeout
+        self.start_timeout = _START_FACTOR * timeout
         self.is_replicated = count >= REPLICAS
         """Whether the nodes replicate the data. Two nodes would lose their quorum in a crash, so they share SQLite."""
 
@@ -161,9 +163,10 @@ class DemoCluster:
 
         ``started`` is called for each of them as soon as its app responds.
         """
-        deadline = now() + self.timeout
+        deadline = now() + self.start_timeout
+        ready = self.running
         stopped = [node for node in self.nodes if not node.running]
-        seed = (self.running or self.nodes)[0]
+        seed = (ready or self.nodes)[0]
         if not seed.port:  # the first start: the other nodes need the port that the seed is given
             await seed.start(None, deadline)
 
@@ -171,18 +174,28 @@ class DemoCluster:
             if not node.running:
                 await node.start(None if node is seed else seed.address, deadline)
             self.watch.follow(node)
-            await self.until(lambda: self._not_ready(node))
+            await self.until(lambda: self._not_ready(node), deadline)
             started(node)
+            ready.append(node)
 
-        await together(map(start_node, stopped))
-        await self.until_members(self.nodes)
+        await together([*map(start_node, stopped), self.until(lambda: self._not_joined(ready), deadline + _MARGIN)])
 
     async def _not_ready(self, node: NodeProcess) -> str:
         node.check_running()
         if node.name not in self.watch.views:
             return f"{node.name} does not answer on {node.address}"
-        reply = await self.try_call(node, "pid")
+        try:
+            reply = await self.try_call(node, "pid")
+        except Broken as error:  # a request has only the timeout of a check
+            return str(error)
         return "" if reply.get("value") == node.pid else f"the app on {node.name} is not ready: {reply}"
+
+    async def _not_joined(self, ready: Sequence[NodeProcess]) -> str:
+        for node in ready:
+            node.check_running()
+        if starting := [node.name for node in self.nodes if node not in ready]:
+            return f"{starting[0]} did not start in time"
+        return differing(self.watch.views, [node.name for node in self.nodes])
 
     async def stop(self, nodes: Sequence[NodeProcess], which: signal.Signals) -> None:
         """Signal some nodes simultaneously, and check that they exit the way that signal should make them."""
@@ -226,9 +239,10 @@ class DemoCluster:
 
     # -- waiting
 
-    async def until(self, problem: Callable[[], Awaitable[str]]) -> None:
+    async def until(self, problem: Callable[[], Awaitable[str]], deadline: float | None = None) -> None:
         """Wait until ``problem`` returns an empty string. At the timeout, raise `Broken` with its latest result."""
-        deadline = now() + self.timeout
+        if deadline is None:
+            deadline = now() + self.timeout
         while reason := await problem():
             if now() >= deadline:
                 raise Broken(reason)

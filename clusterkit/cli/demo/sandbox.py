@@ -46,5 +46,5 @@ async def _keep_running(cluster: DemoCluster, node: NodeProcess) -> None:
         say(f"{node.name} has stopped")
         await asyncio.sleep(_DOWNTIME)
         seed = next((other.address for other in cluster.running), None)
-        await node.start(seed, now() + cluster.timeout)
+        await node.start(seed, now() + cluster.start_timeout)
         say(f"{node.name} is running again as process {node.pid}")
