@@ -70,11 +70,12 @@ def test_a_large_message_uses_one_step():
 @pytest.mark.parametrize(("excess", "expected"), [(FULL, "abc"), (ROOMY, "abcabc"), (BEYOND_BYTES, "")])
 def test_senders_take_turns_at_the_pace_of_the_mailbox(excess, expected):
     rules, taken = Admission(Policy.BLOCKING), ""
-    rules.steps = {name: name for name in "abc"}
+    for name in "abca":
+        rules.add_step(name, name)
     for _ in range(6):
         for name in rules.next_steps(excess, is_empty=False):
             taken += name
-            rules.steps[name] = name
+            rules.add_step(name, name)
     assert taken == expected
     assert sorted(rules.next_steps(excess, is_empty=True)) == list("abc")
     assert rules.next_steps(ROOMY, is_empty=False) == []
@@ -85,6 +86,6 @@ def test_an_excess_drains_although_senders_keep_asking(seed):
     rng, rules = random.Random(seed), Admission(Policy.BLOCKING)
     excess = first = rng.randrange(1, 200)
     for _ in range(2 * first + 1):
-        rules.steps[rng.randrange(5)] = None
+        rules.add_step(rng.randrange(5), None)
         excess += len(rules.next_steps(Load(excess - 1, -1), is_empty=False)) - 1
     assert excess <= 0
