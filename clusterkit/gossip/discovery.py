@@ -18,19 +18,19 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 from clusterkit import runtime
-from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
+from clusterkit.core.identity import NodeId, check_name, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.replication.frames import HORIZON
+from clusterkit.gossip.seed_table import DNS_SCHEME, SeedAddress
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 
 NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
 
 MAX_SEED_ADDRESSES = 256  # a full mesh has no more members, and one that answers is enough
-_SCHEME = "dns+tcp://"
 _CALLABLE = "seeds()"  # the key under which its failures are reported
 
 
@@ -80,25 +80,6 @@ class Seed:
     """Whether to dial all addresses of the host."""
 
 
-class SeedAddress(NamedTuple):
-    """One address to dial, and the seed that it comes from."""
-
-    text: str
-    name: str | None
-    host: str
-    port: int
-
-    @property
-    def shown(self) -> str:
-        """The seed; with the address, if the seed is a host name.
-
-        >>> SeedAddress("dns+tcp://members.example:7022", None, "10.0.0.1", 7022).shown
-        'dns+tcp://members.example:7022 (10.0.0.1:7022)'
-        """
-        where = format_host_port(self.host, self.port)
-        return f"{self.text} ({where})" if self.text.startswith(_SCHEME) else self.text
-
-
 @dataclass(frozen=True, slots=True)
 class FoundSeeds:
     """The result of one round: addresses, and the failures by seed (or ``seeds()``, for the callable)."""
@@ -117,14 +98,14 @@ def parse_seed(text: str) -> Seed:
     """
     if not isinstance(text, str):
         raise ConfigError(f"a seed must be a str like '127.0.0.1:7022', not {type(text).__name__}: {text!r}")
-    many = text.startswith(_SCHEME)
+    many = text.startswith(DNS_SCHEME)
     if not many and "://" in text:
-        raise AddressError(f"seed {text!r}: unknown scheme; use host:port, or {_SCHEME}host:port")
+        raise AddressError(f"seed {text!r}: unknown scheme; use host:port, or {DNS_SCHEME}host:port")
     if "@" in text and not many:
         node = NodeId.parse(text)
         seed = Seed(text, node.name, node.host, node.port)
     else:
-        seed = Seed(text, None, *parse_host_port(text.removeprefix(_SCHEME), whole=text), many)
+        seed = Seed(text, None, *parse_host_port(text.removeprefix(DNS_SCHEME), whole=text), many)
     if not seed.port:
         raise AddressError(f"seed {text!r}: port 0 cannot be dialled")
     return seed

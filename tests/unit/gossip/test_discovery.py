@@ -13,12 +13,12 @@ from clusterkit.gossip.discovery import (
     DiscoverySettings,
     FoundSeeds,
     Seed,
-    SeedAddress,
     check_seeds,
     find_addresses,
     parse_seed,
     read_environment,
 )
+from clusterkit.gossip.seed_table import SeedAddress
 from clusterkit.testing.loop import SimulatedEnvironment, SimulationLoop, running_simulation
 
 DNS = "dns+tcp://members.example:7022"
