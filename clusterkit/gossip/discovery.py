@@ -15,10 +15,10 @@ name that does not resolve) is reported for that seed, and does not affect the o
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from clusterkit import runtime
 from clusterkit.core.identity import NodeId, check_name, parse_host_port
@@ -78,6 +78,18 @@ class Seed:
     port: int
     many: bool = False
     """Whether to dial all addresses of the host."""
+
+
+class GroupContacts(NamedTuple):
+    """How the node of a group finds the other nodes, besides its seeds."""
+
+    name: str
+    workers: Seeds
+    """The other workers on this machine."""
+    unmet: Callable[[], Collection[str]] = tuple
+    """Returns the workers that were running before this one, and that it has not met."""
+    has_others: bool = False
+    """Whether other nodes were found when this one started."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from clusterkit.gossip import join
+from clusterkit.gossip import evidence
 from clusterkit.gossip.formation import SeedState, missing_seeds
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.store.protocol.foreign import Screening
@@ -100,7 +100,7 @@ def test_store_guarantees_survive_operator_mistakes_for_a_thousand_seeds(first):
 
 
 def a_node_needs_no_seeds(monkeypatch):
-    monkeypatch.setattr(join, "missing_seeds", lambda _: "")
+    monkeypatch.setattr(evidence, "missing_seeds", lambda _: "")
     return ("memory", 0, [mishaps.new_name], ["empty"]), "hidden without a report"
 
 
@@ -108,7 +108,7 @@ def silence_counts_as_a_refusal(monkeypatch):
     def refusing(seed):
         return seed._replace(state=SeedState.REFUSES) if seed.state is SeedState.UNKNOWN else seed
 
-    monkeypatch.setattr(join, "missing_seeds", lambda seeds: missing_seeds([*map(refusing, seeds)]))
+    monkeypatch.setattr(evidence, "missing_seeds", lambda seeds: missing_seeds([*map(refusing, seeds)]))
     return ("memory", 0, [mishaps.new_name], ["itself and silent addresses"]), "without a cause"
 
 
@@ -118,7 +118,7 @@ def a_seed_does_not_wait_to_be_dialled(monkeypatch):
 
 
 def expected_machines_is_ignored(monkeypatch):
-    monkeypatch.setattr(join, "missing_machines", lambda _machines, _expected, seeds: missing_seeds(seeds))
+    monkeypatch.setattr(evidence, "missing_machines", lambda _machines, _expected, seeds: missing_seeds(seeds))
     return ("disk", 3, [mishaps.empty_disk_starts_first]), "without a cause"
 
 

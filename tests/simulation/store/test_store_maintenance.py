@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from clusterkit.gossip import join
+from clusterkit.gossip import evidence
 from clusterkit.locks.voter import Voter
 from clusterkit.node.lifecycle import Lifecycle
 from clusterkit.store.protocol.placement import View
@@ -89,12 +89,14 @@ def leave_on_close_is_ignored(monkeypatch):
 
 
 def a_refused_cookie_is_ignored(monkeypatch):
-    monkeypatch.setattr(join, "rejecting_seeds", lambda _: "")
+    monkeypatch.setattr(evidence, "rejecting_seeds", lambda _: "")
     return actions.add_misconfigured_machines, "ready without its cluster"
 
 
 def expected_machines_override_silence(monkeypatch):
-    monkeypatch.setattr(join, "missing_machines", lambda machines, expected, _: "" if machines >= expected else "waits")
+    monkeypatch.setattr(
+        evidence, "missing_machines", lambda machines, expected, _: "" if machines >= expected else "waits"
+    )
     return actions.add_misconfigured_machines, "ready without its cluster"
 
 

@@ -50,7 +50,7 @@ async def test_a_seed_that_listens_is_linked() -> None:
         await eventually(lambda: dialer._kernel.links.get("b") is not None)
         assert dialer.searching
         assert (dialer.failures, dialer.refusal, dialer.tried) == ({}, None, "no answer")
-        dialer.accepted.set()
+        dialer.note_accepted()
         await eventually(lambda: not dialer.searching)
         assert b.ring.id == "test"
 
@@ -176,7 +176,7 @@ async def test_a_callable_that_raises_is_logged_with_its_traceback_once_until_it
 
     async with Floors() as floors, seeking(floors) as me:
         if is_accepted:
-            me.dialer.accepted.set()
+            me.dialer.note_accepted()
         me.add(seeds)
         await eventually(lambda: not errors, timeout=60)
     records = [record for record in caplog.records if "seeds callable" in record.getMessage()]
@@ -188,7 +188,7 @@ async def test_non_member_seeds_are_still_dialled_after_joining() -> None:
     async with Floors() as floors, seeking(floors) as me:
         b, _ = await floors.node("b"), await floors.node("c")
         me.members.append(b.id)
-        me.dialer.accepted.set()
+        me.dialer.note_accepted()
         dialer = me.add([floors.address("b"), floors.address("c"), floors.address("d")])
         await eventually(lambda: dialer._kernel.links.get("c") is not None)
         assert dialer._kernel.links.get("b") is None

@@ -1,0 +1,139 @@
+"""Gathers the evidence that a node's ring is the whole cluster, without which the node may not create a store.
+
+The facts come from the member list and from `clusterkit.gossip.seed_table`. `clusterkit.gossip.formation` judges them.
+"""
+
+import logging
+from collections.abc import Callable, Iterator
+
+from clusterkit.core.contexts import contextmanager
+from clusterkit.core.identity import NodeId
+from clusterkit.gossip.discovery import GroupContacts
+from clusterkit.gossip.formation import (
+    SeedReport,
+    count_machines,
+    missing_machines,
+    missing_seeds,
+    missing_workers,
+    overridden_seeds,
+    rejecting_seeds,
+    shared_address,
+    stopped_seeds,
+)
+from clusterkit.gossip.protocol.membership import Membership
+from clusterkit.gossip.seeds import REVIEW_AFTER, SeedDialer
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import now
+
+logger = logging.getLogger("clusterkit.ring")
+
+
+class Evidence:
+    """The evidence of one node. It outlives each stay in a ring, so it reads the current one through functions."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        membership: Callable[[], Membership | None],
+        live_nodes: Callable[[], list[NodeId]],
+        dialer: Callable[[], SeedDialer],
+        group: Callable[[], GroupContacts | None],
+    ) -> None:
+        self.reaches_storage: Callable[[], bool] = lambda: False
+        """Whether this node has a database, or reaches a quorum of its ring's store."""
+        self._kernel = kernel
+        self._membership = membership
+        self._live_nodes = live_nodes
+        self._dialer = dialer
+        self._group = group
+        self._declarations = 0  # operators who are declaring this the first start of the cluster
+        self._refusal = ""  # why the last join left this node outside a ring
+        self._entered_at = 0.0  # when this node last entered a ring
+
+    def note_entered(self) -> None:
+        """Record that this node has entered a ring."""
+        self._refusal, self._entered_at = "", now()
+
+    def set_refusal(self, reason: str) -> None:
+        """Record why a join has left this node outside a ring. An empty reason means that the program wants that."""
+        self._refusal = reason
+
+    @property
+    def unformed(self) -> str:
+        """Why this node has no evidence that its ring is the whole cluster. Empty if it has. O(members + seeds).
+
+        A seed that appears later with another cookie counts only for `rejection`. Otherwise one misconfigured machine
+        would make all members of a ring that needs no store fail their readiness probes.
+        """
+        if self._membership() is None:
+            return self._refusal
+        group = self._group()
+        if group is not None and (waiting := missing_workers(group.unmet())):
+            return waiting
+        seeds = self._seed_reports()
+        if (rejection := rejecting_seeds([seed for seed in seeds or () if not seed.is_late])) or self._declarations:
+            return rejection
+        if (expected := self._kernel.config.expected_machines) is not None:
+            missing = missing_machines(self._count_machines(), expected, seeds)
+        else:
+            missing = missing_seeds(seeds)
+        if not missing:
+            return ""
+        return shared_address(self._live_nodes()) or missing
+
+    @property
+    def rejection(self) -> str:
+        """Why seeds that refuse the cookie keep this node from creating a store. Empty if none does."""
+        return rejecting_seeds(self._seed_reports())
+
+    def _seed_reports(self) -> list[SeedReport] | None:
+        if (running := self._membership()) is None:
+            return None
+        met = [member.node for member in running.members.values() if member.node.incarnation]
+        return self._dialer().reports(met, running.ring.fence)
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether an operator or a setting says that this is the first start, even if the seeds are silent."""
+        return bool(self._declarations) or self._kernel.config.expected_machines == 1
+
+    @contextmanager
+    def first_start(self) -> Iterator[None]:
+        """Force a first start during a block."""
+        self._declarations += 1
+        try:
+            yield
+        finally:
+            self._declarations -= 1
+
+    def warn_if_forced(self) -> None:
+        """Log a warning if the store is being created only because that is forced, or despite many stopped seeds."""
+        if self.is_forced and (doubt := overridden_seeds(self._seed_reports())):
+            cause = (
+                "an operator has asked for that"
+                if self._declarations
+                else "expected_machines is 1. Remove that setting after the first start of the cluster, or any new"
+                " machine that cannot reach the others will serve an empty store"
+            )
+            logger.warning("node %s %s. It creates a store anyway, because %s", self._kernel.id.name, doubt, cause)
+        elif (self._kernel.config.expected_machines or 0) > 1 and (doubt := stopped_seeds(self._seed_reports())):
+            logger.warning(
+                "node %s %s. It creates a store, because the expected machines have met and nothing is running at those"
+                " seeds. If these machines were added to a stopped cluster, stop them, empty their state directories,"
+                " and raise expected_machines above their number",
+                *(self._kernel.id.name, doubt),
+            )
+
+    @property
+    def isolation(self) -> str:
+        """Why this node may be cut off from a cluster that it has never met. Empty if nothing suggests that."""
+        return "" if self.reaches_storage() else self.unformed
+
+    @property
+    def awaits_callers(self) -> bool:
+        """Whether this node is a seed that has just started alone. Members of a running ring would soon dial it."""
+        is_new = now() < self._entered_at + REVIEW_AFTER
+        return is_new and self._dialer().table.is_seed and self._count_machines() == 1
+
+    def _count_machines(self) -> int:
+        return count_machines(self._live_nodes(), is_group=self._group() is not None)
