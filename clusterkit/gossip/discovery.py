@@ -15,22 +15,22 @@ name that does not resolve) is reported for that seed, and does not affect the o
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from clusterkit import runtime
-from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
+from clusterkit.core.identity import NodeId, check_name, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.replication.frames import HORIZON
+from clusterkit.gossip.seed_table import DNS_SCHEME, SeedAddress
 from clusterkit.kernel.cancellation import Observed, is_cancelled
 
 NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
 
 MAX_SEED_ADDRESSES = 256  # a full mesh has no more members, and one that answers is enough
-_SCHEME = "dns+tcp://"
 _CALLABLE = "seeds()"  # the key under which its failures are reported
 
 
@@ -80,23 +80,16 @@ class Seed:
     """Whether to dial all addresses of the host."""
 
 
-class SeedAddress(NamedTuple):
-    """One address to dial, and the seed that it comes from."""
+class GroupContacts(NamedTuple):
+    """How the node of a group finds the other nodes, besides its seeds."""
 
-    text: str
-    name: str | None
-    host: str
-    port: int
-
-    @property
-    def shown(self) -> str:
-        """The seed; with the address, if the seed is a host name.
-
-        >>> SeedAddress("dns+tcp://members.example:7022", None, "10.0.0.1", 7022).shown
-        'dns+tcp://members.example:7022 (10.0.0.1:7022)'
-        """
-        where = format_host_port(self.host, self.port)
-        return f"{self.text} ({where})" if self.text.startswith(_SCHEME) else self.text
+    name: str
+    workers: Seeds
+    """The other workers on this machine."""
+    unmet: Callable[[], Collection[str]] = tuple
+    """Returns the workers that were running before this one, and that it has not met."""
+    has_others: bool = False
+    """Whether other nodes were found when this one started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +110,14 @@ def parse_seed(text: str) -> Seed:
     """
     if not isinstance(text, str):
         raise ConfigError(f"a seed must be a str like '127.0.0.1:7022', not {type(text).__name__}: {text!r}")
-    many = text.startswith(_SCHEME)
+    many = text.startswith(DNS_SCHEME)
     if not many and "://" in text:
-        raise AddressError(f"seed {text!r}: unknown scheme; use host:port, or {_SCHEME}host:port")
+        raise AddressError(f"seed {text!r}: unknown scheme; use host:port, or {DNS_SCHEME}host:port")
     if "@" in text and not many:
         node = NodeId.parse(text)
         seed = Seed(text, node.name, node.host, node.port)
     else:
-        seed = Seed(text, None, *parse_host_port(text.removeprefix(_SCHEME), whole=text), many)
+        seed = Seed(text, None, *parse_host_port(text.removeprefix(DNS_SCHEME), whole=text), many)
     if not seed.port:
         raise AddressError(f"seed {text!r}: port 0 cannot be dialled")
     return seed
