@@ -81,12 +81,15 @@ class AgentHost:
     """The load of the machine, for display."""
     can_spread: bool = False
     """Whether its agent acts on `Worker.spread`. Those of 0.5.0 and earlier do not."""
+    withdrawn: frozenset[str] = frozenset()
+    """The tasks that a stopping host has taken out of `tasks`. Their new workers wait for another agent."""
 
     def pack(self) -> str:
         """Return the JSON text."""
         named = {"agent": self.agent, "tasks": sorted(self.tasks), "cores": self.cores}
         abilities = {"can_spread": True} if self.can_spread else {}
-        return to_json({**self.facts, **named, **abilities, "workers": self.workers})
+        withdrawn = {"withdrawn": sorted(self.withdrawn)} if self.withdrawn else {}
+        return to_json({**self.facts, **named, **abilities, **withdrawn, "workers": self.workers})
 
     @classmethod
     def read(cls, text: str) -> "AgentHost | None":
@@ -100,7 +103,12 @@ class AgentHost:
             return None
         known = {name: report for name, report in workers.items() if is_name(name) and isinstance(report, dict)}
         can_spread = found.pop("can_spread", False) is True
-        return cls(agent, frozenset(filter(is_name, tasks)), cores, known, found, can_spread)
+        withdrawn = _names(found.pop("withdrawn", None))
+        return cls(agent, _names(tasks), cores, known, found, can_spread, withdrawn)
+
+
+def _names(value: object) -> frozenset[str]:
+    return frozenset(filter(is_name, value if isinstance(value, list) else ()))
 
 
 def fault_of_id(name: str) -> str:

@@ -167,12 +167,11 @@ class Transfer:
         return await self._create(read_request({"taskName": task, "threadCount": count}, key), self._check_offer)
 
     def _check_offer(self, task: str) -> None:
-        offered = {offer for host in self._hosts.values.values() for offer in host.tasks}
+        offered = {offer for host in self._hosts.values.values() for offer in host.tasks | host.withdrawn}
         if task not in offered:
             hint = "no agent is connected"
             if self._hosts.values:
                 hint = f"the tasks are {', '.join(sorted(offered))}" if offered else "see the output of the agents"
-                hint += "; a host that is stopping offers none"
             raise NoOffer(f"no host has a task {task!r}: {hint}")
 
     async def _create(self, request: WorkerRequest, check: Callable[[str], None]) -> Created:

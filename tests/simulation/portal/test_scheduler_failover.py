@@ -146,6 +146,23 @@ def test_each_worker_of_a_stopping_host_moves_when_it_exits() -> None:
     simulate(main)
 
 
+def test_a_worker_that_is_created_while_the_only_host_stops_runs_after_its_restart() -> None:
+    async def main() -> None:
+        async with one_host(work=1) as (hosts, transfer):
+            hosts.ignores_sigterm = True
+            stopping = asyncio.ensure_future(hosts.agents.pop("one").__aexit__())
+            await asyncio.sleep(1.0)
+            assert (await transfer.create("job", 1)).created == ("job-1",)
+            hosts.ignores_sigterm = False
+            hosts.machines["one"].end("work-1", 0)
+            await stopping
+            await hosts.start("one")
+            await asyncio.sleep(5.0)
+            assert (hosts.where(), hosts.mistakes) == ({"work-1": "one", "job-1": "one"}, [])
+
+    simulate(main)
+
+
 def test_only_a_task_that_never_gives_up_outlasts_an_outage() -> None:
     async def main() -> None:
         async with one_host(work=1, service=1) as (hosts, transfer):

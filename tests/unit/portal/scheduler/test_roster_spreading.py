@@ -39,3 +39,10 @@ def test_a_transfer_waits_only_for_an_agent_that_can_give_the_worker_up():
 def test_records_as_release_0_6_stores_them_can_be_read():
     assert Worker.read('{"task":"nap","host":"one","done":true,"restart":true,"spread":true}') == LEAVING
     assert AgentHost.read('{"agent":"run","tasks":[],"cores":1,"can_spread":true,"workers":{}}') == HOST
+
+
+def test_the_stored_form_of_a_stopping_host():
+    text = '{"agent":"run","tasks":[],"cores":1,"withdrawn":["nap"],"workers":{}}'
+    host = AgentHost("run", withdrawn=frozenset({"nap"}))
+    assert (AgentHost.read(text), host.pack()) == (host, text)
+    assert AgentHost.read(text.replace('["nap"]', "7")) == AgentHost("run")
