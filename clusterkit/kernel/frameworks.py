@@ -47,8 +47,8 @@ def inherits_session() -> bool:
     """
     if not (app := getattr(sys.modules.get("flask"), "current_app", None)):
         return False
-    database = app.extensions.get("sqlalchemy")
-    if not isinstance(database, getattr(sys.modules.get("flask_sqlalchemy"), "SQLAlchemy", ())):
+    database, extension = app.extensions.get("sqlalchemy"), sys.modules.get("flask_sqlalchemy")
+    if extension is None or not isinstance(database, extension.SQLAlchemy):
         return False
     engines = database.engines.values()
     return not any(type(getattr(engine, "pool", None)).__name__ == "StaticPool" for engine in engines)

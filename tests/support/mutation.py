@@ -4,7 +4,7 @@
 
 The tests run once to learn which functions each of them calls. Each mutant then gets a fork of this process, in which the
 changed function replaces the original, and the tests that call it run until one fails, the quickest first. A mutant
-changes an expression or deletes a statement, in a plain or ``async`` function. Code outside of functions is not changed.
+changes an expression or deletes a statement, in a plain or ``async`` function. Code outside functions is not changed.
 
 A mutant that loops or hangs is ended, with its process group, once it has taken much more processor time or real time
 than the original. It counts as caught, but is listed, because a busy machine could have delayed a survivor that much.

@@ -17,7 +17,7 @@ STAGES = ("listening", "answering", "joined")
 
 @pytest.fixture
 def delayed(tmp_path, monkeypatch):
-    """Make a cluster of alpha and bravo, in which bravo reaches one stage late, and one process may exit before that."""
+    """Make a cluster of alpha and bravo, in which bravo reaches one stage late, and one process may exit first."""
 
     def make(stage, delay, dying=None):
         cluster, loop = DemoCluster(tmp_path, 2, "cookie", TIMEOUT), asyncio.get_running_loop()
