@@ -13,7 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from typing import Any, TypeVar
 
 from clusterkit.introspection.libraries import has_threads
@@ -24,6 +24,7 @@ logger = logging.getLogger("clusterkit.cache")  # only loads cause warnings
 
 T = TypeVar("T")
 _INTERVAL = 1.0  # seconds between two checks of the thread for async queries
+_load: ContextVar[object | None] = ContextVar("clusterkit.load", default=None)
 
 
 def call_and_clean_up(work: Callable[[], T], *, own_session: bool = False) -> T:
@@ -64,21 +65,35 @@ def warn_of_shared_session(group: str) -> None:
     )
 
 
-def _with_own_session(work: Callable[[], T]) -> T:
-    """Call ``work`` in a new application context, for which Flask-SQLAlchemy makes a new session.
+class _SessionScope:
+    """Wraps the function that selects the session behind ``db.session``, so that each load gets its own."""
 
-    The context is never popped, and ends with the caller's copy of the context variables. Popping would run the
-    program's teardown functions, which may roll back the work of a view that waits for this call.
+    def __init__(self, original: Callable[[], object]) -> None:
+        self._original = original
+
+    def __call__(self) -> object:
+        scope, load = self._original(), _load.get()
+        return scope if load is None else (scope, load)
+
+
+def _with_own_session(work: Callable[[], T]) -> T:
+    """Call ``work`` with a new ``db.session``, in the inherited application context.
+
+    A new context would leak whatever else the program opens for each context, unless its teardown functions ran. And
+    those may roll back the work of a view that waits for this call.
     """
-    flask = sys.modules["flask"]
-    context = flask.current_app.app_context()
-    context.g = flask.globals.app_ctx.g
-    context.push()
+    sessions = sys.modules["flask"].current_app.extensions["sqlalchemy"].session
+    scope = getattr(getattr(sessions, "registry", None), "scopefunc", None)
+    if scope is None:  # the program has replaced ``db.session``, as test fixtures do
+        return work()
+    if not isinstance(scope, _SessionScope):
+        sessions.registry.scopefunc = _SessionScope(scope)
+    _load.set(object())
     try:
         return work()
     finally:
         with suppress(Exception):  # it must not replace the outcome of the work
-            context.app.extensions["sqlalchemy"].session.remove()
+            sessions.remove()
 
 
 # -- Django

@@ -1,9 +1,10 @@
-"""The application context of a load, in a group that was created inside another."""
+"""The session of a load, in a group that was created inside an application context."""
 
 import pytest
 from flask import Flask, g
+from flask.globals import app_ctx
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from clusterkit import CacheGroup, LoadFailed, Node, register_type
 
@@ -108,3 +109,34 @@ async def test_an_application_without_the_extension_keeps_its_transaction_and_ge
         session.commit()
         assert session.query(Player).count() == 2
     assert "its loader is async" not in caplog.text
+
+
+async def test_loads_open_nothing_else_that_the_program_keeps_for_each_context(node, app):
+    with app.app_context():
+        replica = scoped_session(sessionmaker(db.engine), scopefunc=app_ctx._get_current_object)
+        group = CacheGroup(node, "counts", lambda _: replica.query(Player).count())
+        assert [await group.get(key) for key in "abc"] == [1, 1, 1]
+        replica.remove()
+        assert db.engine.pool.checkedout() == 0
+
+
+async def test_a_view_a_load_and_a_context_within_it_each_keep_their_session(node, app):
+    def load(key):
+        db.session.add(Player(name=key))
+        with app.app_context():
+            assert not db.session.new
+        return [player.name for player in db.session.new]
+
+    with app.app_context():
+        db.session.add(bob := Player(name="bob"))
+        group = CacheGroup(node, "pending", load)
+        assert [await group.get(key) for key in "ab"] == [["a"], ["b"]]
+        assert list(db.session.new) == [bob]
+
+
+async def test_the_session_of_a_test_fixture_stays_open(node, app, monkeypatch):
+    with app.app_context(), Session(db.engine) as session:
+        monkeypatch.setattr(db, "session", scoped_session(lambda: session))
+        session.add(Player(name="bob"))
+        group = CacheGroup(node, "counts", count)
+        assert [await group.get(key) for key in "ab"] == [2, 2]
