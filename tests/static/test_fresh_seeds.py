@@ -28,7 +28,8 @@ def test_each_simulation_in_the_table_of_promises_and_each_file_named_as_a_law_g
     page = (ROOT / "docs/contributing/contributing.md").read_text()
     promised = [ROOT / "tests" / name for name in re.findall(r"\| `(simulation/\S+\.py)`", page)]
     assert len(promised) > 10
-    assert {str(file) for file in [*promised, *ROOT.glob("tests/simulation/*/test_*law.py")]} <= found
+    named = [*ROOT.glob("tests/simulation/*/test_*law.py"), *ROOT.glob("tests/property/*/test_*law*.py")]
+    assert {str(file) for file in [*promised, *named]} <= found
 
 
 @pytest.mark.slow

@@ -51,7 +51,9 @@ class Law:
         self.seeds += count
         if result.returncode:
             print(result.stdout + result.stderr, flush=True)
-            failed = [[test] for test in dict.fromkeys(FAILURE.findall(result.stdout))] or [self.files]
+            failed = [[test] for test in dict.fromkeys(FAILURE.findall(result.stdout))]
+            if self.uses_hypothesis or not failed:  # hypothesis also draws the constants of all imported modules
+                failed = [self.files]
             self.replays += [shlex.join([*command, *tests]) for tests in failed]
         return result.returncode in (0, 1)
 
@@ -59,8 +61,10 @@ class Law:
 def find_laws(places: list[Path]) -> list[Law]:
     """Return the laws in these files and folders."""
     files = sorted({file for place in places for file in (place.rglob("test_*.py") if place.is_dir() else [place])})
-    marked = [str(file) for file in files if "\n@pytest.mark.law\n" in file.read_text(encoding="utf-8")]
-    properties = [str(file) for file in files if "property" in file.parts and "law" in file.name]
+    texts = {file: file.read_text(encoding="utf-8") for file in files}
+    marked = [str(file) for file in files if "\n@pytest.mark.law\n" in texts[file]]
+    named = [file for file in files if "property" in file.parts and "law" in file.name]
+    properties = [str(file) for file in named if "from hypothesis" in texts[file]]
     laws = [Law("tests/property", properties, uses_hypothesis=True)] if properties else []
     return laws + [Law(file, [file]) for file in marked]
 

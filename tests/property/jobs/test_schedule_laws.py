@@ -45,6 +45,7 @@ def test_occurrences_follow_the_daylight_saving_rule(zone, day):
                 assert cron.following(f"{minute} {hour} * * *", zone, after) == later, (minute, hour, after)
 
 
+@pytest.mark.law
 @pytest.mark.parametrize("seed", range(60))
 def test_a_schedule_recovers_from_any_clock_and_repeats_no_occurrence(seed):
     random = Random(seed)

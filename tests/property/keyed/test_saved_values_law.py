@@ -114,6 +114,12 @@ def test_a_restart_changes_nothing_without_a_warning(seeds: range) -> None:
     assert violations_by_seed(seeds, check) == {}
 
 
+@pytest.mark.law
+@pytest.mark.parametrize("seed", [5_000])
+def test_a_restart_changes_nothing_without_a_warning_for_one_seed(seed: int) -> None:
+    assert check(seed) == []
+
+
 def without_marks(kind: type, _: int) -> Any:
     return CONTENTS_READER(kind, 0)
 

@@ -61,6 +61,7 @@ def broken(scenario: Scenario, seed: int) -> list[str]:
     return VERDICTS[scenario](simulate(scenario, seed=seed))
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 @each_scenario
 async def test_actor_rules_hold_for_one_seed(scenario: Scenario) -> None:

@@ -21,6 +21,7 @@ def violations(seed, members=1):
     return simulate(contest, members, seed=seed).violations()
 
 
+@pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.simulation
 @pytest.mark.parametrize("members", [1, 3])

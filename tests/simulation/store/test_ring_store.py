@@ -50,6 +50,7 @@ def broken_under(scenario: Scenario, seeds: Iterable[int]) -> dict[int, list[str
     return {seed: found for seed in seeds if (found := broken_promises(simulate(scenario, seed=seed)))}
 
 
+@pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 @pytest.mark.simulation

@@ -54,6 +54,7 @@ def play_all(seeds, *story) -> Counter:
     return counts
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_store_guarantees_survive_operator_mistakes_for_one_seed(tmp_path):
     operator = await a_bad_day(tmp_path)

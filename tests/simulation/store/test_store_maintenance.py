@@ -29,6 +29,7 @@ def problems(seed, *chosen) -> list[str]:
     return play(a_maintenance_day, seed, chosen or None).problems
 
 
+@pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.simulation
 async def test_guarantees_survive_maintenance_for_one_seed(tmp_path):

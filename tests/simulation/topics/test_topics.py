@@ -47,6 +47,7 @@ def broken(seed: int) -> list[str]:
     return broken_promises(played(seed))
 
 
+@pytest.mark.law
 @pytest.mark.simulation
 async def test_topic_rules_hold_for_one_seed() -> None:
     assert broken_promises(await topics_under_faults()) == []
