@@ -27,13 +27,13 @@ _INTERVAL = 1.0  # seconds between two checks of the thread for async queries
 _load: ContextVar[object | None] = ContextVar("clusterkit.load", default=None)
 
 
-def call_and_clean_up(work: Callable[[], T], *, own_session: bool = False) -> T:
+def call_and_clean_up(work: Callable[[], T], *, session_for: str | None = None) -> T:
     """Call the program's code in the current thread, which is one of ours, and clean up after it.
 
-    With ``own_session``, it does not use the session that `inherits_session` has found.
+    ``session_for`` names the cache group of a load that must not use the session which `inherits_session` has found.
     """
     try:
-        return copy_context().run(_with_own_session, work) if own_session else work()
+        return work() if session_for is None else copy_context().run(_with_own_session, work, session_for)
     finally:
         _clean_connections(is_done=True)
 
@@ -76,24 +76,39 @@ class _SessionScope:
         return scope if load is None else (scope, load)
 
 
-def _with_own_session(work: Callable[[], T]) -> T:
+def _with_own_session(work: Callable[[], T], group: str) -> T:
     """Call ``work`` with a new ``db.session``, in the inherited application context.
 
     A new context would leak whatever else the program opens for each context, unless its teardown functions ran. And
     those may roll back the work of a view that waits for this call.
     """
     sessions = sys.modules["flask"].current_app.extensions["sqlalchemy"].session
-    scope = getattr(getattr(sessions, "registry", None), "scopefunc", None)
-    if scope is None:  # the program has replaced ``db.session``, as test fixtures do
-        return work()
+    is_scoped = issubclass(type(sessions), sys.modules["sqlalchemy.orm"].scoped_session)
+    if not is_scoped or not (scope := getattr(sessions.registry, "scopefunc", None)):
+        return work()  # the program has replaced ``db.session``, as test fixtures do
     if not isinstance(scope, _SessionScope):
         sessions.registry.scopefunc = _SessionScope(scope)
     _load.set(object())
     try:
-        return work()
+        return _call_and_report_lost_changes(work, sessions(), group)
     finally:
         with suppress(Exception):  # it must not replace the outcome of the work
             sessions.remove()
+
+
+def _call_and_report_lost_changes(work: Callable[[], T], session: Any, group: str) -> T:
+    """Call ``work``, and warn if it returns without committing the objects that it has changed in ``session``."""
+    flushed = []
+    sys.modules["sqlalchemy"].event.listen(session, "after_flush", lambda *_: flushed.append(session.get_transaction()))
+    result = work()
+    if session.new or session.dirty or session.deleted or session.get_transaction() in flushed:
+        warn_once(
+            logger,
+            "the loader of cache %r has changed rows without committing, so the changes are rolled back. Each load has"
+            " its own session: call db.session.commit() in the loader",
+            group,
+        )
+    return result
 
 
 # -- Django

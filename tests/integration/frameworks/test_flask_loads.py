@@ -1,5 +1,7 @@
 """The session of a load, in a group that was created inside an application context."""
 
+from unittest.mock import MagicMock
+
 import pytest
 from flask import Flask, g
 from flask.globals import app_ctx
@@ -140,3 +142,23 @@ async def test_the_session_of_a_test_fixture_stays_open(node, app, monkeypatch):
         session.add(Player(name="bob"))
         group = CacheGroup(node, "counts", count)
         assert [await group.get(key) for key in "ab"] == [2, 2]
+
+
+async def test_a_mock_can_replace_the_session(node, app, monkeypatch):
+    monkeypatch.setattr(db, "session", MagicMock(spec=scoped_session))
+    with app.app_context():
+        assert await CacheGroup(node, "upper", str.upper).get("a") == "A"
+
+
+@pytest.mark.parametrize(
+    ("steps", "warnings"), [("", 1), ("flush", 1), ("commit connection", 0), ("flush rollback", 0)]
+)
+async def test_a_loader_that_leaves_changes_uncommitted_gets_one_warning(node, app, caplog, steps, warnings):
+    def create(name):
+        db.session.add(Player(name=name))
+        for step in steps.split():
+            getattr(db.session, step)()
+
+    with app.app_context():
+        await CacheGroup(node, "-".join(["new", *steps.split()]), create).get_many(["a", "b"])
+    assert caplog.text.count("without committing") == warnings
