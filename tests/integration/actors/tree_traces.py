@@ -62,7 +62,11 @@ def _ends(steps, theirs, ours, downs, late):
         is_told = who != other and downs[who] >= downs.get(other, inf)
         if is_told and (other in late or (downs[other], who) in stops):
             yield downs[other]
-    killed = {(time, who.partition(".")[0]) for time, who, *rest in ours if rest == ["down", "killed"]}
+    killed = {
+        (downs[who] if who in late else time, who.partition(".")[0])
+        for time, who, *rest in ours
+        if rest == ["down", "killed"]
+    }
     for time, operations in steps:
         if any(kind == "exit" and (time, name) in killed for kind, name, _ in operations[1:]):
             yield time
