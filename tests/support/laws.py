@@ -47,7 +47,8 @@ class Law:
         else:
             options = ["-m", "law", f"--seed={first}", f"--seeds={count}"]
         command = [*PYTEST, *options]
-        result = subprocess.run([*command, "--color=no", *self.files], capture_output=True, text=True, check=False)
+        brief = ["--color=no", "--show-capture=no"]  # a replay shows the logs
+        result = subprocess.run([*command, *brief, *self.files], capture_output=True, text=True, check=False)
         self.seeds += count
         if result.returncode:
             print(result.stdout + result.stderr, flush=True)
@@ -64,7 +65,7 @@ def find_laws(places: list[Path]) -> list[Law]:
     texts = {file: file.read_text(encoding="utf-8") for file in files}
     marked = [str(file) for file in files if "\n@pytest.mark.law\n" in texts[file]]
     named = [file for file in files if "property" in file.parts and "law" in file.name]
-    properties = [str(file) for file in named if "from hypothesis" in texts[file]]
+    properties = [str(file) for file in named if "hypothesis" in texts[file]]
     laws = [Law("tests/property", properties, uses_hypothesis=True)] if properties else []
     return laws + [Law(file, [file]) for file in marked]
 
@@ -86,7 +87,7 @@ def main() -> int:
     with ThreadPoolExecutor(workers) as pool:
         list(pool.map(lambda law: law.run_for(60 * options.minutes / rounds, first), laws))
     if replays := [replay for law in laws for replay in law.replays]:
-        print("== failed; each command replays one failure:", *replays, sep="\n")
+        print("== failed; these commands replay the failures:", *replays, sep="\n")
         return 1
     print(f"== passed with {sum(law.seeds for law in laws)} seeds")
     return 0
