@@ -78,6 +78,11 @@ class Life:
     news: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """By watcher, what was sent to it."""
 
+    @property
+    def was_awaited(self) -> bool:
+        """Whether the message that stopped it had waited for its name on a new node. Monitors do not wait."""
+        return self.ended == self.began
+
 
 @dataclass(slots=True)
 class Ends(Links):
@@ -254,7 +259,9 @@ async def answered_before_it_is_down(evidence: Ends, node: Node, target: str, to
     await within(10.0, down.wait())
     monitors.unwatch(monitor)
     broken = evidence.is_broken(asked, now(), node.id.name, to)
-    if reason in told and told != [reason, f"Down {reason}"] and not broken and not evidence.over:
+    was_awaited = any(life.reason == reason and life.was_awaited for life in evidence.targets)
+    is_right = set(told) == {reason, "Down noproc"} if was_awaited else told == [reason, f"Down {reason}"]
+    if reason in told and not is_right and not broken and not evidence.over:
         evidence.out_of_turn.append(f"monitored at {asked:.3f} s on {node.id.name}, {target} of {to} said {told}")
 
 
@@ -365,7 +372,8 @@ def there_was_one(watch: Watch, told: float, evidence: Ends) -> bool:
     for life in evidence.targets:
         if life.name == watch.target and node_of(life.on) == watch.to:
             end = min(life.ended, evidence.ends.get(life.on, FOR_EVER))
-            if (life.began < watch.asked and end > until) or (watch.ends_it and life.reason == watch.ends_it):
+            is_stopped_by_sender = watch.ends_it and life.reason == watch.ends_it and not life.was_awaited
+            if (life.began < watch.asked and end > until) or is_stopped_by_sender:
                 return True
     return False
 

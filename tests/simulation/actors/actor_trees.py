@@ -121,7 +121,7 @@ async def keep(evidence: Trees, node: Node) -> None:
         keeper = Keeper(evidence, KIDS, chance.choice(["one_for_one", "one_for_all", "rest_for_one"]))
         try:
             ref = await node.start(keeper, name="keeper")
-        except NameInUse as error:
+        except (NameInUse, TimeoutError) as error:  # a start waits for an orphan that has its name
             evidence.orphans.append(f"all supervisors of {node.id.name} had ended, and {error}")
             return
         for _ in range(ENDS):

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit import CallError, Down, Ref
+from clusterkit import CallError, Down
 from clusterkit.actors.background import BackgroundTasks
 from clusterkit.actors.dispatch import Dispatcher
 from clusterkit.actors.process import Process
@@ -71,7 +71,7 @@ async def test_actor_rules_hold_for_one_seed(scenario: Scenario) -> None:
 @pytest.mark.long
 @each_scenario
 def test_actor_rules_hold_for_a_few_seeds(scenario: Scenario) -> None:
-    assert violations_by_seed(range(1, 3), partial(broken, scenario)) == {}
+    assert violations_by_seed([1, 2, 873916345, 873916377], partial(broken, scenario)) == {}
 
 
 @pytest.mark.long
@@ -158,14 +158,14 @@ def late_answers_are_lost(monkeypatch: pytest.MonkeyPatch) -> None:
 def whatever_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a call is tried again though a handler may have run."""
 
-    async def repeat(ref: Ref[Any], send: Any, *message: Any) -> Any:
-        for _ in range(ref._retry):
+    async def repeat(retries: int, send: Any, *message: Any) -> Any:
+        for _ in range(retries):
             with suppress(CallError):
-                return await send(ref._address, *message)
+                return await send(*message)
             await asyncio.sleep(0.1)
-        return await send(ref._address, *message)
+        return await send(*message)
 
-    monkeypatch.setattr("clusterkit.actors.ref.Ref._repeat", repeat)
+    monkeypatch.setattr("clusterkit.actors.ref.send_with_retries", repeat)
 
 
 # -- planted in ends

@@ -7,7 +7,7 @@ these are also killed, paused and cut off. `Contest.violations` returns a senten
 - The job of each acknowledged call starts after that call began, unless it expires.
 - After a replacement, the job's arguments are not those of an earlier call. Without one, they never change.
 - A duplicate that replaces nothing does not run.
-- A job is not first claimed after its deadline. It does not expire before that, or after it has run.
+- A job is not first claimed after its deadline and those of its duplicates. It does not expire early, or after a run.
 - Every job ends, although nobody reads it. After a purge, nothing is left in the store.
 """
 
@@ -261,8 +261,17 @@ class Contest:
         claims = [write for write in self._writes[job_id] if write.record.state == "running"]
         for _, number in self._runs[job_id]:
             claimed = min(claim.began for claim in claims if number_in(claim.record) == number)
-            if claimed > self.calls[number].deadline + 0.001:
+            if claimed > max(self._deadlines(job_id, self.calls[number], claimed)) + 0.001:
                 yield "has started late"
+
+    def _deadlines(self, job_id, call, claimed):
+        """Yield the deadline of a call, and those of the duplicates whose work its job may have taken on."""
+        yield call.deadline
+        for other in self.calls:
+            is_duplicate = call.key and (other.name, other.key) == (call.name, call.key) and not other.replaces
+            may_have_met = other.job_id in (job_id, "") or other.tries > 1
+            if is_duplicate and may_have_met and other.began <= claimed and other.ended >= call.began:
+                yield other.deadline
 
 
 async def contest(members: int = 1, calls: int = 150) -> Contest:

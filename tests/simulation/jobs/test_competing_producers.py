@@ -41,6 +41,11 @@ def test_the_promises_hold_for_hundreds_of_seeds(first):
     assert {seed: found for seed in seeds if (found := violations(seed, 3 if seed % 2 else 1))} == {}
 
 
+@pytest.mark.slow
+def test_a_duplicate_may_remove_the_deadline():
+    assert violations(873916339) == []
+
+
 def misjudge(monkeypatch, wrong):
     """Let ``wrong`` turn the right judgement of a record into another one."""
     holder_of = uniqueness.holder_of
