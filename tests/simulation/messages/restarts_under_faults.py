@@ -82,6 +82,8 @@ class Restarts(Evidence):
     back: list[tuple[str, float]] = field(default_factory=list)
     """Which node was in the ring again after something had befallen it, and when."""
     closings: list[Closing] = field(default_factory=list)
+    own_calls: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """The library's own calls that were unacknowledged when a session ended, by life and peer."""
     sending: bool = True
     evicts: bool = False
     """Sessions are ended when more than one waits for its peer."""
@@ -89,6 +91,18 @@ class Restarts(Evidence):
     async def begin(self, node: Node) -> None:
         await Evidence.begin(self, node)
         node.set_cookies(self.cookies)
+        self._count_own_calls(node)
+
+    def _count_own_calls(self, node: Node) -> None:
+        observer, life = node.kernel.links.observer, self.life(node.id.name)
+        report = observer.session_ended
+
+        def session_ended(link, written, *rest) -> None:
+            calls = [message for message in written if not message.is_notice and message.receiver]
+            self.own_calls[life, link.peer.name] += sum(str(call.receiver).startswith("clusterkit.") for call in calls)
+            report(link, written, *rest)
+
+        observer.session_ended = session_ended
 
     def accepted(self) -> Iterator[Operation]:
         """The casts that were accepted so far."""
@@ -316,7 +330,7 @@ def lost_at(closing: Closing, message: Message, told: Told, evidence: Restarts) 
 
 def miscounted(evidence: Restarts) -> Iterator[str]:
     """Compare the loss count that each incarnation got for each peer with the messages it reported as uncertain."""
-    lost, letters, calls = Counter[tuple[str, str]](), Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+    lost, letters, calls = Counter[tuple[str, str]](), Counter[tuple[str, str]](), evidence.own_calls.copy()
     for told in evidence.told:
         if isinstance(told.event, LinkDown):
             lost[told.life, told.event.peer.name] += told.event.lost

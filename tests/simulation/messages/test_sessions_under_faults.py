@@ -273,7 +273,7 @@ def test_a_fault_planted_in_restarts_is_found(
 
 @pytest.mark.law
 @pytest.mark.parametrize("scenario", [sessions_under_faults, restarts_under_faults])
-@pytest.mark.parametrize("seed", with_long(range(40), set(range(2, 40))))
+@pytest.mark.parametrize("seed", with_long([*range(40), 873916346], {*range(2, 40), 873916346}))
 def test_the_law_holds_with_encryption(scenario: Scenario, seed: int) -> None:
     with encryption_required():
         assert broken(scenario, seed) == []
