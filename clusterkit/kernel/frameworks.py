@@ -98,10 +98,18 @@ def _with_own_session(work: Callable[[], T], group: str) -> T:
 
 def _call_and_report_lost_changes(work: Callable[[], T], session: Any, group: str) -> T:
     """Call ``work``, and warn if it returns without committing the objects that it has changed in ``session``."""
-    flushed = []
-    sys.modules["sqlalchemy"].event.listen(session, "after_flush", lambda *_: flushed.append(session.get_transaction()))
+    flushed = []  # the transactions that have changes
+
+    def has_pending_changes() -> bool:
+        return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
+
+    def note_flush(*_: object) -> None:
+        if has_pending_changes():
+            flushed.append(session.get_transaction())
+
+    sys.modules["sqlalchemy"].event.listen(session, "after_flush", note_flush)
     result = work()
-    if session.new or session.dirty or session.deleted or session.get_transaction() in flushed:
+    if has_pending_changes() or session.get_transaction() in flushed:
         warn_once(
             logger,
             "the loader of cache %r has changed rows without committing, so the changes are rolled back. Each load has"

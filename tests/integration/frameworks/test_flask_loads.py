@@ -162,3 +162,14 @@ async def test_a_loader_that_leaves_changes_uncommitted_gets_one_warning(node, a
     with app.app_context():
         await CacheGroup(node, "-".join(["new", *steps.split()]), create).get_many(["a", "b"])
     assert caplog.text.count("without committing") == warnings
+
+
+@pytest.mark.parametrize(("name", "warnings"), [("ada", 0), ("bob", 1)])
+async def test_only_the_assignment_of_another_value_counts_as_a_change(node, app, caplog, name, warnings):
+    def rename(key):
+        Player.query.one().name = key
+        return count(key)
+
+    with app.app_context():
+        await CacheGroup(node, f"rename-{name}", rename).get(name)
+    assert caplog.text.count("without committing") == warnings
