@@ -62,10 +62,10 @@ class Law:
 def find_laws(places: list[Path]) -> list[Law]:
     """Return the laws in these files and folders."""
     files = sorted({file for place in places for file in (place.rglob("test_*.py") if place.is_dir() else [place])})
-    texts = {file: file.read_text(encoding="utf-8") for file in files}
-    marked = [str(file) for file in files if "\n@pytest.mark.law\n" in texts[file]]
+    sources = {file: file.read_text(encoding="utf-8") for file in files}
+    marked = [str(file) for file in files if "\n@pytest.mark.law\n" in sources[file]]
     named = [file for file in files if "property" in file.parts and "law" in file.name]
-    properties = [str(file) for file in named if "hypothesis" in texts[file]]
+    properties = [str(file) for file in named if "hypothesis" in sources[file]]
     laws = [Law("tests/property", properties, uses_hypothesis=True)] if properties else []
     return laws + [Law(file, [file]) for file in marked]
 

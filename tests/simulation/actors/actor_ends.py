@@ -7,7 +7,8 @@ connections break. `broken_promises` returns one sentence for each violated rule
 
 - Each monitor gets exactly one Down. It gets none while the target is alive, and none after it was removed.
 - The reason is the target's exit reason. It is "noproc" only if there was no target, so never if the same sender stops
-  the target afterwards. It is "noconnection" only if a fault explains it.
+  the target afterwards, unless that message waits for the name on a new node.
+  It is "noconnection" only if a fault explains it.
 - The Down arrives after all messages that the target sent to the watcher, and after the reply to a call that stopped
   the target.
 - Each of two linked actors is notified of the other's exit (`tests.simulation.actors.actor_links`).
@@ -77,11 +78,14 @@ class Life:
     ended: float = FOR_EVER
     news: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """By watcher, what was sent to it."""
+    is_first: bool = False
+    """Whether its node has had no actor of this name before."""
 
     @property
     def was_awaited(self) -> bool:
         """Whether the message that stopped it had waited for its name on a new node. Monitors do not wait."""
-        return self.ended == self.began
+        has_node_restarted = self.on != f"{node_of(self.on)}1"
+        return (self.is_first or has_node_restarted) and self.ended == self.began
 
 
 @dataclass(slots=True)
@@ -139,7 +143,7 @@ async def keep_targets(evidence: Ends, node: Node, name: str) -> None:
     chance = rng(f"{evidence.life(node.id.name)} {name}")
     for number in range(LIVES):
         await asyncio.sleep(chance.random() ** 2)
-        life = Life(name, evidence.life(node.id.name), now())
+        life = Life(name, evidence.life(node.id.name), now(), is_first=number == 0)
         ref = await node.start(Target(evidence, life), name=name)
         async with node.monitor(ref) as down:
             patience = 0.2 if number == LIVES - 1 else 5 * chance.random()
@@ -260,7 +264,7 @@ async def answered_before_it_is_down(evidence: Ends, node: Node, target: str, to
     monitors.unwatch(monitor)
     broken = evidence.is_broken(asked, now(), node.id.name, to)
     was_awaited = any(life.reason == reason and life.was_awaited for life in evidence.targets)
-    is_right = set(told) == {reason, "Down noproc"} if was_awaited else told == [reason, f"Down {reason}"]
+    is_right = told == [reason, f"Down {reason}"] or (was_awaited and sorted(told) == ["Down noproc", reason])
     if reason in told and not is_right and not broken and not evidence.over:
         evidence.out_of_turn.append(f"monitored at {asked:.3f} s on {node.id.name}, {target} of {to} said {told}")
 

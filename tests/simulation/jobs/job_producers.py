@@ -55,6 +55,7 @@ class Call:
     deadline: float
     began: float
     ended: float = inf
+    stopped: float = inf  # also if it has failed
     job_id: str = ""
     is_duplicate: bool = False
     tries: int = 0
@@ -157,6 +158,7 @@ class Contest:
             with suppress(NoQuorum, Killed):
                 handle = await queue.submit(self._work if name == "work" else name, [call.number], **options)
                 call.ended, call.job_id, call.is_duplicate = wall_time(), handle.id, handle.is_duplicate
+        call.stopped = wall_time()
 
     # -- faults
 
@@ -270,7 +272,7 @@ class Contest:
         for other in self.calls:
             is_duplicate = call.key and (other.name, other.key) == (call.name, call.key) and not other.replaces
             may_have_met = other.job_id in (job_id, "") or other.tries > 1
-            if is_duplicate and may_have_met and other.began <= claimed and other.ended >= call.began:
+            if is_duplicate and may_have_met and other.began <= claimed and other.stopped >= call.began:
                 yield other.deadline
 
 
