@@ -19,7 +19,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 240
+    timeout-minutes: 300
     container:
       image: python:3.11-bookworm # .ci/run installs Debian's packages
       options: --init --privileged # tests kill processes that have children, and create namespaces
@@ -40,7 +40,7 @@ jobs:
         timeout-minutes: 60
       - if: env.WITH_RELEASE == 'true'
         run: .ci/run release
-        timeout-minutes: 120
+        timeout-minutes: 180
       - if: ${{ env.WITH_RELEASE == 'true' && !cancelled() }}
         run: .ci/run laws 40
 
