@@ -11,6 +11,7 @@ import pytest
 import trustme
 
 from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced
+from clusterkit.store.sql.postgres.connections import Connection
 from tests.integration.storages.test_sqlite import check_sample
 from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import PASSWORD, database_name
@@ -240,3 +241,13 @@ async def test_a_database_of_release_0_4_opens(postgres, make_storage, has_own_s
     assert [item async for item in store.items()] == [("large", (1 << 63) + 1), ("share", 0.25), ("visits", 300)]
     await store.put("visits", 400, version="e71d6726d22c3131000000000003d300000000000000c8")
     assert (await store.increment("visits"), await store.increment("share"), node.database.can_add) == (401, 1.25, True)
+
+
+async def test_a_close_that_is_cut_short_after_a_cancelled_statement_leaves_no_socket(make_storage):
+    raw = await asyncpg.connect(make_storage("postgresql").url)
+    transport = raw._transport
+    with pytest.raises(TimeoutError):
+        await raw.execute("SELECT pg_sleep(2)", timeout=0.05)
+    await Connection(raw, is_direct=True).close(0)
+    raw.terminate()
+    assert transport.is_closing()

@@ -105,7 +105,15 @@ class Connection:
             async with asyncio.timeout(timeout):
                 if self._commits:
                     await asyncio.wait(list(self._commits))
-                await self.raw.close()
+                await self._close_raw()
+
+    async def _close_raw(self) -> None:
+        try:
+            await self.raw.close()
+        finally:  # asyncpg 0.29 keeps the socket open if its close is cancelled, even after ``terminate``
+            transport = getattr(self.raw, "_transport", None)
+            if transport is not None and not transport.is_closing():
+                transport.abort()
 
 
 class Connections:
