@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.membership.change_spread import Spread
+from tests.simulation.membership.change_spread import Spread, Told
 from tests.support.marks import long
 
 
@@ -18,7 +18,7 @@ def assert_spreads(members: int) -> None:
         assert told.messages <= 2 * members
 
 
-def assert_spreads_past_dead_relays(members: int, seed: int, share: float = 0.05, within: float = 1.0) -> None:
+def assert_spreads_past_dead_relays(members: int, seed: int, share: float = 0.05, within: float = 1.0) -> Told:
     spread = Spread(members, seed)
     spread.run(0.6)
     origin, *dead = spread.chance.sample(spread.names, 1 + max(1, int(share * members)))
@@ -26,6 +26,7 @@ def assert_spreads_past_dead_relays(members: int, seed: int, share: float = 0.05
     told = spread.change(origin)
     assert len(told.at) == members - len(dead)
     assert max(told.at.values()) <= within
+    return told
 
 
 @pytest.mark.slow
@@ -60,4 +61,5 @@ def test_relays_that_hang_cost_less_than_a_second_in_large_rings(members: int, s
 @pytest.mark.timeout(1200)
 def test_members_that_both_trees_miss_get_the_change_within_two_probes() -> None:
     probe_interval = 2.0  # four times the usual one, because this large ring has just formed: see `RingLoad`
-    assert_spreads_past_dead_relays(1_000, seed=5, share=0.05, within=2 * probe_interval)
+    told = assert_spreads_past_dead_relays(1_000, seed=5, share=0.05, within=2 * probe_interval)
+    assert told.repaired > 0
