@@ -106,7 +106,7 @@ class Lock:
         ticket = None
         try:
             deadline = inf if self._wait is None else now() + self._wait
-            self._client = await self._locks.client()
+            self._client = await self._locks.client(deadline)
             key = self._locks.key(self.name)
             ticket = await self._client.enter(
                 key, self._size, deadline, once=once, is_election=self._is_election, shared=self._shared

@@ -237,8 +237,11 @@ class LockFactory(ABC):
         """Revoke a lock from its holders, or forget that a job is done. Return how many holders it had."""
 
     @abstractmethod
-    async def client(self) -> LockClient:
-        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
+    async def client(self, deadline: float = 0.0) -> LockClient:
+        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend.
+
+        ``deadline`` is the loop time until which a client waits for a member.
+        """
 
     @abstractmethod
     def key(self, name: str) -> str:
@@ -267,7 +270,7 @@ class Locks(LockFactory):
 
     # -- for locks
 
-    async def client(self) -> LockClient:
+    async def client(self, deadline: float = 0.0) -> LockClient:  # noqa: ARG002 - for clients
         """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
         self._kernel.check_loop()
         self._check_open()

@@ -9,6 +9,7 @@ Rules: only arguments, infos, replies and exceptions are packed, with the limit 
 no time, no link can break, and a cast into a full mailbox raises.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from clusterkit.actors.process import Process
@@ -61,10 +62,11 @@ class PackingKernel(Kernel):
         timeout: float,
         signature: Signature = UNTYPED,
         headers: Headers = None,
+        begun: Callable[[Call], object] | None = None,
     ) -> Any:
         """Call an actor. ``signature`` determines how the arguments are packed."""
         self._signature = signature
-        return await super().call(address, handler, args, kwargs, timeout, signature, headers)
+        return await super().call(address, handler, args, kwargs, timeout, signature, headers, begun)
 
     async def cast(
         self,

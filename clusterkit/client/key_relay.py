@@ -1,0 +1,88 @@
+"""The messages that a member is sending to actors by key for its clients, and their recall when a client moves.
+
+A cast to a key waits on the member until an actor has handled it, and follows that actor to other members. It could
+therefore arrive long after its client has sent later ones through another member. So the client takes back the casts
+that no handler can have begun, and sends them again. Its requests that still wait behind those casts are refused, or
+they would overtake them.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Container
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from clusterkit.client.protocol import MOVED, PING
+from clusterkit.client.serving import ServingNode
+from clusterkit.errors import NodeDown
+from clusterkit.introspection.loops import task_of
+from clusterkit.keyed.relayed import Relayed
+from clusterkit.transport.link import Link
+
+T = TypeVar("T")
+
+
+class KeyRelay:
+    """The open messages to keys of all clients of one member. A cast can outlive its client's connection."""
+
+    def __init__(self, node: ServingNode) -> None:
+        self._node = node
+        self._open: dict[Relayed, None] = {}  # in the order of their arrival
+        self._moved: WeakSet[Link] = WeakSet()  # the connections of clients that have begun a recall
+
+    async def send(self, link: Link, send: Callable[[Relayed], Awaitable[T]], cast: list[Any] | None = None) -> T:
+        """Perform a request of the client on ``link``. Raises `NodeDown` with the reason `MOVED` if it is recalled."""
+        task = task_of(self._node.kernel.loop)
+        assert task is not None
+        relayed = Relayed(link.peer.name, task)
+        self._open[relayed] = None
+        try:
+            if link not in self._moved:
+                return await send(relayed)
+        except asyncio.CancelledError:
+            if not relayed.is_withdrawn or task.uncancel():
+                raise
+        finally:
+            if relayed.task is task:
+                del self._open[relayed]
+            else:
+                relayed.cast = cast
+                relayed.task.add_done_callback(lambda _: self._open.pop(relayed))
+        raise NodeDown(f"this client has left {self._node.kernel.id.name}", reason=MOVED)
+
+    def _of(self, names: Container[str]) -> list[Relayed]:
+        return [relayed for relayed in self._open if relayed.client in names]
+
+    def _withdraw(self, names: Container[str]) -> list[Any]:
+        return [relayed.cast for relayed in self._of(names) if relayed.withdraw() and relayed.cast]
+
+    async def recall(self, names: Container[str]) -> list[Any]:
+        """Accept no more messages from the client with these names. Withdraw what waits, and return the casts."""
+        self._moved.update(link for link in self._node.kernel.links if link.peer.name in names)
+        for relayed in self._of(names):
+            if relayed.cast is None:
+                relayed.withdraw()
+        await asyncio.sleep(0)  # the task of a new cast must have begun, or it would keep its place in the key's queue
+        return self._withdraw(names)
+
+    async def recall_rest(self, names: Container[str]) -> list[Any]:
+        """Settle the casts that `recall` has found in flight, after the detours. Return those that have come back."""
+        calls = {relayed.task: relayed.call for relayed in self._of(names) if relayed.cast and relayed.call}
+        if answerable := [task for task, call in calls.items() if call.link is not None and call.link.open]:
+            await asyncio.wait(answerable, timeout=PING)
+        casts = self._withdraw(names)
+
+        # The others have reached a member, which handles them ahead of the client's next messages. But it may refuse
+        # them instead, and this member must not learn that when the split heals: it would send them again, too late.
+        # So they are logged as unconfirmed now, as they are anyway once that member is declared down.
+        has_quorum = self._node.ring.quorum()
+        unconfirmed = {
+            link: link.detour.casts() for link in self._node.kernel.links if link.is_silent or not has_quorum
+        }
+        for relayed in self._of(names):
+            call = relayed.call
+            if relayed.cast and call and not call.is_done and (link := call.link) in unconfirmed:
+                if call not in unconfirmed[link]:
+                    call.lose("its client has moved to another member", never_sent=False)
+                if not link.is_silent:  # that member is cut off too, so its actor may start only after the split
+                    call.give_up(self._node.kernel.counters)
+        return casts

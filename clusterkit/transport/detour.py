@@ -1,0 +1,102 @@
+"""A detour continues a link's session in one direction while its two nodes cannot connect.
+
+A client that leaves a cut-off member carries that member's messages to their receiver in *parcels*, and the answers
+back (`clusterkit.client.handover`). The session's counts decide what has arrived, as on a connection. So a message
+stays in its outbox until it is confirmed, and arrives once, whether a parcel is lost, late or carried by two clients.
+
+A parcel and a connection number the same messages, so the two must never be in use together:
+
+- The receiver cuts its connections before it answers, which makes its count final. The sender cuts its own before it
+  uses the answer, because a RESUME with an older count may be on its way.
+- The answer has a *token*, which the next connection makes invalid. The receiver accepts only a parcel with a valid
+  token that begins at its count. An empty parcel only asks for these two numbers.
+- The sender ignores the answer to a parcel if a connection has opened since it made the parcel.
+
+The link never counts as open for a detour, and ring messages are left out. The ring therefore still sees the split.
+"""
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgpack
+
+from clusterkit.wire.channel import OVERHEAD
+from clusterkit.wire.messages import Op
+from clusterkit.wire.outgoing import Outgoing
+from clusterkit.wire.session import Resume
+
+if TYPE_CHECKING:
+    from clusterkit.transport.link import Link
+
+_SIZE = 256 << 10  # bytes of a parcel, plus one message
+
+
+class Parcel(NamedTuple):
+    """Consecutive messages of a session."""
+
+    own: int
+    """The sender's number for the session."""
+    peer: int
+    """The receiver's number for it."""
+    token: int
+    position: int
+    """How many messages of the session come before these."""
+    bodies: list[bytes]
+
+
+class Detour:
+    """Both ends of the detours of one link."""
+
+    def __init__(self, link: "Link") -> None:
+        self.serves_clients = False  # a client's message has been sent over this link
+        self.token = 0  # as the receiver: rises whenever a connection begins
+        self.parcel: Parcel | None = None  # as the sender: the unanswered one; dropped by a new connection or session
+        self._link = link
+
+    # -- the sender
+
+    def casts(self) -> set[Outgoing]:
+        """Return the unconfirmed messages that a program regards as sent, if any may be a client's. O(messages)."""
+        messages = self._link.session.undelivered() if self.serves_clients else []
+        return {message for message in messages if message.is_barrier and not message.is_notice}
+
+    def next(self) -> Parcel:
+        """Return the parcel to carry: the same one until it is answered, so that clients do not hinder each other."""
+        session = self._link.session
+        if self.parcel is None or (self.parcel.bodies and session.has_abandoned):  # do not revive a call that has ended
+            self.parcel = Parcel(session.own, session.peer, 0, 0, [])
+        return self.parcel
+
+    def answered(self, parcel: Parcel, answer: list[int]) -> None:
+        """Forget the messages that the receiver has, and put the next ones into a parcel."""
+        if parcel is not self.parcel:
+            return
+        session, (token, received) = self._link.session, answer
+        session.resumed(Resume(session.peer, session.own, received, session.peer_limit))
+        self._link.interrupt()
+
+        self.parcel = None
+        if any(message.is_barrier and not message.is_notice for message in session.undelivered()):
+            bodies = session.take(_SIZE, session.peer_limit - OVERHEAD)
+            self.parcel = Parcel(session.own, session.peer, token, received, bodies)
+
+    # -- the receiver
+
+    def receive(self, parcel: Parcel) -> list[int] | None:
+        """Deliver a parcel if it is the next one. Return a token and the count, or None for another session.
+
+        Do not call this while the messages of another link are being delivered.
+        """
+        link, session = self._link, self._link.session
+        if (parcel.own, parcel.peer) != (session.peer, session.own):
+            return None
+        link.interrupt()
+
+        if not parcel.bodies:
+            self.token += 1  # the sender may have given up a parcel that is still under way, and will number anew
+        elif (parcel.token, parcel.position) == (self.token, session.received):
+            messages = [msgpack.unpackb(body, max_ext_len=0) for body in parcel.bodies]
+            session.received += len(messages)
+            link.observer.delivered(link, [message for message in messages if message[0] != Op.RING])
+            if link.down:  # monitors and links among these messages have missed the verdict
+                link.observer.down(link, link.why)
+        return [self.token, session.received]
