@@ -1,4 +1,4 @@
-"""Real clients whose member is frozen or cut off, on each storage, also with release 0.9 and after a restore."""
+"""Real clients whose member is frozen or cut off, on each storage, also with earlier releases and after a restore."""
 
 import asyncio
 import shutil
@@ -58,7 +58,8 @@ def storage(request, tmp_path):
 class Site:
     """Three members, and a host x for their clients."""
 
-    def __init__(self, hosts, processes, storage):
+    def __init__(self, hosts, processes, storage, app="failover_app"):
+        self.app = app
         self.hosts, self.processes, self.storage = hosts, processes, storage
         self.folder = storage.folder.parent
         self.numbers = count()
@@ -68,7 +69,7 @@ class Site:
         variables = release_environment(release) if release else {}
         within = [*self.hosts.within(host), "env", *map("=".join, variables.items())]
         settings["hosts"] = list(map(self.hosts.address, MEMBERS))
-        target = f"tests.integration.client.failover_app:{program}"
+        target = f"tests.integration.client.{self.app}:{program}"
         return await self.processes.start(
             name, target, settings | {"name": name, "host": self.hosts.address(host)}, within=within
         )
@@ -125,9 +126,14 @@ class Site:
 
 
 @asynccontextmanager
-async def running(storage):
+async def empty_site(storage, app="failover_app"):
     async with Namespaces(f"{MEMBERS}x") as hosts, Processes(environment={"CLUSTERKIT_COOKIE": COOKIE}) as processes:
-        site = Site(hosts, processes, storage)
+        yield Site(hosts, processes, storage, app)
+
+
+@asynccontextmanager
+async def running(storage):
+    async with empty_site(storage) as site:
         await site.start()
         yield site
 
@@ -161,3 +167,37 @@ async def test_release_0_9_works_in_the_same_ring_and_after_a_rollback(storage, 
         await site.start("ac", old)
         assert await site.read(old) == values
         await site.write_during(site.freeze)
+
+
+async def send_through_a_split(storage, old=None, on=""):
+    """Return what has returned to the clients of a, and what c has got. The hosts ``on`` run the release ``old``."""
+    async with empty_site(storage, "order_app") as site:
+        await asyncio.gather(*(site.start(name, old if name in on else None) for name in MEMBERS))
+        sender = await site.run("sender", "x", "sender", old if "x" in on else None, signal=str(site.folder / "healed"))
+        await sender.reported("ready", timeout=TIMEOUT)
+        for other in "bc":
+            await site.hosts.partition("a", other)
+        returned = (await sender.reported("returned", timeout=TIMEOUT))["returned"]
+        await site.hosts.heal()
+        (site.folder / "healed").touch()
+        found = await sender.reported("arrived", timeout=TIMEOUT)
+
+    assert found["ticks"] == [*range(len(found["ticks"]))]
+    assert len(returned["casts"]) > 20  # so one of those during the split was large
+    if "x" not in on:
+        assert all(len(set(numbers)) == len(numbers) for numbers in found["heard"].values())
+    return returned, found["arrived"]
+
+
+async def test_messages_keep_their_order_through_a_split(storage):
+    returned, arrived = await send_through_a_split(storage)
+    assert arrived == returned
+
+
+@pytest.mark.parametrize("on", ["a", "b", "c", "x"], ids=["former member", "bystander", "receiver", "client"])
+@pytest.mark.parametrize("storage", ["ring", "postgres"], indirect=True)
+async def test_no_message_is_lost_or_repeated_beside_release_0_10(storage, on, tmp_path):
+    returned, arrived = await send_through_a_split(storage, unpack_release("91c748a6", tmp_path / "old"), on)
+    assert {way: sorted(numbers) for way, numbers in arrived.items()} == returned
+    if on == "b":  # a client that moves there goes to the receiver itself
+        assert arrived == returned

@@ -1,9 +1,10 @@
-"""An acknowledged write stays, whatever happens to the member of its sender."""
+"""Whatever happens to a client's member, its acknowledged writes stay, and its messages keep their order."""
 
 import pytest
 
 from clusterkit.store.protocol import tickets
 from clusterkit.store.sql.plan import TICKET, Plan
+from tests.simulation.client import message_law
 from tests.simulation.client.client_law import SETTINGS, violations
 from tests.support.marks import long
 
@@ -42,3 +43,40 @@ def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
     monkeypatch.setattr(f"clusterkit.{target}", replacement)
     seeds = range(SETTINGS.index(setting), 150, len(SETTINGS))
     assert any("not linearizable" in found for seed in seeds for found in violations(seed))
+
+
+@pytest.mark.slow
+@pytest.mark.law
+@pytest.mark.parametrize("seed", [*range(10), *map(long, range(10, 200))])
+def test_messages_keep_their_order_and_locks_are_kept(seed):
+    assert message_law.violations(seed) == []
+
+
+async def do_nothing(*_):
+    return []
+
+
+async def stay(connector, *_):
+    return connector
+
+
+MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault that shows it, and the violation
+    "requests never expire": ("client.connection.Connection._end_of", lambda *_: None, 1, "was overtaken"),
+    "new messages do not wait": ("client.connector.ORDERED", (), 0, "was overtaken"),
+    "links are not carried": ("transport.detour.Detour.casts", lambda _: set(), 0, "casts at its actor"),
+    "topics are not carried": ("topics.outbox.TopicOutbox.last", None, 0, "publish"),
+    "recalled casts are dropped": ("client.carrier.Carrier._cast_again", do_nothing, 0, "were lost"),
+    "a subscriber takes repeats": ("client.topics._Subscriber._is_repeat", lambda *_: False, 0, "twice"),
+    "locks stay with the member": ("client.connector.Connector.quickest", stay, 0, "has lost its lock"),
+    "a client never stays": ("client.operations.should_stay", lambda _: False, 3, "was overtaken"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("fault", MESSAGE_FAULTS)
+def test_a_planted_fault_breaks_the_law_of_messages(fault, monkeypatch):
+    target, replacement, first, violation = MESSAGE_FAULTS[fault]
+    monkeypatch.setattr(f"clusterkit.{target}", replacement)
+    seeds = range(first, 60, len(message_law.FAULTS))
+    assert any(violation in found for seed in seeds for found in message_law.violations(seed))

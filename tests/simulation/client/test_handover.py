@@ -1,0 +1,321 @@
+"""Single cases of a client's messages and locks during a fail-over, which the law of clients seldom or never draws."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import pytest
+
+from clusterkit import CallTimeout, Config, GenServer, NodeDown, NoQuorum, call, cast, connect, hooks
+from clusterkit.client.connection import Connection
+from clusterkit.runtime import now
+from clusterkit.store.ring import RingBackend
+from clusterkit.testing import SimCluster
+from clusterkit.testing.sim_cluster import COOKIE
+
+pytestmark = pytest.mark.simulation
+
+handled = []  # by all actors together
+
+
+@dataclass
+class Log(GenServer):
+    numbers: list[int] = field(default_factory=list)
+
+    @cast
+    async def note(self, number: int, seconds: float = 0.0, _padding: bytes = b"") -> None:
+        await asyncio.sleep(seconds)
+        handled.append(number)
+
+    @call
+    async def ask(self, number: int) -> None:
+        handled.append(number)
+
+
+async def start(node):
+    node.actors(Log)
+    await node.start(Log(), name="log")
+
+
+@asynccontextmanager
+async def cluster(size=3, config=None):
+    handled.clear()
+    async with (
+        SimCluster(size, app=start, config=config) as sim,
+        connect(sim.address("a"), cookie=COOKIE, network=sim.world.network("x"), config=config) as client,
+    ):
+        yield sim, client
+
+
+async def moved(client):
+    async with asyncio.timeout(20):
+        while client.member.name == "a":
+            await asyncio.sleep(0.001)
+
+
+async def actor_on(sim, client, member):
+    actors = sim["a"].actors(Log)
+    actor = client.actors(Log).with_(timeout=60)[next(k for k in map(str, range(99)) if actors.owner(k).name == member)]
+    await actor.ask(-1)
+    handled.clear()
+    return actor
+
+
+@pytest.fixture
+def a_seems_cut_off(monkeypatch):
+    """As when it has lost only its database: its links work."""
+    monkeypatch.setattr(RingBackend, "is_cut_off", property(lambda backend: backend._kernel.id.name == "a"))
+
+
+@pytest.fixture
+def before_step(monkeypatch):
+    """Return a dict of async functions, each of which runs before every request with that name."""
+    steps, request = {}, Connection.request
+
+    async def delayed(connection, operation, *arguments):
+        if operation in steps:
+            await steps[operation]()
+        return await request(connection, operation, *arguments)
+
+    monkeypatch.setattr(Connection, "request", delayed)
+    return steps
+
+
+# -- casts to named actors
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("limit", [64 << 10, 1 << 20])
+async def test_the_largest_casts_arrive_in_order_before_the_split_heals(limit, caplog):
+    async with cluster(config=Config(message_limit=limit)) as (sim, client):
+        log = client.ref(Log, "log", on="c").proxy
+        sim.partition("a", ["b", "c"])
+        for number in range(5):
+            await log.note(number, 0.0, bytes(limit - 250))
+        await moved(client)
+        await log.ask(5)
+        assert handled == [*range(6)]
+        assert [member.name for member in sim["c"].ring.alive] == ["b", "c"]
+        sim.heal()
+        await sim.settle()
+        assert handled == [*range(6)]
+    assert "after later ones" not in caplog.text
+
+
+async def test_a_cast_that_the_member_has_sent_in_pieces_is_handed_over():
+    async with cluster() as (sim, client):
+        link = sim["a"].kernel.links.get("c")
+        link.max_body, send = 60_000, link.send_always  # as if c had a lower limit
+
+        def split_at_the_envelope(message):
+            if not message.is_notice:
+                sim.partition("a", ["b", "c"])
+            send(message)
+
+        link.send_always = split_at_the_envelope
+        log = client.ref(Log, "log", on="c").proxy
+        await log.note(0, 0.0, bytes(200_000))
+        await moved(client)
+        assert handled == []
+        await log.ask(1)
+        assert handled == [0, 1]
+
+
+async def test_a_client_goes_to_the_receiver_itself_if_its_new_member_is_cut_off_too():
+    async with cluster() as (sim, client):
+        await client.store("s").put("key", 0)
+        sim.partition("a", "b", "c")
+        for number, name in enumerate("bc"):
+            await client.ref(Log, "log", on=name).proxy.note(number)
+        with pytest.raises(NoQuorum):
+            await client.store("s").put("key", 1)
+        await client.ref(Log, "log").proxy.ask(2)
+        assert (sorted(handled[:2]), handled[2:]) == ([0, 1], [2])
+
+
+async def test_messages_wait_for_a_slow_handover_but_stores_and_locks_do_not(before_step):
+    before_step["handover.begin"] = lambda: asyncio.sleep(12)
+    async with cluster() as (sim, client), client.topic("t").subscribe() as messages:
+        log = client.ref(Log, "log", on="c").proxy
+        sim.partition("a", ["b", "c"])
+        await log.note(0)
+        await moved(client)
+        client.topic("t").publish_nowait("kept")
+        async with asyncio.timeout(4), client.lock("import"):
+            await client.store("s").put("key", 1)
+        with pytest.raises(CallTimeout) as raised:
+            await log.note(1)
+        assert raised.value.executed == "no"
+        await asyncio.sleep(10)
+        assert handled == [0]
+        assert [getattr(await anext(messages), "value", None) for _ in range(2)] == [None, "kept"]
+
+
+@pytest.mark.parametrize("step", ["handover.begin", "handover.read", "handover.write"])
+async def test_a_client_that_vanishes_during_a_handover_loses_nothing(step, before_step):
+    async with cluster() as (sim, client):
+        before_step[step] = asyncio.Event().wait
+        sim.partition("a", ["b", "c"])
+        for number in range(5):
+            await client.ref(Log, "log", on="c").proxy.note(number)
+        await moved(client)
+        await asyncio.sleep(2)
+        await client.aclose(drain=False)
+        sim.heal()
+        await sim.settle()
+        assert handled == [*range(5)]
+
+
+async def test_a_former_member_that_freezes_during_the_handover_holds_its_client_up_only_briefly(before_step, caplog):
+    async with cluster() as (sim, client):
+
+        async def freeze():
+            sim.pause("a")
+
+        before_step["handover.next"] = freeze
+        log = client.ref(Log, "log", on="c").with_(timeout=6).proxy
+        sim.partition("a", ["b", "c"])
+        await log.note(0)
+        await moved(client)
+        await log.ask(1)
+        assert "that a still holds for c may arrive after later ones" in caplog.text
+
+
+async def test_a_receiver_that_has_restarted_is_named_and_gets_its_casts_when_the_split_heals(caplog):
+    async with cluster(5) as (sim, client):
+        sim.partition("a", [*"bcde"], reset=True)
+        await sim.restart("c")
+        await client.ref(Log, "log", on="c").proxy.note(0)
+        await moved(client)
+        await client.ref(Log, "log").proxy.ask(1)
+        assert "that a still holds for c may arrive after later ones: that member has restarted" in caplog.text
+        sim.heal()
+        await sim.settle()
+        assert handled == [1, 0]
+
+
+async def test_a_dead_machine_does_not_hold_up_every_move():
+    async with cluster(5) as (sim, client):
+        await client.store("s").put("key", 0)
+        for name in "cde":
+            sim.crash(name)
+        await asyncio.sleep(20)
+        delays = []
+        for _ in range(3):
+            await client.ref(Log, "log", on="c").proxy.note(0)
+            with pytest.raises(NoQuorum):
+                await client.store("s").put("key", 1)
+            await client.members()
+            began = now()
+            await client.ref(Log, "log").proxy.ask(1)
+            delays.append(round(now() - began))
+        assert delays == [1, 0, 0]
+
+
+# -- casts to keys
+
+
+@pytest.mark.usefixtures("a_seems_cut_off")
+@pytest.mark.parametrize("owner", "ac")
+@pytest.mark.parametrize("count", [80, 200], ids=["a call waits", "a cast waits"])
+async def test_the_backlog_of_a_key_stays_ahead_of_the_request_that_waits_behind_it(owner, count, caplog):
+    headers = []
+    async with cluster() as (sim, client):
+        actor = await actor_on(sim, client, owner)
+        sending = hooks.on_send(lambda work: work.headers.update(trace="kept"), kinds=["cast"])
+        handling = hooks.around(lambda work: headers.append(work.headers), kinds=["cast"])
+        try:
+            for number in range(count):
+                await actor.note(number, 0.2)
+            await actor.ask(count)
+        finally:
+            hooks.remove(sending)
+            hooks.remove(handling)
+        assert client.member.name != "a"
+        assert handled == [*range(count + 1)]
+        assert headers == [{"trace": "kept"}] * count
+        assert not sim["a"]._gateway._keys._open
+    assert not caplog.text
+
+
+async def test_casts_that_a_slow_actor_by_key_already_has_are_handled_after_the_split():
+    async with cluster() as (sim, client):
+        actor = await actor_on(sim, client, "c")
+        for number in range(60):
+            await actor.note(number, 0.5)
+        await asyncio.sleep(0.1)
+        sim.partition("a", ["b", "c"])
+        with pytest.raises(NoQuorum):
+            await client.store("s").with_(timeout=2).put("key", 1)
+        await client.ref(Log, "log").proxy.ask(-1)
+        handled.remove(-1)
+        assert client.member.name != "a"
+        sim.heal()
+        await asyncio.sleep(40)
+        assert handled == [*range(60)]
+
+
+@pytest.mark.usefixtures("a_seems_cut_off")
+@pytest.mark.parametrize("drain", [True, False])
+async def test_recalled_casts_are_sent_before_a_close_or_else_logged(drain, before_step, caplog):
+    async with cluster() as (sim, client):
+        actor = await actor_on(sim, client, "a")
+        before_step["handover.read"] = lambda: asyncio.sleep(1)
+        for number in range(80):
+            await actor.note(number, 0.2)
+        await moved(client)
+        await asyncio.sleep(0.5)
+        await client.aclose(drain=drain)
+        await asyncio.sleep(20)
+        assert handled == [*range(80 - sim["a"].kernel.counters["dead_letters"])]
+        assert (len(handled) == 80, "Log.note" not in caplog.text) == (drain, drain)
+
+
+# -- publish_nowait, and the first lock
+
+
+async def test_publish_nowait_keeps_its_messages_while_no_member_answers(caplog):
+    async with cluster(2) as (sim, client), sim["b"].topic("t").subscribe() as messages:
+        sim.partition("x", ["a", "b"], reset=True)
+        await asyncio.sleep(0.1)
+        for number in range(3):
+            client.topic("t").publish_nowait(number)
+        with pytest.raises(NodeDown) as raised:
+            await client.topic("t").publish("refused")
+        assert raised.value.executed == "no"
+        await asyncio.sleep(30)
+        sim.heal()
+        await asyncio.sleep(10)
+        await client.topic("t").publish(3)
+        assert [(await anext(messages)).value for _ in range(messages.unread)] == [*range(4)]
+    assert "may be lost" not in caplog.text
+
+
+async def test_a_long_outage_neither_fills_the_queue_of_publish_nowait_nor_delays_the_close(caplog):
+    async with cluster(1, Config(drain_timeout=60)) as (sim, client):
+        sim.crash("a", reset=True)
+        for _ in range(61):
+            client.topic("t").publish_nowait(bytes(500_000))
+            await asyncio.sleep(1)
+        assert "messages of publish_nowait may be lost" in caplog.text
+        await asyncio.sleep(6)
+        client.topic("t").publish_nowait("last")
+        async with asyncio.timeout(6):
+            await client.aclose()
+        assert "may be lost: the client was closed" in caplog.text
+
+
+async def test_the_first_lock_waits_for_a_member_as_long_as_it_may():
+    async with cluster(1) as (sim, client):
+        sim.crash("a", reset=True)
+        with pytest.raises(NoQuorum):
+            await client.lock("import", timeout=7).enter()
+
+        async def restart():
+            await asyncio.sleep(30)
+            await sim.start("a")
+
+        restarting = asyncio.create_task(restart())
+        async with client.lock("import") as lock:
+            assert lock.token
+        await restarting

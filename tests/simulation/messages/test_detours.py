@@ -1,0 +1,114 @@
+"""A session's messages arrive once and in order, however its detours and connections alternate."""
+
+import asyncio
+import random
+from contextlib import suppress
+
+import pytest
+
+from clusterkit import CallError, GenServer, call, cast
+from clusterkit.testing import Conditions, SimCluster, simulate
+from clusterkit.transport.detour import Detour
+from clusterkit.transport.link import Link
+from tests.support.marks import long
+
+
+class Log(GenServer):
+    def __init__(self):
+        self.casts, self.calls = [], []
+
+    @cast
+    async def note(self, number: int, _padding: bytes = b"") -> None:
+        self.casts.append(number)
+
+    @call
+    async def ask(self, number: int) -> None:
+        self.calls.append(number)
+
+
+async def set_up(sim):
+    """Return the log on b, a proxy of it on a, and the two ends of their detour."""
+    await sim.run("b", sim["b"].start(log := Log(), name="log"))
+    proxy = sim["a"].ref(Log, "log", on="b").with_(timeout=0.03).proxy
+    return log, proxy, sim["a"].kernel.links.get("b").detour, sim["b"].kernel.links.get("a").detour
+
+
+async def is_exact(seed):
+    chance = random.Random(seed)
+    async with SimCluster(2, conditions=Conditions(latency=0.01)) as sim:
+        log, proxy, sender, receiver = await set_up(sim)
+        sessions = [sim["a"].kernel.links.get("b").session, sim["b"].kernel.links.get("a").session]
+        parcels, answers, calls, sent = [], [], [], 0
+
+        async def ask(number):
+            with suppress(CallError):
+                await proxy.ask(number)
+
+        for step in range(400):
+            match chance.choice(["cast", "call", "wait", "wait", "split", "heal", *["make", "deliver", "answer"] * 2]):
+                case "cast":
+                    await proxy.note(sent, bytes(chance.choice([0, 0, 100_000])))
+                    sent += 1
+                case "call":  # one that times out is left out when messages are sent again, which changes the numbers
+                    calls.append(asyncio.create_task(ask(step)))
+                case "wait":
+                    await asyncio.sleep(chance.choice([0.005, 0.02, 0.1]))
+                case "split":
+                    sim.partition("a", "b", reset=chance.random() < 0.5)
+                case "heal":
+                    sim.heal()
+                case "make":
+                    parcels.append(sender.next())
+                case "deliver" if parcels:
+                    answers.append((parcel := chance.choice(parcels[-3:]), receiver.receive(parcel)))
+                case "answer" if answers:
+                    sender.answered(*chance.choice(answers[-3:]))
+        sim.heal()
+        await asyncio.gather(*calls, asyncio.sleep(20))
+        has_lasted = sessions == [sim["a"].kernel.links.get("b").session, sim["b"].kernel.links.get("a").session]
+        return has_lasted and log.casts == [*range(sent)] and log.calls == sorted(set(log.calls))
+
+
+@pytest.mark.law
+@pytest.mark.parametrize("seed", [*range(8), *map(long, range(8, 1_000))])
+def test_parcels_may_be_late_lost_or_repeated(seed):
+    assert simulate(lambda: is_exact(seed), seed=seed)
+
+
+def ignored(_owner, _value):
+    pass
+
+
+FAULTS = {
+    "no connection is cut": (Link, "interrupt", lambda _: None),
+    "tokens never expire": (Detour, "token", property(lambda _: 0, ignored)),
+}
+
+
+@pytest.mark.parametrize("fault", [long(fault) for fault in FAULTS])
+def test_a_planted_fault_is_noticed(fault, monkeypatch):
+    monkeypatch.setattr(*FAULTS[fault], raising=False)
+    assert not all(simulate(lambda seed=seed: is_exact(seed), seed=seed) for seed in range(200))
+
+
+@pytest.mark.simulation
+async def test_a_parcel_that_nobody_has_delivered_does_not_revive_a_call_that_has_timed_out():
+    async with SimCluster(2) as sim:
+        log, proxy, sender, receiver = await set_up(sim)
+        sim.partition("a", "b")
+        asking = asyncio.create_task(proxy.ask(1))
+        await asyncio.sleep(0)
+        await proxy.note(2)
+        sender.answered(parcel := sender.next(), receiver.receive(parcel))
+        undelivered = sender.next()
+        with pytest.raises(TimeoutError):
+            await asking
+
+        question = sender.next()
+        answer = receiver.receive(question)
+        receiver.receive(undelivered)
+        sender.answered(question, answer)
+        receiver.receive(sender.next())
+        await asyncio.sleep(0.1)
+        assert (log.calls, log.casts) == ([], [2])
+        assert not sim["b"].kernel.links.get("a").open
