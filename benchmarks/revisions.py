@@ -191,6 +191,28 @@ async def relayed_loads(stack: AsyncExitStack, node: Node, client: Any) -> dict[
     }
 
 
+async def client_loads(stack: AsyncExitStack, member: Node, other: Node) -> dict[str, Load]:
+    """Return the loads of messages that a client of one member sends to the other, and to actors by key."""
+    client = await stack.enter_async_context(connect(member.id.address, cookie=servers.COOKIE))
+    other.actors(Echo)
+    echo, by_key = client.ref(Echo, "echo", on=other.id.name), client.actors(Echo)
+    keys = [*map(str, range(CALLERS))]
+
+    async def cast_to_key(key: str) -> None:
+        for _ in range(STEPS):
+            await by_key[key].take(VALUE)
+        await by_key[key].echo(VALUE)
+
+    return {
+        "a client's call, one caller": load_of(partial(echo.call, Echo.echo), repeat(VALUE)),
+        f"a client's call, {CALLERS} callers": load_of(partial(echo.call, Echo.echo), repeat(VALUE), CALLERS),
+        "a client's cast, one caller": load_of(partial(echo.cast, Echo.take), repeat(VALUE)),
+        f"a client's cast, {CALLERS} callers": load_of(partial(echo.cast, Echo.take), repeat(VALUE), CALLERS),
+        f"a client's call to a key, {CALLERS} callers": load_of(lambda k: by_key[k].echo(VALUE), cycle(keys), CALLERS),
+        "a client's cast to a key": load_of(cast_to_key, cycle(keys), size=STEPS),
+    }
+
+
 async def untyped_loads(stack: AsyncExitStack, here: Node, there: Node) -> dict[str, Load]:
     """Return the loads of stores, topics and caches without ``type=``."""
     store, cache = here.store("rows"), CacheGroup(here, "rows", {"row": ROW, "bytes": VALUE}.__getitem__)
@@ -273,6 +295,7 @@ async def message_loads(stack: AsyncExitStack) -> dict[str, Load]:
         ),
         **await untyped_loads(stack, here, there),
         **typed_loads(here),
+        **await client_loads(stack, here, there),
         **await relayed_loads(stack, here, connect(here.id.address, cookie=servers.COOKIE)),
     }
 

@@ -13,6 +13,6 @@ object                below it, on a client                                on th
 ====================  ===================================================  =============================
 
 Values stay packed on the member, so it needs none of the client's classes. Read `clusterkit.client.client` first, then
-`clusterkit.client.connector` (fail-over) and `clusterkit.client.gateway` (the member's side). `clusterkit.client.handover`
-explains how messages keep their order through a fail-over.
+`clusterkit.client.connector` (fail-over) and `clusterkit.client.gateway` (the member's side).
+`clusterkit.client.handover` explains how messages keep their order through a fail-over.
 """

@@ -45,8 +45,8 @@ class Carrier:
         self._unreached: dict[str, float] = {}  # when the last attempt to dial each receiver has failed
 
     def take_over(self, left: Connection) -> None:
-        """Begin a handover, or repeat it because the former member has accepted another message since."""
-        left.is_handed_over = True
+        """Begin a handover. It is repeated if the former member accepts another message meanwhile, or later."""
+        left.is_left_behind = True
         if left.one_way:
             self._due[left] = None
             self.task = self.task or self._tasks.spawn(self._run(), "handover")

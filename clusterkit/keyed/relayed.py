@@ -14,7 +14,7 @@ class Relayed:
 
     client: str
     task: asyncio.Task[Any]
-    """The task that sends it: that of the client's request, and later that of a cast in the background."""
+    """The task that sends it: the request's task at first, and a background task once a cast has returned."""
     call: Call | None = None
     """The latest attempt to deliver it."""
     cast: list[Any] | None = None

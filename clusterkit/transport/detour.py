@@ -92,7 +92,7 @@ class Detour:
         link.interrupt()
 
         if not parcel.bodies:
-            self.token += 1  # the sender may have given up a parcel that is still under way, and will number anew
+            self.token += 1  # the sender may have given up a parcel that is still under way, and may renumber it
         elif (parcel.token, parcel.position) == (self.token, session.received):
             messages = [msgpack.unpackb(body, max_ext_len=0) for body in parcel.bodies]
             session.received += len(messages)

@@ -47,7 +47,7 @@ def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.law
-@pytest.mark.parametrize("seed", [*range(10), *map(long, range(10, 200))])
+@pytest.mark.parametrize("seed", [*range(10), 66, *map(long, range(100, 300))])
 def test_messages_keep_their_order_and_locks_are_kept(seed):
     assert message_law.violations(seed) == []
 
