@@ -76,7 +76,7 @@ class KeyRelay:
         # So they are logged as unconfirmed now, as they are anyway once that member is declared down.
         has_quorum = self._node.ring.quorum()
         unconfirmed = {
-            link: link.detour.casts() for link in self._node.kernel.links if link.is_silent or not has_quorum
+            link: set(link.detour.casts()) for link in self._node.kernel.links if link.is_silent or not has_quorum
         }
         for relayed in self._of(names):
             call = relayed.call

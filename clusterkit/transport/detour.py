@@ -15,6 +15,7 @@ A parcel and a connection number the same messages, so the two must never be in 
 The link never counts as open for a detour, and ring messages are left out. The ring therefore still sees the split.
 """
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgpack
@@ -54,10 +55,10 @@ class Detour:
 
     # -- the sender
 
-    def casts(self) -> set[Outgoing]:
-        """Return the unconfirmed messages that a program regards as sent, if any may be a client's. O(messages)."""
-        messages = self._link.session.undelivered() if self.serves_clients else []
-        return {message for message in messages if message.is_barrier and not message.is_notice}
+    def casts(self) -> Iterator[Outgoing]:
+        """Iterate over the unconfirmed messages that a program regards as sent, if any of them may be a client's."""
+        if self.serves_clients:
+            yield from (sent for sent in self._link.session.undelivered() if sent.is_barrier and not sent.is_notice)
 
     def next(self) -> Parcel:
         """Return the parcel to carry: the same one until it is answered, so that clients do not hinder each other."""
@@ -75,7 +76,7 @@ class Detour:
         self._link.interrupt()
 
         self.parcel = None
-        if any(message.is_barrier and not message.is_notice for message in session.undelivered()):
+        if any(self.casts()):
             bodies = session.take(_SIZE, session.peer_limit - OVERHEAD)
             self.parcel = Parcel(session.own, session.peer, token, received, bodies)
 

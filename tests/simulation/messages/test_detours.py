@@ -6,7 +6,8 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import CallError, GenServer, call, cast
+from clusterkit import CallError, GenServer, MailboxFull, call, cast
+from clusterkit.errors import ProtocolError
 from clusterkit.testing import Conditions, SimCluster, simulate
 from clusterkit.transport.detour import Detour
 from clusterkit.transport.link import Link
@@ -29,6 +30,7 @@ class Log(GenServer):
 async def set_up(sim):
     """Return the log on b, a proxy of it on a, and the two ends of their detour."""
     await sim.run("b", sim["b"].start(log := Log(), name="log"))
+    sim["a"].kernel.links.get("b").detour.serves_clients = True
     proxy = sim["a"].ref(Log, "log", on="b").with_(timeout=0.03).proxy
     return log, proxy, sim["a"].kernel.links.get("b").detour, sim["b"].kernel.links.get("a").detour
 
@@ -47,8 +49,9 @@ async def is_exact(seed):
         for step in range(400):
             match chance.choice(["cast", "call", "wait", "wait", "split", "heal", *["make", "deliver", "answer"] * 2]):
                 case "cast":
-                    await proxy.note(sent, bytes(chance.choice([0, 0, 100_000])))
-                    sent += 1
+                    with suppress(MailboxFull):  # it has waited for an answer about the mailbox
+                        await proxy.note(sent, bytes(chance.choice([0, 0, 100_000])))
+                        sent += 1
                 case "call":  # one that times out is left out when messages are sent again, which changes the numbers
                     calls.append(asyncio.create_task(ask(step)))
                 case "wait":
@@ -88,7 +91,8 @@ FAULTS = {
 @pytest.mark.parametrize("fault", [long(fault) for fault in FAULTS])
 def test_a_planted_fault_is_noticed(fault, monkeypatch):
     monkeypatch.setattr(*FAULTS[fault], raising=False)
-    assert not all(simulate(lambda seed=seed: is_exact(seed), seed=seed) for seed in range(200))
+    with suppress(ProtocolError):  # an impossible count
+        assert not all(simulate(lambda seed=seed: is_exact(seed), seed=seed) for seed in range(200))
 
 
 @pytest.mark.simulation
