@@ -8,15 +8,18 @@ they would overtake them.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container
+from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 from clusterkit.client.protocol import MOVED, PING
 from clusterkit.client.serving import ServingNode
-from clusterkit.errors import NodeDown
+from clusterkit.errors import CallError, ClusterError, NodeDown
 from clusterkit.introspection.loops import task_of
+from clusterkit.kernel.losses import UNCONFIRMED
 from clusterkit.keyed.relayed import Relayed
 from clusterkit.transport.link import Link
+from clusterkit.values.signatures import UNTYPED
 
 T = TypeVar("T")
 
@@ -71,18 +74,31 @@ class KeyRelay:
             await asyncio.wait(answerable, timeout=PING)
         casts = self._withdraw(names)
 
-        # The others have reached a member, which handles them ahead of the client's next messages. But it may refuse
-        # them instead, and this member must not learn that when the split heals: it would send them again, too late.
-        # So they are logged as unconfirmed now, as they are anyway once that member is declared down.
-        has_quorum = self._node.ring.quorum()
-        unconfirmed = {
-            link: set(link.detour.casts()) for link in self._node.kernel.links if link.is_silent or not has_quorum
-        }
+        # The others are in flight to another member, and must not be handled after the client's later messages.
+        kernel, has_quorum = self._node.kernel, self._node.ring.quorum()
+        unconfirmed = {cast for link in kernel.links for cast in link.detour.casts()}
         for relayed in self._of(names):
             call = relayed.call
-            if relayed.cast and call and not call.is_done and (link := call.link) in unconfirmed:
-                if call not in unconfirmed[link]:
-                    call.lose("its client has moved to another member", never_sent=False)
-                if not link.is_silent:  # that member is cut off too, so its actor may start only after the split
-                    call.give_up(self._node.kernel.counters)
+            if not relayed.cast or call is None or call.is_done or call.link is None:
+                continue
+            if call.link.is_silent:
+                # A member that has the cast handles it first. But it may have refused it instead, which this member
+                # learns only when the split heals.
+                relayed.is_final = call not in unconfirmed
+            elif not has_quorum:
+                # That member is cut off too, so its actor may start only when the split heals.
+                call.fail(CallError(f"{call.link.peer.name} was cut off when the client moved", executed="maybe"))
+                call.give_up(kernel.counters)
         return casts
+
+    async def send_again(self, cast: list[Any], *, is_in_doubt: bool) -> None:
+        """Send a recalled cast from this member after all. Report it instead if its client may have sent it."""
+        cls, key, handler, args, kwargs, headers = cast
+        kernel, why = self._node.kernel, "its client has disconnected during a fail-over"
+        if not is_in_doubt:
+            with suppress(ClusterError):
+                casts = self._node.actors.routes_to(cls).casts
+                return await casts.cast(key, handler, args, kwargs, kernel.config.call_timeout, UNTYPED, headers)
+        kernel.dead(kernel.id, f"{cls}.{handler}", why, "maybe", "session_ended")
+        kernel.losses.add(kernel.id.name, f"{cls}.{handler}", UNCONFIRMED, why)
+        return None

@@ -20,6 +20,8 @@ class Relayed:
     cast: list[Any] | None = None
     """Once a cast has returned to the client: its class, key, handler, args, kwargs and headers."""
     is_withdrawn: bool = False
+    is_final: bool = False
+    """Whether it fails if its attempt is refused. Another attempt would come after its client's later messages."""
 
     def attempted(self, call: Call) -> None:
         """Note an attempt."""

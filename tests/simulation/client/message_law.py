@@ -161,7 +161,7 @@ class Episode:
         """Take the place of `Connection.request`."""
         if connection.member.name == "a" and operation.endswith(("cast", "info", "call", "publish")):
             self.sends_to_a.set()
-        if operation.startswith("handover") and next(self.steps) == self.heals_at:
+        if operation.startswith("handover") and "stay" not in operation and next(self.steps) == self.heals_at:
             self.sim.heal()
         if operation == "handover.write" and self.is_unruly:
             await asyncio.sleep(self.chance.choice([0, 0, 0, 0.05]))

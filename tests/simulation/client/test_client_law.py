@@ -56,6 +56,10 @@ async def do_nothing(*_):
     return []
 
 
+async def refuse(_node):
+    return False
+
+
 async def stay(connector, *_):
     return connector
 
@@ -68,7 +72,7 @@ MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault tha
     "recalled casts are dropped": ("client.carrier.Carrier._cast_again", do_nothing, 0, "were lost"),
     "a subscriber takes repeats": ("client.topics._Subscriber._is_repeat", lambda *_: False, 0, "twice"),
     "locks stay with the member": ("client.connector.Connector.quickest", stay, 0, "has lost its lock"),
-    "a client never stays": ("client.operations.should_stay", lambda _: False, 3, "was overtaken"),
+    "a client never stays": ("client.operations.should_stay", refuse, 3, "was overtaken"),
 }
 
 

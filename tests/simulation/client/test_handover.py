@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from unittest.mock import patch
 
 import pytest
 
@@ -212,6 +213,17 @@ async def test_a_dead_machine_does_not_hold_up_every_move():
         assert delays == [1, 0, 0]
 
 
+async def test_a_client_leaves_a_member_whose_link_to_one_receiver_is_broken():
+    async with cluster() as (sim, client):
+        sim.partition("a", "c")
+        await client.ref(Log, "log", on="c").proxy.note(0)
+        await asyncio.sleep(10)
+        with patch.object(sim["a"].store.backend, "do", side_effect=NoQuorum("")), pytest.raises(NoQuorum):
+            await client.store("s").put("key", 1)
+        await client.ref(Log, "log", on="c").proxy.ask(1)
+        assert handled == [0, 1]
+
+
 # -- casts to keys
 
 
@@ -238,7 +250,7 @@ async def test_the_backlog_of_a_key_stays_ahead_of_the_request_that_waits_behind
     assert not caplog.text
 
 
-async def test_casts_that_a_slow_actor_by_key_already_has_are_handled_after_the_split():
+async def test_casts_that_a_slow_actor_by_key_already_has_are_handled_after_a_short_split(caplog):
     async with cluster() as (sim, client):
         actor = await actor_on(sim, client, "c")
         for number in range(60):
@@ -253,22 +265,41 @@ async def test_casts_that_a_slow_actor_by_key_already_has_are_handled_after_the_
         sim.heal()
         await asyncio.sleep(40)
         assert handled == [*range(60)]
+        assert "Log.note" not in caplog.text
 
 
 @pytest.mark.usefixtures("a_seems_cut_off")
-@pytest.mark.parametrize("drain", [True, False])
-async def test_recalled_casts_are_sent_before_a_close_or_else_logged(drain, before_step, caplog):
+@pytest.mark.parametrize(("step", "drain"), [("handover.read", True), ("handover.read", False), ("key.cast", False)])
+async def test_recalled_casts_survive_a_close_unless_they_are_in_doubt(step, drain, before_step, caplog):
     async with cluster() as (sim, client):
         actor = await actor_on(sim, client, "a")
-        before_step["handover.read"] = lambda: asyncio.sleep(1)
         for number in range(80):
             await actor.note(number, 0.2)
+        before_step[step] = lambda: asyncio.sleep(1)
         await moved(client)
         await asyncio.sleep(0.5)
         await client.aclose(drain=drain)
         await asyncio.sleep(20)
         assert handled == [*range(80 - sim["a"].kernel.counters["dead_letters"])]
-        assert (len(handled) == 80, "Log.note" not in caplog.text) == (drain, drain)
+        assert (len(handled) < 80) == ("Log.note" in caplog.text) == (step == "key.cast")
+
+
+async def test_a_cast_that_was_refused_during_a_split_is_not_sent_again_after_later_ones(caplog):
+    async with cluster() as (sim, client):
+        actor = await actor_on(sim, client, "c")
+        await client.store("s").put("key", 0)
+        [key] = sim["a"].actors.routes_to("Log").sender._routes
+        await sim.run("b", sim["b"].actors(Log).kill(key))  # so a has the address of an actor that has ended
+        sim.partition("a", ["b", "c"])
+        await actor.note(0)
+        with pytest.raises(NoQuorum):
+            await client.store("s").with_(timeout=1.5).put("key", 1)
+        await client.ref(Log, "log").proxy.ask(1)
+        assert client.member.name != "a"
+        sim.heal()
+        await asyncio.sleep(20)
+        assert handled == [1]
+        assert "1 message for Log.note on a was not delivered" in caplog.text
 
 
 # -- publish_nowait, and the first lock
@@ -283,12 +314,22 @@ async def test_publish_nowait_keeps_its_messages_while_no_member_answers(caplog)
         with pytest.raises(NodeDown) as raised:
             await client.topic("t").publish("refused")
         assert raised.value.executed == "no"
-        await asyncio.sleep(30)
-        sim.heal()
-        await asyncio.sleep(10)
-        await client.topic("t").publish(3)
+        asyncio.get_running_loop().call_later(30, sim.heal)
+        await client.topic("t").publish(3, timeout=60)
         assert [(await anext(messages)).value for _ in range(messages.unread)] == [*range(4)]
     assert "may be lost" not in caplog.text
+    assert caplog.text.count("are waiting for a member") == 1
+
+
+async def test_waiting_messages_of_publish_nowait_do_not_fail_a_subscription():
+    async with cluster(1) as (sim, client):
+        sim.partition("x", "a", reset=True)
+        await asyncio.sleep(0.1)
+        client.topic("other").publish_nowait(1)
+        asyncio.get_running_loop().call_later(7, sim.heal)
+        async with client.topic("t").subscribe() as messages:
+            await client.topic("t").publish(2)
+            assert (await anext(messages)).value == 2
 
 
 async def test_a_long_outage_neither_fills_the_queue_of_publish_nowait_nor_delays_the_close(caplog):
