@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
 from typing import Any, TypeVar
-from weakref import WeakSet
 
 from clusterkit.client.protocol import MOVED, PING
 from clusterkit.client.serving import ServingNode
@@ -30,7 +29,11 @@ class KeyRelay:
     def __init__(self, node: ServingNode) -> None:
         self._node = node
         self._open: dict[Relayed, None] = {}  # in the order of their arrival
-        self._moved: WeakSet[Link] = WeakSet()  # the connections of clients that have begun a recall
+        self.moved: set[Link] = set()  # the open connections of clients that have begun a recall
+
+    def is_idle(self) -> bool:
+        """Return whether no message is open, and no client is recalling any."""
+        return not (self._open or self.moved)
 
     async def send(self, link: Link, send: Callable[[Relayed], Awaitable[T]], cast: list[Any] | None = None) -> T:
         """Perform a request of the client on ``link``. Raises `NodeDown` with the reason `MOVED` if it is recalled."""
@@ -39,7 +42,7 @@ class KeyRelay:
         relayed = Relayed(link.peer.name, task)
         self._open[relayed] = None
         try:
-            if link not in self._moved:
+            if link not in self.moved:
                 return await send(relayed)
         except asyncio.CancelledError:
             if not relayed.is_withdrawn or task.uncancel():
@@ -60,7 +63,7 @@ class KeyRelay:
 
     async def recall(self, names: Container[str]) -> list[Any]:
         """Accept no more messages from the client with these names. Withdraw what waits, and return the casts."""
-        self._moved.update(link for link in self._node.kernel.links if link.peer.name in names)
+        self.moved.update(link for link in self._node.kernel.links if link.open and link.peer.name in names)
         for relayed in self._of(names):
             if relayed.cast is None:
                 relayed.withdraw()
