@@ -225,3 +225,17 @@ def test_it_owes_a_message_until_that_is_answered_but_no_change_of_subscribers()
     assert outbox.owes
     outbox.answered()
     assert not outbox.owes
+
+
+def test_an_outbox_holds_a_message_until_it_is_confirmed_or_dropped() -> None:
+    outbox = TopicOutbox(1, "b", max_messages=1)
+    dropped, sent, queued = (OutgoingMessage("news", b"") for _ in range(3))
+    assert (outbox.last, outbox.holds(None)) == (None, False)
+    outbox.put(dropped)
+    outbox.put(sent)
+    batch = outbox.next()
+    assert (outbox.last, outbox.is_sent(batch)) == (sent, True)
+    outbox.put(queued)
+    assert (outbox.last, [*map(outbox.holds, (dropped, sent, queued))]) == (queued, [False, True, True])
+    outbox.answered()
+    assert (outbox.holds(sent), outbox.is_sent(batch)) == (False, False)

@@ -468,3 +468,16 @@ def test_a_preface_counts_towards_the_limit_of_the_peer() -> None:
     put(one, b"12345")
     over = prefaced(one, b"1", b"12345")
     assert one.withdraw_over(5) == [over]
+
+
+def test_undelivered_messages_are_those_that_are_neither_acknowledged_nor_given_up() -> None:
+    one = met()
+    _, written, abandoned = put(one, b"acknowledged", b"written", b"abandoned")
+    take(one)
+    one.acknowledge(1)
+    queued, withdrawn = put(one, b"queued", b"withdrawn")
+    one.withdraw(withdrawn)
+    assert not one.has_abandoned
+    one.withdraw(abandoned)
+    assert one.has_abandoned
+    assert [*one.undelivered()] == [written, queued]
