@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from math import inf
@@ -14,7 +14,7 @@ from clusterkit.client.connection import Connection
 from clusterkit.client.protocol import KEYS, PING, SLICE
 from clusterkit.core.identity import NodeId
 from clusterkit.core.text import one_line
-from clusterkit.errors import ClusterError, NodeDown
+from clusterkit.errors import ClusterError, MailboxFull, NodeDown
 from clusterkit.runtime import Tasks, now, until
 
 logger = logging.getLogger("clusterkit.client")
@@ -22,6 +22,7 @@ logger = logging.getLogger("clusterkit.client")
 _REDIAL = 2.0  # seconds to connect to the former member again
 _STEP = 60.0  # seconds for each request; a member that falls silent is noticed long before, by its connection
 _RETRY = 30.0  # seconds before a receiver that could not be reached is dialled again, since new messages wait meanwhile
+_PAUSE = 0.1  # seconds before a refused cast is sent again
 _FAILURES = (ClusterError, OSError)
 _LATE = "casts and published messages that %s still holds%s may arrive after later ones: %s"
 
@@ -29,18 +30,14 @@ _LATE = "casts and published messages that %s still holds%s may arrive after lat
 class Carrier:
     """Takes over the backlogs of the members that one client has left, in the order in which it has left them.
 
-    ``current`` returns the connection to the new member. ``request`` makes a request there that does not wait for
-    `task`.
+    ``current`` returns the connection to the new member, and waits for one until a deadline.
     """
 
-    def __init__(
-        self, tasks: Tasks, current: Callable[[], Connection | None], request: Callable[..., Awaitable[Any]]
-    ) -> None:
+    def __init__(self, tasks: Tasks, current: Callable[[float], Awaitable[Connection]]) -> None:
         self.task: asyncio.Task[None] | None = None
         """Set while a handover is under way. The client sends no new message meanwhile."""
         self._tasks = tasks
         self._current = current
-        self._request = request
         self._due: dict[Connection, None] = {}
         self._unreached: dict[str, float] = {}  # when the last attempt to dial each receiver has failed
 
@@ -53,14 +50,17 @@ class Carrier:
 
     async def _run(self) -> None:
         try:
-            while self._due:
-                del self._due[left := next(iter(self._due))]
-                try:
-                    await self._hand_over(left)
-                except _FAILURES as error:
-                    logger.warning(_LATE, left.member.name, "", _text_of(error))
+            await self._hand_over_all()
         finally:
             self.task = None
+
+    async def _hand_over_all(self) -> None:
+        while self._due:
+            del self._due[left := next(iter(self._due))]
+            try:
+                await self._hand_over(left)
+            except _FAILURES as error:
+                logger.warning(_LATE, left.member.name, "", _text_of(error))
 
     async def _hand_over(self, left: Connection) -> None:
         former = await until(now() + _REDIAL, left.open_another(left.member))
@@ -70,19 +70,22 @@ class Carrier:
             await asyncio.gather(*(self._carry(former, receiver) for receiver in receivers))
 
             if parcel := await _fetch(former, KEYS, None):
-                by_key = defaultdict(list)
+                by_key: dict[tuple[str, str], deque[list[Any]]] = defaultdict(deque)
                 for cast in msgpack.unpackb(parcel)[-1]:
                     by_key[cast[0], cast[1]].append(cast)
-                await asyncio.gather(*map(self._cast_again, by_key.values()))
+                while any(by_key.values()):
+                    await asyncio.gather(*map(self._cast_again, by_key.values()))
+                    await self._hand_over_all()  # a member that was left meanwhile has the first of these casts
                 await _fetch(former, KEYS, answer=True)
         finally:
             former.abort()
 
     async def _carry(self, former: Connection, receiver: str) -> None:
         """Carry all parcels for a receiver: through the new member or, once that has failed, directly."""
-        way, direct, answer = self._current(), None, None
+        direct, answer = None, None
         with ExitStack() as stack:
             try:
+                way = await self._current(now() + _REDIAL)
                 while parcel := await _fetch(former, receiver, answer):
                     answer = await _post(direct or way, receiver, parcel)
                     if answer is None and direct is None:
@@ -103,16 +106,26 @@ class Carrier:
             self._unreached[receiver] = now()
             raise
 
-    async def _cast_again(self, casts: list[list[Any]]) -> None:
-        """Send the recalled casts of one key, in their order."""
-        for sent, (*arguments, headers) in enumerate(casts):
-            try:
-                await self._request("key.cast", *arguments, timeout=_STEP, headers=headers)
-            except ClusterError as error:
-                logger.warning(
-                    "%d casts to a key of %s may be lost: %s", len(casts) - sent, casts[0][0], _text_of(error)
-                )
-                return
+    async def _cast_again(self, casts: deque[list[Any]]) -> None:
+        """Send the recalled casts of one key in their order. Stop if the client has moved again."""
+        try:
+            while casts:
+                connection = await self._current(now() + _STEP)
+                if self._due:
+                    return
+                *arguments, headers = casts[0]
+                try:
+                    reply = await connection.request("key.cast", (_STEP, *arguments), _STEP + PING, headers)
+                except (NodeDown, MailboxFull) as error:
+                    if error.executed != "no":
+                        raise
+                    await asyncio.sleep(_PAUSE)
+                else:
+                    reply.result()
+                    casts.popleft()
+        except ClusterError as error:
+            logger.warning("%d casts to a key of %s may be lost: %s", len(casts), casts[0][0], _text_of(error))
+            casts.clear()
 
 
 async def _ask(connection: Connection, operation: str, *arguments: Any) -> Any:
@@ -125,9 +138,8 @@ async def _fetch(former: Connection, receiver: str, answer: Any) -> bytes:
     return b"".join([await _ask(former, "handover.read", receiver, offset) for offset in range(0, size, SLICE)])
 
 
-async def _post(way: Connection | None, receiver: str, parcel: bytes) -> Any:
+async def _post(way: Connection, receiver: str, parcel: bytes) -> Any:
     """Return the receiver's answer to a parcel, or None if it cannot be had this way."""
-    assert way is not None
     with suppress(ClusterError):
         for offset in range(0, len(parcel), SLICE):
             answer = await _ask(way, "handover.write", receiver, offset, parcel[offset : offset + SLICE], len(parcel))

@@ -171,8 +171,10 @@ class Episode:
 
     async def repeat(self, request, connection, arguments):
         await asyncio.sleep(self.chance.choice([0.001, 0.02, 0.5, 5]))
-        with suppress(ClusterError):
-            await request(connection, "handover.write", *arguments)
+        with suppress(ClusterError, OSError), ExitStack() as stack:
+            other = await connection.open_another(connection.member)  # as if a slower client had the same parcel
+            stack.callback(other.abort)
+            await request(other, "handover.write", *arguments)
 
     async def fail(self, clients):
         sim, small = self.sim, FAULTS[self.fault]

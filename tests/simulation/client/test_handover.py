@@ -250,6 +250,26 @@ async def test_the_backlog_of_a_key_stays_ahead_of_the_request_that_waits_behind
     assert not caplog.text
 
 
+@pytest.mark.usefixtures("a_seems_cut_off")
+async def test_recalled_casts_keep_their_order_if_the_client_moves_again_while_it_sends_them(before_step):
+    async with cluster(4) as (sim, client):
+        actor, steps = await actor_on(sim, client, "a"), [*range(80)]
+        for number in range(80):
+            await actor.note(number, 0.2)
+
+        async def move_again():
+            if (step := steps.pop(0)) == 0:
+                sim.partition(client.member.name, "a")  # so the new member keeps the first casts
+            elif step == 3:
+                asyncio.get_running_loop().call_soon(client.store._connector.connection.suspect)
+
+        before_step["key.cast"] = move_again
+        await moved(client)
+        await actor.ask(80)
+        assert len(steps) < 76
+        assert handled == [*range(81)]
+
+
 async def test_casts_that_a_slow_actor_by_key_already_has_are_handled_after_a_short_split(caplog):
     async with cluster() as (sim, client):
         actor = await actor_on(sim, client, "c")
