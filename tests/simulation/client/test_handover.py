@@ -259,7 +259,9 @@ async def test_recalled_casts_keep_their_order_if_the_client_moves_again_while_i
 
         async def move_again():
             if (step := steps.pop(0)) == 0:
-                sim.partition(client.member.name, "a")  # so the new member keeps the first casts
+                sim.partition(
+                    [client.member.name, "x"], "a"
+                )  # the new member keeps the first casts, and a is no choice
             elif step == 3:
                 asyncio.get_running_loop().call_soon(client.store._connector.connection.suspect)
 
