@@ -106,7 +106,7 @@ class Lock:
         ticket = None
         try:
             deadline = inf if self._wait is None else now() + self._wait
-            self._client = await self._locks.client(deadline)
+            self._client = await self._locks._client_by(deadline)  # noqa: SLF001 - not for programs
             key = self._locks.key(self.name)
             ticket = await self._client.enter(
                 key, self._size, deadline, once=once, is_election=self._is_election, shared=self._shared

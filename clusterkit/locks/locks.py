@@ -237,11 +237,12 @@ class LockFactory(ABC):
         """Revoke a lock from its holders, or forget that a job is done. Return how many holders it had."""
 
     @abstractmethod
-    async def client(self, deadline: float = 0.0) -> LockClient:
-        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend.
+    async def client(self) -> LockClient:
+        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
 
-        ``deadline`` is the loop time until which a client waits for a member.
-        """
+    async def _client_by(self, _deadline: float) -> LockClient:
+        """Return the `LockClient` for a request that may wait until a deadline. Only a client needs that time."""
+        return await self.client()
 
     @abstractmethod
     def key(self, name: str) -> str:
@@ -270,7 +271,7 @@ class Locks(LockFactory):
 
     # -- for locks
 
-    async def client(self, deadline: float = 0.0) -> LockClient:  # noqa: ARG002 - for clients
+    async def client(self) -> LockClient:
         """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
         self._kernel.check_loop()
         self._check_open()

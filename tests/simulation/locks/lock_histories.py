@@ -132,7 +132,7 @@ class Owner:
         self.entered: dict[tuple[asyncio.Task[Any] | None, str], Lock] = {}
         self.counters: Counter[str] = Counter()
 
-    async def client(self, deadline=0.0) -> LockClient:
+    async def _client_by(self, _deadline) -> LockClient:
         return self._client
 
     def key(self, name: str) -> str:
