@@ -52,8 +52,8 @@ def test_messages_keep_their_order_and_locks_are_kept(seed):
     assert message_law.violations(seed) == []
 
 
-async def do_nothing(*_):
-    return []
+async def drop(_carrier, casts):
+    casts.clear()
 
 
 async def refuse(_node):
@@ -65,11 +65,12 @@ async def stay(connector, *_):
 
 
 MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault that shows it, and the violation
-    "requests never expire": ("client.connection.Connection._end_of", lambda *_: None, 1, "was overtaken"),
+    # This shows only if the member wakes before its client closes the connection, which cancels the requests too.
+    "requests never expire": ("client.connection.Connection._end_of", lambda *_: None, 59, "was overtaken"),
     "new messages do not wait": ("client.connector.ORDERED", (), 0, "was overtaken"),
     "links are not carried": ("transport.detour.Detour.casts", lambda _: set(), 0, "casts at its actor"),
     "topics are not carried": ("topics.outbox.TopicOutbox.last", None, 0, "publish"),
-    "recalled casts are dropped": ("client.carrier.Carrier._cast_again", do_nothing, 0, "were lost"),
+    "recalled casts are dropped": ("client.carrier.Carrier._cast_again", drop, 0, "were lost"),
     "a subscriber takes repeats": ("client.topics._Subscriber._is_repeat", lambda *_: False, 0, "twice"),
     "locks stay with the member": ("client.connector.Connector.quickest", stay, 0, "has lost its lock"),
     "a client never stays": ("client.operations.should_stay", refuse, 3, "was overtaken"),
@@ -82,5 +83,5 @@ MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault tha
 def test_a_planted_fault_breaks_the_law_of_messages(fault, monkeypatch):
     target, replacement, first, violation = MESSAGE_FAULTS[fault]
     monkeypatch.setattr(f"clusterkit.{target}", replacement)
-    seeds = range(first, 60, len(message_law.FAULTS))
+    seeds = range(first, first + 60, len(message_law.FAULTS))
     assert any(violation in found for seed in seeds for found in message_law.violations(seed))

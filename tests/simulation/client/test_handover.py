@@ -85,6 +85,19 @@ def before_step(monkeypatch):
 # -- casts to named actors
 
 
+async def test_a_member_that_wakes_performs_no_request_that_has_timed_out():
+    async with cluster() as (sim, client):
+        log = client.ref(Log, "log", on="c").with_(timeout=0.2).proxy
+        await log.ask(0)
+        sim.pause("a")
+        for late in await asyncio.gather(log.note(1), log.ask(2), return_exceptions=True):
+            assert late.executed == "maybe"
+        sim.resume("a")
+        await asyncio.sleep(1)
+        await log.ask(3)
+        assert handled == [0, 3]
+
+
 @pytest.mark.quick
 @pytest.mark.parametrize("limit", [64 << 10, 1 << 20])
 async def test_the_largest_casts_arrive_in_order_before_the_split_heals(limit, caplog):
