@@ -1,11 +1,13 @@
 """The session of a load, in a group that was created inside an application context."""
 
+from contextlib import ExitStack
 from unittest.mock import MagicMock
 
 import pytest
 from flask import Flask, g
 from flask.globals import app_ctx
 from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy import insert
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from clusterkit import CacheGroup, LoadFailed, Node, register_type
@@ -162,6 +164,28 @@ async def test_a_loader_that_leaves_changes_uncommitted_gets_one_warning(node, a
     with app.app_context():
         await CacheGroup(node, "-".join(["new", *steps.split()]), create).get_many(["a", "b"])
     assert caplog.text.count("without committing") == warnings
+
+
+@pytest.mark.parametrize(("steps", "warnings"), [("", 1), ("commit connection", 0), ("rollback", 0)])
+async def test_an_uncommitted_statement_gets_that_warning_too(node, app, caplog, steps, warnings):
+    def create(name):
+        db.session.execute(insert(Player).values(name=name))
+        for step in steps.split():
+            getattr(db.session, step)()
+
+    with app.app_context():
+        await CacheGroup(node, "-".join(["insert", *steps.split()]), create).get("a")
+    assert caplog.text.count("without committing") == warnings
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+async def test_a_load_that_waits_for_a_full_pool_gets_a_warning(node, app, caplog, monkeypatch, is_full):
+    monkeypatch.setattr("clusterkit.kernel.frameworks._STARVED", -1.0)  # every load has waited too long
+    with app.app_context(), ExitStack() as held:
+        for _ in range(14 if is_full else 0):
+            held.enter_context(db.engine.connect())
+        assert await CacheGroup(node, f"pool-{is_full}", count).get("a") == 1
+    assert ("pool is full" in caplog.text) == is_full
 
 
 @pytest.mark.parametrize(("name", "warnings"), [("ada", 0), ("bob", 1)])
