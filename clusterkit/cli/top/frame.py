@@ -15,6 +15,8 @@ from clusterkit.cli.ask.tables import span
 from clusterkit.cli.commands.ring import addressed
 
 SORTS = ("rate", "depth", "busy", "name")
+_MAX_KEY = 64  # characters
+_INTERNAL = "clusterkit."  # the names of a node's own actors begin with it
 Row = dict[str, Any]
 
 
@@ -39,6 +41,14 @@ class Frame:
     links: list[Row] = field(default_factory=list)
     actors: list[Row] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
+    keys: Sequence[Row] = ()
+    """The busiest actors by key of the other members. Only the screen shows them."""
+
+    @property
+    def shown_actors(self) -> list[Row]:
+        """The program's actors, including `keys`, and then those of the node itself."""
+        rows = [*self.actors, *self.keys]
+        return sorted(rows, key=lambda row: ((row["name"] or "").startswith(_INTERNAL), _actor_order(row, self.sort)))
 
     @property
     def data(self) -> dict[str, Any]:
@@ -69,6 +79,24 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
         actors=sorted(actors, key=lambda row: _actor_order(row, sort)),
         events=list(events),
     )
+
+
+def key_rows(name: str, report: Mapping[str, Any]) -> list[Row]:
+    """Turn one member's report about the class ``name`` into rows like those of a node's actors."""
+    return [
+        {
+            "name": f"{name}[{key['key'][:_MAX_KEY]!r}] on {report['member']}",
+            "kind": name,
+            "rate": key["rate"],
+            "handled": key["handled"],
+            "depth": key["waiting"],
+            "limit": 0,
+            "handler": key.get("handler"),  # an earlier release has neither this field nor the next
+            "since": key.get("busy_for"),
+            "suspended": False,
+        }
+        for key in report.get("keys", ())
+    ]
 
 
 _LINK_RATES = {"sent": "sent_rate", "received": "received_rate"}

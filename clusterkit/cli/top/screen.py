@@ -21,8 +21,8 @@ def draw(frame: Frame, height: int | None, note: str = "") -> Group:
     """Draw a frame into ``height`` lines, or without a limit; ``note`` is an error to show."""
     tables: list[tuple[Sequence[Any], tuple[str, ...], Cells]] = [
         (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), _member),
+        (frame.shown_actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),
         (frame.links, ("LINK", "ROLE", "STATE", "OUT/S", "IN/S", "QUEUE", "UNACKED"), _link),
-        (frame.actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),
         ([dict(event) for event in frame.events], ("EVENT",), _event),
     ]
     tables = [table for table in tables if table[0]]

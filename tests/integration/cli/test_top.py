@@ -1,5 +1,6 @@
 """`clusterkit top` on a terminal of 80x24, in a pipe, and over a node that dies."""
 
+import asyncio
 import json
 import signal
 import socket
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from clusterkit import GenServer, call
 from clusterkit.testing import LocalCluster, ProcessCluster
 from tests.integration.support.terminals import TIMEOUT, Terminals, cookie_of, environment, port, run_piped, terminals
 
@@ -115,9 +117,28 @@ async def test_top_prints_a_single_frame_in_a_pipe(local: LocalCluster, tmp_path
 
 async def test_top_once_prints_a_single_frame_on_a_terminal(terminal: Terminals, local: LocalCluster) -> None:
     shown = terminal("-p", port(local), "top", "--once", "--interval", "0.2", cookie=cookie_of(local))
-    await shown.sees("3/3 alive", "MEMBER", "LINK", "ACTOR", "EVENT")
+    await shown.sees("3/3 alive", "MEMBER", "ACTOR", "LINK", "EVENT")
     assert await shown.ends() == 0
     assert ALTERNATE not in shown.raw
+
+
+class Cart(GenServer):
+    @call
+    async def touch(self) -> None: ...
+
+
+@pytest.mark.parametrize("options", [["--once"], []], ids=["once", "live"])
+async def test_top_shows_the_keys_of_other_members_above_internal_actors(
+    terminal: Terminals, local: LocalCluster, tmp_path: Path, options: list[str]
+) -> None:
+    await local["bravo"].actors(Cart)["ada"].touch()
+    while not any("Cart" in key for key in local["alpha"].ring.member("bravo").meta):
+        await asyncio.sleep(0.01)
+    shown = terminal("-p", port(local), "-t", "30", "top", *options, cookie=cookie_of(local))
+    await shown.sees("Cart['ada'] on bravo", "clusterkit.command")
+
+    _, out, _ = await run_piped("-p", port(local), "top", env=environment(tmp_path, cookie_of(local)))
+    assert [*json.loads(out)["data"]] == ["node", "members", "links", "actors", "events"]
 
 
 async def test_top_uses_the_standard_exit_codes_for_connection_failures(

@@ -1,13 +1,14 @@
 """The frames of `clusterkit top`: computed from two snapshots, and drawn to fit the terminal."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from rich.console import Console
 
 from clusterkit.cli.ask.output import plain
-from clusterkit.cli.top.frame import Frame, Snapshot, allot, make_frame
+from clusterkit.cli.top.frame import Frame, Snapshot, allot, key_rows, make_frame
 from clusterkit.cli.top.screen import draw
 
 
@@ -51,6 +52,20 @@ def test_rate_is_the_increase_divided_by_the_elapsed_time() -> None:
     frame = make_frame(*looks())
     assert [(row["name"], row["sent_rate"]) for row in frame.links] == [("b", 25.0), ("c", None), ("cli-1", None)]
     assert [(row["name"], row["rate"]) for row in frame.actors] == [("b", 50.0), ("a", 5.0), (None, None)]
+
+
+def test_the_screen_puts_the_programs_actors_first_and_the_data_does_not() -> None:
+    actors = [actor(1, "clusterkit.command", 900), actor(2, "mailer", 0), actor(3, None, 5)]
+    frame = make_frame(None, Snapshot(1.0, ping(), actors=actors))
+    key = {"key": "ada\x1b", "rate": 2.0, "handled": 9, "waiting": 0}
+    keys = [*key_rows("Cart", {"member": "b", "keys": [key]}), *key_rows("Cart", {"member": "c", "error": "NodeDown"})]
+    assert names(replace(frame, keys=keys).shown_actors) == [
+        "Cart['ada\\x1b'] on b",
+        None,
+        "mailer",
+        "clusterkit.command",
+    ]
+    assert names(frame.data["actors"]) == ["clusterkit.command", None, "mailer"]
 
 
 def test_no_rates_are_computed_across_a_restart() -> None:
@@ -132,8 +147,8 @@ def test_frame_fits_the_terminal(count: int, height: int) -> None:
 def test_truncated_sections_show_their_row_counts() -> None:
     shown = "\n".join(drawn(crowd(100), 24))
     assert "MEMBER (5 of 100)" in shown
-    assert "LINK (5 of 100)" in shown
-    assert "ACTOR (4 of 100)" in shown
+    assert "LINK (4 of 100)" in shown
+    assert "ACTOR (5 of 100)" in shown
     assert "EVENT (4 of 100)" in shown
     assert "Event99" in shown, "of the events the last are shown"
     assert "Event0" not in shown
