@@ -2,9 +2,7 @@
 
 import logging
 import os
-import re
 from collections.abc import Callable, Mapping
-from difflib import get_close_matches
 from typing import Any
 
 from clusterkit.errors import ConfigError
@@ -13,24 +11,21 @@ from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.node")
 
-_PREFIX = "CLUSTERKIT_"
+PREFIX = "CLUSTERKIT_"
 _IN_FILE = {  # the name of each entry of the file, and its variable
     **{name: name.upper() for name in ("address", "ring", "listen", "advertise", "database", "group")},
     **{name: name.upper().replace("-", "_") for name in ("state-dir", "cookie-file", "tls-cert", "tls-key", "tls-ca")},
     "seed": "SEEDS",
 }
 _SEPARATORS = {"seed": ",", "cookie-file": os.pathsep}
-_PATHS = ("CONFIG", "COOKIE_FILE", "STATE_DIR", "TLS_CERT", "TLS_KEY", "TLS_CA")
+PATHS = ("CONFIG", "COOKIE_FILE", "STATE_DIR", "TLS_CERT", "TLS_KEY", "TLS_CA")
 _OF_OTHERS = (  # read by lower layers or by commands that connect to a node, or set for the tasks of an agent
     *("LOCAL_DIR", "ROLE", "HOST", "PORT", "INSTANCE", "CONTEXT", "TIMEOUT", "OUTPUT", "HTTP_TOKEN", "HTTP_TOKEN_FILE"),
     *("SLOW_HANDLER", "SLOW_LOCK", "SLOW_SUBSCRIBER", "SLOW_JOB", "WORKERS_URL", "AGENT", "WORKER", "TASK"),
 )
 KNOWN = frozenset(
-    {*VARIABLES.values(), *(_PREFIX + name for name in (*_IN_FILE.values(), "COOKIE", "CONFIG", *_OF_OTHERS))}
+    {*VARIABLES.values(), *(PREFIX + name for name in (*_IN_FILE.values(), "COOKIE", "CONFIG", *_OF_OTHERS))}
 )
-# Kubernetes sets such variables for every service whose name begins with "clusterkit".
-_OF_SERVICE = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)")
-_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
 entries_of_command: set[str] = set()
 """The entries of the file that the command of this process has read as its own options."""
@@ -41,31 +36,12 @@ def warn_of_settings(message: str) -> None:
     warn_once(logger, "%s", message)
 
 
-def report_unknown(environ: Mapping[str, str]) -> None:
-    """Warn about each path that ends with a blank, and each CLUSTERKIT_* variable that nothing reads.
-
-    The blank is not removed, because there may be data at that path. An unknown value is not shown: it may be a secret.
-    """
-    for name in (_PREFIX + name for name in (*_PATHS, "LOCAL_DIR")):
-        if (path := environ.get(name, "")).strip() and path != path.rstrip():
-            warn_of_settings(f"{name} ends with a blank, so it names {path!r} and not {path.rstrip()!r}")
-    for name in sorted(name for name in environ if name.upper().startswith(_PREFIX) and name not in KNOWN):
-        is_of_service = _OF_SERVICE.fullmatch(name) or _SERVICE_URL.fullmatch(environ[name])
-        if environ[name].strip() and not is_of_service and not name.startswith("CLUSTERKIT_TEST_"):
-            known = [variable.removeprefix(_PREFIX) for variable in KNOWN]
-            similar = get_close_matches(name.upper().removeprefix(_PREFIX), known, 1)
-            remedy = (
-                f"Did you mean {_PREFIX}{similar[0]}?" if similar else "docs/reference/settings.md lists the variables"
-            )
-            warn_of_settings(f"{name} is not used: there is no such setting. {remedy}")
-
-
 class Variables:
     """Looks up variables by their name without the prefix. Raises `ConfigError` if the file cannot be read."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._found = {  # the value and its origin
-            name.removeprefix(_PREFIX): (environ[name], name) for name in KNOWN if environ.get(name, "").strip()
+            name.removeprefix(PREFIX): (environ[name], name) for name in KNOWN if environ.get(name, "").strip()
         }
         self.file: SettingsFile | None = None
         """The fields of `Config` in the file."""
@@ -91,7 +67,7 @@ class Variables:
         if isinstance(value, bool) or not isinstance(value, str | int | float):
             raise ConfigError(f"{origin} must be a string")
         rival = {"cookie-file": "COOKIE", "address": "GROUP", "group": "ADDRESS"}.get(name, "")
-        if value != "" and self.origin(rival) != _PREFIX + rival:  # the environment overrides the file
+        if value != "" and self.origin(rival) != PREFIX + rival:  # the environment overrides the file
             self._found.setdefault(_IN_FILE[name], (str(value), origin))
 
     def origin(self, name: str) -> str:
@@ -103,7 +79,7 @@ class Variables:
         if name not in self._found:
             return None
         text, origin = self._found[name]
-        text = text if name in (*_PATHS, "COOKIE") else text.strip()
+        text = text if name in (*PATHS, "COOKIE") else text.strip()
         try:
             check(text)
         except ConfigError as error:

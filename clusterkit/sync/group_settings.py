@@ -6,7 +6,8 @@ from enum import Enum, auto
 from typing import Any, Protocol, TypedDict, cast
 
 from clusterkit.client.target import Cookie
-from clusterkit.config import Config
+from clusterkit.config import SETTINGS, Config
+from clusterkit.core.misuse import advice_for_keyword
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.settings.encryption import find_encryption
@@ -80,7 +81,9 @@ def current_site() -> str:
 def normalized(settings: Settings) -> dict[str, Any]:
     """Return the settings that were given, in a form in which equal ones compare equal."""
     if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
-        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
+        known = Settings.__annotations__
+        advice = advice_for_keyword(unknown[0], known, SETTINGS)
+        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(known)}{advice}")
     given: dict[str, Any] = {}
     for key, value in settings.items():
         if isinstance(value, list | tuple | Iterator):

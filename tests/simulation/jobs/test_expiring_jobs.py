@@ -179,3 +179,17 @@ async def test_a_parent_gets_the_expiry_of_its_child_in_every_run():
         handle = await sim["a"].jobs.enqueue(parent)
         assert await handle.result(timeout=30) == "too late"
         assert [*(await handle.steps())[0].children.values()] == ["expired"]
+
+
+async def test_a_restarted_member_reports_waiting_jobs_once_it_has_counted_them(tmp_path):
+    async with SimCluster(1, state_dir=tmp_path) as sim:
+        await sim["a"].jobs.enqueue(other)
+        await sim.crash("a")
+        await sim.restart("a")
+        assert not [*measure_jobs(sim["a"])]
+        await sim["a"].jobs.counts()
+        for _ in range(40):  # ten minutes of scrapes
+            await asyncio.sleep(15)
+            metrics = [*map(tuple, measure_jobs(sim["a"]))]
+        assert ("clusterkit_jobs", "other", "waiting", 1) in metrics
+        assert ("clusterkit_jobs_workers", "other", 0) in metrics

@@ -1,0 +1,73 @@
+"""Better messages for two mistakes that Python itself reports: a plain ``with``, and an unknown keyword.
+
+Both remain a `TypeError`, and neither changes a signature or what a type checker sees.
+"""
+
+from collections.abc import Callable, Collection
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class _NeedsAsyncWithError(TypeError, AttributeError):
+    """A `TypeError` for ``with``, and an `AttributeError` for `hasattr`."""
+
+
+class AsyncOnly:
+    """The ``__enter__`` of an asynchronous context manager. ``blocking`` shows the form for synchronous code.
+
+    It is no method, because libraries that accept both kinds of context manager choose by `hasattr`. For them the
+    attribute is still missing, and `contextlib.AbstractContextManager` also asks for ``__exit__``.
+    """
+
+    def __init__(self, blocking: str) -> None:
+        self._blocking = blocking
+
+    def __set_name__(self, owner: type, _name: str) -> None:
+        self._owner = owner
+
+    def __get__(self, instance: object, owner: type) -> object:
+        later_bases = super(self._owner, owner if instance is None else instance)
+        if (of_mixin := getattr(later_bases, "__enter__", None)) is not None:
+            return of_mixin
+        raise _NeedsAsyncWithError(
+            f"{owner.__name__} is an asynchronous context manager: write `async with`."
+            f" In code without an event loop, use {self._blocking}"
+        )
+
+
+def suggests_keywords(settings: Collection[str] = ()) -> Callable[[F], F]:
+    """Answer an unknown keyword with the nearest name. ``settings`` are the fields that belong into a ``Config``."""
+
+    def decorate(function: F) -> F:
+        code = function.__code__  # `inspect.signature` would evaluate the lazy annotations of Python 3.14
+        known = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+
+        @wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            for name in kwargs:
+                if name not in known:
+                    problem = f"{function.__qualname__}() got an unexpected keyword argument {name!r}"
+                    raise TypeError(problem + advice_for_keyword(name, known, settings))
+            return function(*args, **kwargs)
+
+        return cast("F", call)
+
+    return decorate
+
+
+def advice_for_keyword(name: str, known: Collection[str], settings: Collection[str]) -> str:
+    """Return a sentence to append to the error about an unknown keyword; empty if no name is near.
+
+    >>> advice_for_keyword("seed", ["seeds"], ["zone"]), advice_for_keyword("zone", ["seeds"], ["zone"])
+    (". Did you mean 'seeds'?", '. Write config=Config(zone=...)')
+    """
+    from difflib import get_close_matches  # noqa: PLC0415 - for a quick start
+
+    nearest = get_close_matches(name, [*known, *settings], 1)
+    if not nearest:
+        return ""
+    if nearest[0] in known:
+        return f". Did you mean {nearest[0]!r}?"
+    return f". Write config=Config({nearest[0]}=...)"
