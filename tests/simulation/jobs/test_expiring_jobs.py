@@ -184,7 +184,7 @@ async def test_a_parent_gets_the_expiry_of_its_child_in_every_run():
 async def test_a_restarted_member_reports_waiting_jobs_once_it_has_counted_them(tmp_path):
     async with SimCluster(1, state_dir=tmp_path) as sim:
         await sim["a"].jobs.enqueue(other)
-        await sim.crash("a")
+        sim.crash("a")
         await sim.restart("a")
         assert not [*measure_jobs(sim["a"])]
         await sim["a"].jobs.counts()
