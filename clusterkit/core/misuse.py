@@ -10,15 +10,15 @@ from typing import Any, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class _NeedsAsyncWithError(TypeError, AttributeError):
+class NeedsAsyncWithError(TypeError, AttributeError):
     """A `TypeError` for ``with``, and an `AttributeError` for `hasattr`."""
 
 
 class AsyncOnly:
     """The ``__enter__`` of an asynchronous context manager. ``blocking`` shows the form for synchronous code.
 
-    It is no method, because libraries that accept both kinds of context manager choose by `hasattr`. For them the
-    attribute is still missing, and `contextlib.AbstractContextManager` also asks for ``__exit__``.
+    It is no method, because libraries that accept both kinds of context manager choose by `hasattr`. For them an
+    object still lacks the attribute, and `contextlib.AbstractContextManager` also asks for ``__exit__``.
     """
 
     def __init__(self, blocking: str) -> None:
@@ -31,7 +31,9 @@ class AsyncOnly:
         later_bases = super(self._owner, owner if instance is None else instance)
         if (of_mixin := getattr(later_bases, "__enter__", None)) is not None:
             return of_mixin
-        raise _NeedsAsyncWithError(
+        if instance is None:  # a program may read every name in ``dir(cls)``
+            return self
+        raise NeedsAsyncWithError(
             f"{owner.__name__} is an asynchronous context manager: write `async with`."
             f" In code without an event loop, use {self._blocking}"
         )
@@ -65,7 +67,9 @@ def advice_for_keyword(name: str, known: Collection[str], settings: Collection[s
     """
     from difflib import get_close_matches  # noqa: PLC0415 - for a quick start
 
-    nearest = get_close_matches(name, [*known, *settings], 1)
+    if name in ("cookie_file", "cookie_path") and "cookie" in known:  # text in ``cookie=`` would become the secret
+        return ". Write cookie=Path(...)"
+    nearest = get_close_matches(name, [*known, *settings], 1, cutoff=0.7)
     if not nearest:
         return ""
     if nearest[0] in known:

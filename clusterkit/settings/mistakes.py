@@ -18,7 +18,9 @@ from clusterkit.settings.variables import KNOWN, PATHS, PREFIX, warn_of_settings
 _OF_SERVICE = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)")
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
-_FREE_TEXT = ("VOTERS", "ZONE", "ETCD_USER", "ROLE")  # the other variables refuse quotes, or are secrets
+# The other variables refuse quotes, name files that are then missing, or are secrets.
+_FREE_TEXT = ("VOTERS", "ZONE", "ETCD_USER", "ROLE", "STATE_DIR", "LOCAL_DIR")
+_MOVE_DATA = ", and move any data that is at the former path"
 _QUOTED = re.compile(r"""(^|,)[\s\[]*(["']).*\2[\s\]]*(,|$)""")
 _COMMENT = re.compile(r"\s#\s|\.\w+\s+#")  # but not the folder "Project #2"
 _REFERENCE = re.compile(
@@ -52,15 +54,17 @@ def of_variables(environ: Mapping[str, str]) -> Iterator[Mistake]:
     for name in (PREFIX + name for name in (*PATHS, "LOCAL_DIR")):
         if (path := environ.get(name, "")).strip() and path != path.rstrip():
             text = f"{name} ends with a blank, so it names {path!r} and not {path.rstrip()!r}"
-            yield Mistake(text, "Remove the blank, and move any data that is at the former path")
+            yield Mistake(text, f"Remove the blank{_MOVE_DATA}")
 
     for name in (PREFIX + name for name in _FREE_TEXT):
-        if _QUOTED.search(value := environ.get(name, "")):
-            yield Mistake(f"{name} is {value!r}, and its quotes are part of the value", "Write it without quotes")
-        elif _COMMENT.search(value):
+        value, also = environ.get(name, ""), _MOVE_DATA if name.endswith("_DIR") else ""
+        if _QUOTED.search(value):
             yield Mistake(
-                f"{name} is {value!r}, and its comment is part of the value", "Move the comment to its own line"
+                f"{name} is {value!r}, and its quotes are part of the value", f"Write it without quotes{also}"
             )
+        elif _COMMENT.search(value):
+            text = f"{name} is {value!r}, and its comment is part of the value"
+            yield Mistake(text, f"Put the comment on its own line{also}")
 
     for name in sorted(name for name in environ if name.upper().startswith(PREFIX) and name not in KNOWN):
         is_of_service = _OF_SERVICE.fullmatch(name) or _SERVICE_URL.fullmatch(environ[name])

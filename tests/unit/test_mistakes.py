@@ -31,6 +31,7 @@ MISREAD = [
     ("VOTERS", '["a", "b", "c"]', "without quotes"),
     ("VOTERS", "a,b,c # the voters", "own line"),
     ("ZONE", '"eu-1"', "without quotes"),
+    ("LOCAL_DIR", "run # sockets", "move any data"),
     ("DATABASE", "sqlite:///shop.db # production", "own line"),
     ("DATABASE", "sqlite:///shop.db  #see docs/setup", "own line"),
     ("ENCRYPTON", "required", "CLUSTERKIT_ENCRYPTION?"),
@@ -111,7 +112,13 @@ def test_a_comment_stays_in_the_name_of_a_database_that_an_argument_gives(caplog
 
 @pytest.mark.parametrize("make", [Node, connect, clusterkit.sync.connect, clusterkit.sync.Node])
 @pytest.mark.parametrize(
-    ("name", "advice"), [("encryption", r"Config\(encryption="), ("call_timout", "call_timeout"), ("seed", "'seeds'")]
+    ("name", "advice"),
+    [
+        ("encryption", r"Config\(encryption="),
+        ("call_timout", "call_timeout"),
+        ("seed", "'seeds'"),
+        ("cookie_file", "cookie=Path"),
+    ],
 )
 def test_an_unknown_keyword_gets_the_nearest_name(make, name, advice):
     with pytest.raises(ConfigError if make is clusterkit.sync.Node else TypeError, match=advice):
@@ -137,7 +144,7 @@ def test_a_plain_with_names_both_remedies_but_libraries_still_see_no_context_man
                 with pytest.raises(TypeError, match=r"async with.*clusterkit\.sync"), block:
                     pass
                 assert not hasattr(block, "__enter__")
-                assert not hasattr(type(block), "__enter__")
+                assert all(hasattr(type(block), name) for name in dir(type(block)))
                 assert not isinstance(block, AbstractContextManager)
 
     simulate(main)

@@ -178,12 +178,27 @@ async def test_an_uncommitted_statement_gets_that_warning_too(node, app, caplog,
     assert caplog.text.count("without committing") == warnings
 
 
+@pytest.mark.parametrize("is_automatic", [True, False])
+async def test_a_write_that_the_connection_has_committed_gets_no_warning(node, app, caplog, is_automatic):
+    def create(name):
+        connection = db.session.connection(execution_options={"isolation_level": "AUTOCOMMIT"} if is_automatic else {})
+        connection.execute(insert(Player).values(name=name))
+        if not is_automatic:
+            connection.commit()
+
+    with app.app_context():
+        await CacheGroup(node, f"saved-{is_automatic}", create).get("a")
+        assert (count(""), "without committing" in caplog.text) == (2, False)
+
+
 @pytest.mark.parametrize("is_full", [True, False])
 async def test_a_load_that_waits_for_a_full_pool_gets_a_warning(node, app, caplog, monkeypatch, is_full):
     monkeypatch.setattr("clusterkit.kernel.frameworks._STARVED", -1.0)  # every load has waited too long
     with app.app_context(), ExitStack() as held:
-        for _ in range(14 if is_full else 0):
+        for _ in range(14):
             held.enter_context(db.engine.connect())
+        if not is_full:
+            held.close()
         assert await CacheGroup(node, f"pool-{is_full}", count).get("a") == 1
     assert ("pool is full" in caplog.text) == is_full
 
