@@ -71,10 +71,10 @@ def check_count(name: str, value: int) -> int:
     return value
 
 
-def check_retry(retry: int) -> int:
+def check_retry(retry: int, name: str = "retry") -> int:
     """Return a number of retries if it is an int of at least 0."""
     if isinstance(retry, bool) or not isinstance(retry, int) or retry < 0:
-        raise ConfigError(f"retry is {retry!r}: it must be an int of at least 0")
+        raise ConfigError(f"{name} is {retry!r}: it must be an int of at least 0")
     return retry
 
 
