@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, TypeVar, assert_type
 
 from clusterkit import (
     ActorInfo,
+    ActorPool,
     CacheGroup,
     Child,
     ClusterClient,
@@ -431,3 +432,23 @@ async def values_without_a_type(node: Node, store: Store, topic: Topic) -> None:
     assert_type(await anext(node.topic("bids").subscribe().values()), Any)
     assert_type(await CacheGroup(node, "bids", None, owns=False).get("a"), Any)
     await topic.publish(7)
+
+
+async def pools_and_remote_starts(node: Node) -> None:
+    pool = node.services.pool(Account, "accounts").with_(repeat=1)
+    assert_type(pool, ActorPool[Account])
+    assert_type(await pool.call(Account.withdraw, 5), int)
+    assert_type(await pool.proxy.owner(), str)
+    async with pool.acquire() as ref:
+        assert_type(ref, Ref[Account])
+    await pool.call(Account.withdraw, "5")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument to a pool
+    assert_type(await node.start_on("b", partial(Account, 3), name="ada"), Ref[Account])
+    assert_type(await node.start_on("b", Other), Ref[Other])
+    await node.start_on("b", Account)  # type: ignore[arg-type]  # pyright: ignore  # a class that needs arguments
+    await node.start_on("b", partial(Account, "3"))  # type: ignore[arg-type]  # pyright: ignore  # wrong remote argument
+    await node.start(Other(), on="b")  # type: ignore[arg-type]  # pyright: ignore  # start on another node
+
+
+def blocking_remote_start(node: sync.Node) -> None:
+    node.allow_start(Account, Other)
+    assert_type(node.start_on("b", partial(Account, 3)), sync.Ref[Account])

@@ -1,6 +1,7 @@
 """The operations of named actors and of actors by key."""
 
 from enum import Enum
+from functools import partial
 
 from clusterkit import (
     GenServer,
@@ -71,6 +72,23 @@ async def copy_messages(cell):
     )
     for check in (call_and_proxy, call_concurrent_defer_reply_event, cast_and_try_cast, stream, multicall_abcast):
         await check(cell)
+
+
+@on_a_member
+async def pool(cell):
+    servers = cell.via.services.pool(cell.app.Server, str(cell.cluster.apps.index(cell.app)))
+    same(await servers.call(cell.app.Server.echo, cell.first), cell.first)
+    same(await servers.with_(repeat=1).proxy.echo(value=cell.second), cell.second)
+    async with servers.acquire() as ref:
+        await streamed(cell, ref.stream(cell.app.Server.twice, cell.second))
+
+
+@operation(ways=["member", "blocking"])
+async def start_on(cell):
+    factory = partial(cell.app.Started, cell.first, cell.second, named=cell.first)
+    started = await done(cell.via.start_on("host", factory))
+    same(await done(started.proxy.given()), [cell.first, cell.second, cell.first])
+    await done(cell.via.stop(started))
 
 
 def keyed(cell):

@@ -17,6 +17,7 @@ class Application:
         self.kind, self.first, self.second = ROWS[row]
         self.jobs = _jobs(self.name, *ROWS[row], self._checked)
         self.Server = _server(*ROWS[row], self._checked)
+        self.Started = _started(self.name, self.kind, self._checked)
         self.Keyed = _keyed(self.Server, self.kind, self.second, self._checked, self.jobs)
 
     def _checked(self, value):
@@ -79,6 +80,19 @@ def _server(kind, first, second, checked):
             yield first
 
     return Server
+
+
+def _started(name, kind, checked):
+    class Started(GenServer):
+        def __init__(self, value: kind, *values: kind, named: kind):
+            self.values = [*map(checked, (value, *values, named))]
+
+        @call
+        async def given(self) -> list[kind]:
+            return self.values
+
+    Started.__qualname__ += name  # allowed classes are known by their names
+    return Started
 
 
 def _keyed(server, kind, second, checked, jobs):

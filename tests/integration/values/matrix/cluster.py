@@ -42,6 +42,8 @@ class Cluster:
         for app in self.apps:
             app.actors(member)
             await host.start(app.Server(), name=app.name)
+            await host.services.register(app.name, str(self.apps.index(app)))
+            host.allow_start(app.Started)
             for value in app.first, app.second:
                 await host.topic(app.name, type=app.kind, history=2).publish(value)
         member.jobs.work(*(job for app in self.apps for job in app.jobs.values()))

@@ -1,0 +1,27 @@
+"""The actor that the driver starts on the machines. Both sides import it, because no code is sent."""
+
+import asyncio
+
+from clusterkit import GenServer, call
+
+RESOURCE = "models"
+
+
+class Model(GenServer):
+    """Stands for something that is slow to load, and handles one request at a time."""
+
+    def __init__(self, size: str) -> None:
+        self.size = size
+
+    async def init(self) -> None:
+        await asyncio.sleep(0.2)  # loads the weights
+        self.offer = await self.node.services.register("model", RESOURCE)  # from now on, pools send it calls
+
+    @call
+    async def count_words(self, text: str) -> tuple[str, int]:
+        """Return the name of this machine, and the answer."""
+        await asyncio.sleep(0.02)
+        return self.node.id.name, len(text.split())
+
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002
+        await self.offer.deregister()
