@@ -14,7 +14,7 @@ Steps are often only a part of a round trip apart. In the end all paths heal, al
 import asyncio
 import logging
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -52,10 +52,10 @@ class World:
         self.wrong: list[str] = []
         self.tasks: list[tuple[Node, asyncio.Task]] = []
         self.drivers: list[asyncio.Task] = []
-        self.runs, self.busy, self.items = Counter(), Counter(), 0
+        self.runs, self.busy, self.items = Counter(), defaultdict(list), 0
         self.allowed: dict[int, int] = {}  # how often each call that has ended may have run
         self.nodes: list[Node] = []
-        self.abandoned: set[str] = set()  # nodes that have given up on a call, which may still run
+        self.abandoned: set[int] = set()  # calls that have ended or may time out, and so no longer occupy their worker
         self.per_actor = self.rng.choice((1, 1, 3))
         self.paused: set[str] = set()
         self.changing: set[str] = set()  # nodes that start or stop
@@ -140,7 +140,7 @@ class World:
         pool = pool.with_(repeat=repeat, timeout=timeout)
         arguments = item, node.id.name, seconds, mode
         if seconds + 0.1 > timeout:
-            self.abandoned.add(node.id.name)
+            self.abandoned.add(item)
         try:
             with deadline(rng.choice(PAUSES)) if rng.random() < 0.15 else nullcontext():
                 if rng.random() < 0.15:
@@ -150,7 +150,7 @@ class World:
                     result = await pool.call(Worker.work, *arguments)
             self.check(result == item, "a call got the result of another")
         except BaseException as error:
-            self.abandoned.add(node.id.name)
+            self.abandoned.add(item)
             is_expected = isinstance(error, (CallError, KeyError, asyncio.CancelledError)) or node.kernel.links.leaving
             self.check(is_expected, f"a call raised {type(error).__name__}")
             if getattr(error, "executed", "") == "no":
@@ -335,13 +335,14 @@ class Worker(GenServer):
     @call(concurrent=True)
     async def work(self, item: int, caller: str, seconds: float, mode: str) -> int:
         world.runs[item] += 1
-        world.busy[caller, self] += 1
-        if not world.has_faults and caller not in world.abandoned:
-            world.check(world.busy[caller, self] <= world.per_actor, "a worker got more than per_actor calls")
+        world.busy[caller, self].append(item)
+        if not world.has_faults:
+            awaited = set(world.busy[caller, self]) - world.abandoned
+            world.check(len(awaited) <= world.per_actor, "a worker got more than per_actor calls")
         try:
             await asyncio.sleep(seconds)
         finally:
-            world.busy[caller, self] -= 1
+            world.busy[caller, self].remove(item)
         if mode == "raises":
             raise KeyError(item)
         if mode == "refused":
