@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from unittest.mock import patch
 
-from clusterkit import CallError, ClusterError, Exit, GenServer, Node, Ref, Stop, call, deadline
+from clusterkit import CallError, ClusterError, Exit, GenServer, Node, NoQuorum, Ref, Stop, call, deadline
 from clusterkit.testing import Conditions, SimCluster, simulate
 
 NAMES = "abcd"
@@ -92,7 +92,7 @@ class World:
     async def start(self, caller: Node, owner: "Unit | None") -> None:
         rng, number = self.rng, len(self.starts)
         self.starts.append(start := Start(caller, owner, owner is None and rng.random() < 0.15))
-        mode = rng.choice(["plain"] * 6 + ["nested"] * 3 + ["fails", "refused", "ends", "crashes"])
+        mode = rng.choice(["plain"] * 6 + ["nested"] * 3 + ["fails", "refused", "no quorum", "ends", "crashes"])
         kind = rng.choice((Unit, Trapping, Trapping))
         factory = partial(kind, number, mode, rng.choice((0, 0, 0, 0.01, 0.5, 7)), rng.choice((0, 0, 0.02, 1)))
         name = f"unit-{number}" if start.detached else rng.choice((None, None, None, "shared"))
@@ -305,6 +305,8 @@ class Unit(GenServer):
             await world.start(self.home, self)
         elif self.mode == "fails":
             raise OSError("no device")
+        elif self.mode == "no quorum":
+            raise NoQuorum("the store is away", executed="no")
         elif self.mode == "refused":
             await self.node.ref(Worker, "missing").call(Worker.work, -1, "", 0, "plain")
         elif self.mode != "plain":

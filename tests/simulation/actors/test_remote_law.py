@@ -29,6 +29,7 @@ FAULTS = {
     "an owner does not own the tether": (remote_start, "adopt", nothing, "left behind"),
     "an owner is not told": (ActorMonitors, "link_through", nothing, "was not told"),
     "the starter forgets no actor": (remote_start.Starter, "_forget", nothing, "still knows"),
+    "a failed init says no": (remote_start, "after_start", lambda error: error, "init ran"),
     "a repeated call says no": (pool, "after_start", lambda error: error, "but it ran"),
     "per_actor is ignored": (PoolQueue, "choose", choose_any, "per_actor"),
     "a queue is never dropped": (pool.Pools, "leave", nothing, "still counts"),
