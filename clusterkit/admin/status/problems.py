@@ -37,7 +37,10 @@ REMEDIES = {
     "certificates": "renew the certificates, and restart the members that do not reload them from files",
     "actors": "correct the error; its traceback is in that member's log",
     "dead letters": "start the actor or member that the messages are for, or correct their sender",
-    "event loop": "move blocking work to a thread with asyncio.to_thread; give a paused process more CPU or memory",
+    "event loop": (
+        "move blocking work to a thread with asyncio.to_thread, and long computations to another process;"
+        " give a paused process more CPU or memory"
+    ),
     "stores": "start the missing members; `clusterkit store recover` shows what else can be done",
 }
 """What to do about a failing row, by its name."""

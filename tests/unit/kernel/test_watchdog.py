@@ -427,3 +427,49 @@ async def test_end_of_a_stall_is_logged_at_info_level(caplog: pytest.LogCaptureF
 )
 def test_a_program_is_not_blamed_for_code_of_clusterkit(files: tuple[str, ...], is_ours: bool) -> None:
     assert watchdog._is_ours([traceback.FrameSummary(file, 1, "f", lookup_line=False) for file in files]) is is_ours
+
+
+@contextlib.contextmanager
+def waiting_threads(count: int, name: str = watchdog.HANDLER_THREAD) -> Iterator[None]:
+    end = threading.Event()
+    threads = [threading.Thread(target=end.wait, name=name) for _ in range(count)]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        end.set()
+        for thread in threads:
+            thread.join()
+
+
+@pytest.mark.parametrize(
+    ("threads", "name", "by_loop", "by_others", "is_named"),
+    [
+        (4, watchdog.HANDLER_THREAD, 1.0, 50.0, True),
+        (3, watchdog.HANDLER_THREAD, 1.0, 50.0, False),
+        (4, "the program's", 1.0, 50.0, False),
+        (4, watchdog.HANDLER_THREAD, 30.0, 50.0, False),
+        (4, watchdog.HANDLER_THREAD, 0.1, 2.0, False),
+        (4, watchdog.HANDLER_THREAD, 0.0, 50.0, False),
+    ],
+    ids=["they compute", "too few", "other threads", "the loop computes", "they wait", "no clock for a thread"],
+)
+async def test_handlers_in_threads_are_named_only_if_they_may_have_used_the_cpu(
+    threads: int, name: str, by_loop: float, by_others: float, is_named: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    with watched() as it, waiting_threads(threads, name):
+        it.stand_still()
+        it.dog._loop_clock, it.dog._used_by_loop = lambda: by_loop, 0.0
+        it.dog._judged = -1.0
+        it.tick(late=100.0, worked=by_loop + by_others)
+    assert "node watched" in caplog.text
+    assert (f"{threads} handlers with thread=True are running" in caplog.text) == is_named
+
+
+async def test_handlers_that_compute_are_named_instead_of_a_busy_machine(caplog: pytest.LogCaptureFixture) -> None:
+    ours = (traceback.FrameSummary(watchdog.__file__, 1, "tick"),)
+    with watched() as it:
+        it.dog._log(2.0, watchdog._Seen(0.0, "gil", NODE, calls=ours, crowd=40))
+    assert "40 handlers with thread=True" in caplog.text
+    assert "probably busy" not in caplog.text
