@@ -59,6 +59,21 @@ def test_generated_file_matches_the_proto_file(tmp_path: Path) -> None:
     assert written == generated, "generate it again: clusterkit/portal/messages.py says how"
 
 
+def test_the_file_with_the_first_java_names_has_the_same_messages(tmp_path: Path) -> None:
+    protoc = importlib.import_module("grpc_tools.protoc")
+    described = tmp_path / "described"
+    files = "clusterkit/portal/portal.proto", "examples/portal/first_java_clients.proto"
+    assert protoc.main(["", f"-I{ROOT}", f"--descriptor_set_out={described}", *files]) == 0  # no name clashes
+
+    current, first = FileDescriptorSet.FromString(described.read_bytes()).file
+    [kinds] = first.enum_type
+    java_name = first.options.java_package or first.package, first.options.java_outer_classname, kinds.name
+    assert java_name == ("com.xum.proto", "PortalProto", "PortalMessageType")
+    assert not first.options.java_multiple_files
+    assert list(kinds.value) == current.enum_type[0].value[:4]
+    assert list(first.message_type) == current.message_type[:4]
+
+
 def forget_json_names(described: Any) -> None:
     """Remove the JSON names, which only one of the two descriptors has."""
     for message in getattr(described, "message_type", getattr(described, "nested_type", ())):
