@@ -1,0 +1,64 @@
+"""Decides which workers an order in the key ``StopWorker`` may stop. This module is pure.
+
+An order must never stop a worker that was created after it. Neither has a time, versions have no order, and ids are
+reused. So a Transfer proves the order of the two writes itself. Again and again, it first notes the versions of the
+workers' records, and then reads the key. If one `Reading` does not have the order and the next one does, every record
+that was noted for the first is older than the order.
+
+Only those records are deleted, each on condition that it still has the noted version. That is harmless to repeat, however
+late, so several Transfers need no agreement, and nothing is stored. Without a proof, the key is left as it is.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from clusterkit.portal.items import PortalItem
+from clusterkit.portal.scheduler.records import Worker, is_name, read_object
+
+MAX_GAP = 5.0  # seconds between two readings; in a longer gap, a backup with an old order may have been restored
+
+
+class Reading(NamedTuple):
+    """The item in the key, and the workers that were known at the time ``at``, before the key was read."""
+
+    at: float
+    workers: Mapping[str, Worker]
+    versions: Mapping[str, str]
+    item: PortalItem | None
+
+
+@dataclass(frozen=True, slots=True)
+class Ignore:
+    """The key has a new value, which stops no workers and stays in the key."""
+
+    why: str
+
+
+def decide(last: Reading | None, reading: Reading, now: float) -> dict[str, str] | Ignore | None:
+    """Return the workers to stop, each with the version that its record must have, or None if there is nothing new.
+
+    A worker that was not noted before the order gets the version ``""``, which no existing record has.
+    """
+    item, former = reading.item, last.item if last else None
+    if item is None or not item.value or (former and (former.value, former.version) == (item.value, item.version)):
+        return None
+
+    names = _named(item.value, {**(last.workers if last else {}), **reading.workers})
+    if names is None:
+        return Ignore('it is neither {"workers": ["resize-1"]} nor {"taskName": "resize"}, without other fields')
+
+    # The import of a backup writes an ignored order again, under a new version.
+    if last is None or now - last.at > MAX_GAP or (former and former.value == item.value):
+        return Ignore('it may be older than the workers. To repeat it, set the key to "", and write it a second later')
+    return {name: last.versions.get(name, "") for name in names}
+
+
+def _named(text: str, workers: Mapping[str, Worker]) -> list[str] | None:
+    """Return the workers that an order names, or None for any other text, which may be a program's own data."""
+    match list(read_object(text).items()):
+        case [("taskName", str(task))]:
+            return [name for name, worker in workers.items() if worker.task == task]
+        case [("workers", [*names])] if names and all(map(is_name, names)):
+            return [name for name in names if name in workers]
+    return None

@@ -1,0 +1,141 @@
+"""The key StopWorker on each storage, through a Portal, after an import, and beside a Transfer of release 0.10.0."""
+
+import asyncio
+import os
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from clusterkit.portal import Portal, PortalClient
+from clusterkit.portal.scheduler import Transfer
+from tests.integration.support.store_members import release_environment, unpack_release
+
+pytestmark = pytest.mark.slow
+
+KEY, ORDER = "StopWorker", '{"taskName": "nap"}'
+EARLIER = """
+import asyncio, sys
+from clusterkit.portal import PortalClient
+from clusterkit.portal.scheduler import Transfer, transfer
+
+async def main():
+    async with PortalClient(sys.argv[1]) as keys, Transfer(keys):
+        print(hasattr(transfer, "STOP_WORKER"), flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main())
+"""
+
+
+class Observed(Transfer):
+    """A Transfer whose last reading of the key can be waited for."""
+
+    reading = None
+
+    async def _take_stop_order(self, last):
+        self.reading = await super()._take_stop_order(last)
+        return self.reading
+
+    async def has_read(self):
+        """Wait until it has seen the present state of the key and of the workers."""
+        async with asyncio.timeout(60):
+            while not self.reading or (self.reading.item, self.reading.versions) != await state(self._keys):
+                await asyncio.sleep(0.02)
+
+
+async def state(keys):
+    versions = {}
+    async with keys.watch("workers/") as changes:
+        async for change in changes:
+            if not hasattr(change, "key"):
+                return await keys.get(KEY), versions
+            versions[change.key.removeprefix("workers/")] = change.version
+
+
+async def reaches(keys, count, text):
+    """Wait for this number of workers and this value of the key."""
+    async with asyncio.timeout(60):
+        while True:
+            item, versions = await state(keys)
+            if (len(versions), item and item.value) == (count, text):
+                return
+            await asyncio.sleep(0.02)
+
+
+@asynccontextmanager
+async def portal_of(node):
+    async with Portal(node.store("portal"), "127.0.0.1:0") as portal, PortalClient(portal.address) as keys:
+        yield portal, keys
+
+
+@pytest.mark.parametrize("storage", ["disk", "sqlite", "postgresql"], indirect=True)
+async def test_an_order_from_before_the_upgrade_stops_nothing_and_a_new_one_does(storage, tmp_path, caplog):
+    variables = os.environ | release_environment(unpack_release("91c748a6", tmp_path / "old"))
+    [node], pipe = await storage.start(), asyncio.subprocess.PIPE
+    async with portal_of(node) as (portal, keys):
+        words = sys.executable, "-c", EARLIER, portal.address
+        earlier = await asyncio.create_subprocess_exec(*words, env=variables, stdin=pipe, stdout=pipe)
+        try:
+            assert await earlier.stdout.readline() == b"False\n"
+            await keys.set(KEY, ORDER)
+            await keys.set("CreateWorker", '{"taskName": "nap", "threadCount": "2"}')
+            await reaches(keys, 2, ORDER)
+
+            async with Observed(keys) as one, Observed(keys) as two:
+                await asyncio.gather(one.has_read(), two.has_read())
+                await reaches(keys, 2, ORDER)
+                assert caplog.text.count("may be older than the workers") == 2
+
+                await keys.set(KEY, "")
+                await asyncio.gather(one.has_read(), two.has_read())
+                await keys.set(KEY, ORDER)
+                await reaches(keys, 0, None)
+
+            await keys.set("CreateWorker", '{"taskName": "nap", "threadCount": "3"}')
+            await reaches(keys, 3, None)
+            async with Observed(keys) as later:
+                await later.has_read()
+                await reaches(keys, 3, None)
+        finally:
+            await earlier.communicate(b"")
+
+
+@pytest.mark.parametrize("storage", ["disk", "sqlite", "postgresql"], indirect=True)
+class TestOnEachStorage:
+    async def test_an_imported_order_stops_nothing(self, storage, tmp_path):
+        [node] = await storage.start()
+        async with portal_of(node) as (_, keys):
+            await keys.set(KEY, ORDER)
+            await node.store.export(tmp_path / "backup")
+            await keys.set("workers/nap-1", '{"task": "nap"}')
+            async with Observed(keys) as transfer:  # the key still holds the order
+                await transfer.has_read()
+                await node.store.import_(tmp_path / "backup")
+                await transfer.has_read()
+            await keys.delete(KEY)
+            await node.store.import_(tmp_path / "backup")  # while no Transfer runs
+            async with Observed(keys) as transfer:
+                await transfer.has_read()
+            await reaches(keys, 1, ORDER)
+
+    async def test_a_worker_that_the_transfer_has_not_noted_is_kept(self, storage):
+        [node] = await storage.start()
+        async with portal_of(node) as (_, keys):
+            await keys.set("workers/nap-1", '{"task": "nap"}')
+            assert await Transfer(keys)._delete("workers/nap-1", "") is True
+            assert await keys.get("workers/nap-1")
+
+    async def test_the_data_of_a_program_stays_in_the_key_and_out_of_the_log(self, storage, caplog):
+        [node] = await storage.start()
+        async with portal_of(node) as (_, keys), Observed(keys) as transfer:
+            await keys.set("workers/nap-1", '{"task": "nap"}')
+            await keys.set("StopWorkers", ORDER)
+            for value in ("private", {"taskName": "nap", "by": "private"}, ["private"]):
+                await transfer.has_read()
+                version = await node.store("portal").put(KEY, value)
+                await transfer.has_read()
+                assert (await keys.get(KEY)).version == version
+            assert await keys.get("workers/nap-1")
+            assert await keys.get("StopWorkers")
+        assert (caplog.text.count("it is neither"), "private" in caplog.text) == (3, False)
