@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from clusterkit import Synced
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.scheduler import Transfer
 from tests.integration.support.store_members import release_environment, unpack_release
@@ -48,9 +49,10 @@ async def state(keys):
     versions = {}
     async with keys.watch("workers/") as changes:
         async for change in changes:
-            if not hasattr(change, "key"):
-                return await keys.get(KEY), versions
+            if isinstance(change, Synced):
+                break
             versions[change.key.removeprefix("workers/")] = change.version
+    return await keys.get(KEY), versions
 
 
 async def reaches(keys, count, text):

@@ -243,3 +243,38 @@ def test_an_order_works_shortly_after_its_workers_have_started():
             assert (keys.created, await keys.get(KEY)) == ({}, None)
 
     simulate(main)
+
+
+async def between_reads(*steps):
+    """Run each step while the answer to one read of the key is on its way. Return the workers and the key afterwards."""
+    waiting = []
+
+    class Slow(StoreKeys):
+        async def get(self, key):
+            item = await super().get(key)
+            if key == KEY and waiting:
+                for written, value in waiting.pop(0).items():
+                    await self.set(written, value)
+                await asyncio.sleep(0.5)
+            return item
+
+    async with LocalStore() as store, Transfer(keys := Slow(store)) as transfer:
+        await keys.set("workers/old", '{"task": "work"}')
+        await keys.set("workers/other", '{"task": "other"}')
+        await asyncio.sleep(2.0)
+        waiting += steps
+        await asyncio.sleep(10.0)
+        return sorted(row["id"] for row in transfer.workers()), await store.get(KEY)
+
+
+def test_a_worker_that_appears_during_a_slow_read_is_not_taken_for_an_older_one():
+    assert simulate(between_reads, {KEY: ORDER, "workers/new": '{"task": "work"}'}) == (["new", "other"], None)
+
+
+def test_an_order_that_is_written_again_while_it_is_carried_out_takes_effect_once():
+    steps = {KEY: ORDER, "workers/new": '{"task": "work"}'}, {KEY: ORDER}
+    assert simulate(between_reads, *steps) == (["new", "other"], ORDER)
+
+
+def test_an_order_that_replaces_the_one_being_carried_out_is_not_lost():
+    assert simulate(between_reads, {KEY: ORDER}, {KEY: '{"taskName": "other"}'}) == ([], None)
