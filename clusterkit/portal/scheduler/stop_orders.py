@@ -5,12 +5,12 @@ reused. So a Transfer proves the order of the two writes itself. Again and again
 workers' records, and then reads the key. If one `Reading` does not have the order and the next one does, every record
 that was noted for the first is older than the order.
 
-Only those records are deleted, each on condition that it still has the noted version. That is harmless to repeat, however
-late, so several Transfers need no agreement, and nothing is stored. Without a proof, the key is left as it is.
+Only those records are deleted, each on condition that it still has the noted version. That is harmless to repeat,
+however late, so several Transfers need no agreement, and nothing is stored. Without a proof, the key is left as it is.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from clusterkit.portal.items import PortalItem
@@ -28,29 +28,27 @@ class Reading(NamedTuple):
     item: PortalItem | None
 
 
-@dataclass(frozen=True, slots=True)
-class Ignore:
-    """The key has a new value, which stops no workers and stays in the key."""
-
-    why: str
+NO_READING = Reading(-inf, {}, {}, None)
+"""What a Transfer knows when it starts. It is too old to prove anything."""
 
 
-def decide(last: Reading | None, reading: Reading, now: float) -> dict[str, str] | Ignore | None:
-    """Return the workers to stop, each with the version that its record must have, or None if there is nothing new.
+def decide(last: Reading, reading: Reading, now: float) -> dict[str, str] | str | None:
+    """Return the workers to stop, each with the version that its record must have.
 
+    Return None if the key has nothing new, and the reason as text if its new value must be ignored.
     A worker that was not noted before the order gets the version ``""``, which no existing record has.
     """
-    item, former = reading.item, last.item if last else None
+    item, former = reading.item, last.item
     if item is None or not item.value or (former and (former.value, former.version) == (item.value, item.version)):
         return None
 
-    names = _named(item.value, {**(last.workers if last else {}), **reading.workers})
+    names = _named(item.value, {**last.workers, **reading.workers})
     if names is None:
-        return Ignore('it is neither {"workers": ["resize-1"]} nor {"taskName": "resize"}, without other fields')
+        return 'it is neither {"workers": ["resize-1"]} nor {"taskName": "resize"}, without other fields'
 
     # The import of a backup writes an ignored order again, under a new version.
-    if last is None or now - last.at > MAX_GAP or (former and former.value == item.value):
-        return Ignore('it may be older than the workers. To repeat it, set the key to "", and write it a second later')
+    if now - last.at > MAX_GAP or (former and former.value == item.value):
+        return 'it may be older than the workers. To repeat it, set the key to "", and write it a second later'
     return {name: last.versions.get(name, "") for name in names}
 
 

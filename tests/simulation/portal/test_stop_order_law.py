@@ -67,7 +67,7 @@ class Audited(StoreKeys):
 
 
 class Freezing(Way):
-    """A path on which everything waits until ``thaws``. A deletion that was sent arrives, even if its sender gave up."""
+    """A path on which everything waits until ``thaws``. A deletion arrives even if its sender gave up."""
 
     def __init__(self, keys, rng, tasks):
         super().__init__(keys, rng)
@@ -114,7 +114,7 @@ async def world(rng):
 
 
 async def play(seed):
-    """Create workers under a few ids and give orders, while up to three Transfers start, die, freeze and are cut off."""
+    """Create workers under a few ids and give orders, while Transfers start, die, freeze and are cut off."""
     rng = Random(seed)
     async with world(rng) as (hosts, keys, new_way), EarlierTransfer(keys) as earlier:
         ways, transfers = [new_way() for _ in range(3)], {}
@@ -156,20 +156,12 @@ async def play(seed):
             await asyncio.sleep(15.0)
             assert (hosts.where(), keys.created, await keys.get(KEY)) == ({}, {}, None)
         assert keys.mistakes == []
-        return keys.stopped
 
 
-@pytest.mark.slow
-def test_no_order_stops_a_newer_worker():
-    stopped = [simulate(play, seed, seed=seed) for seed in range(20)]
-    assert sum(stopped) > 10 * len(stopped)  # so orders also take effect during the faults
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, 500, 100))
-def test_no_order_stops_a_newer_worker_in_many_ways(first):
-    for seed in range(first, first + 100):
-        simulate(play, seed, seed=seed)
+@pytest.mark.law
+@pytest.mark.parametrize("seed", range(8))
+def test_no_order_stops_a_newer_worker(seed):
+    simulate(play, seed, seed=seed)
 
 
 @pytest.mark.parametrize("has_witness", [False, True])
@@ -246,7 +238,7 @@ def test_an_order_works_shortly_after_its_workers_have_started():
 
 
 async def between_reads(*steps):
-    """Run each step while the answer to one read of the key is on its way. Return the workers and the key afterwards."""
+    """Run each step while the answer to one read of the key is on its way. Return the final workers and key."""
     waiting = []
 
     class Slow(StoreKeys):

@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.portal.items import PortalItem
 from clusterkit.portal.scheduler.records import Worker
-from clusterkit.portal.scheduler.stop_orders import MAX_GAP, Ignore, Reading, decide
+from clusterkit.portal.scheduler.stop_orders import MAX_GAP, NO_READING, Reading, decide
 
 ORDER = '{"taskName": "nap"}'
 
@@ -24,20 +24,20 @@ def test_only_the_versions_from_before_the_order_count(former, text):
 
 
 def test_an_empty_or_unchanged_key_is_nothing_new():
-    assert decide(None, reading(), 0.0) is None
-    assert decide(None, reading(""), 0.0) is None
+    assert decide(NO_READING, reading(), 0.0) is None
+    assert decide(NO_READING, reading(""), 0.0) is None
     assert decide(reading(ORDER, ttl=9.0), reading(ORDER, ttl=8.0), 0.0) is None
 
 
 @pytest.mark.parametrize(
     ("last", "now"),
-    [(None, 0.0), (reading(nap_1="a"), MAX_GAP + 0.1), (reading(ORDER, "before the import", nap_1="a"), 0.0)],
+    [(NO_READING, 0.0), (reading(nap_1="a"), MAX_GAP + 0.1), (reading(ORDER, "before the import", nap_1="a"), 0.0)],
     ids=["first reading", "long gap", "same text"],
 )
 def test_an_order_of_unknown_age_is_ignored(last, now):
     verdict = decide(last, reading(ORDER, nap_1="a"), now)
-    assert isinstance(verdict, Ignore)
-    assert "may be older" in verdict.why
+    assert isinstance(verdict, str)
+    assert "may be older" in verdict
 
 
 @pytest.mark.parametrize(
@@ -57,5 +57,5 @@ def test_an_order_of_unknown_age_is_ignored(last, now):
 )
 def test_any_other_text_is_no_order(text):
     verdict = decide(reading(nap_1="a"), reading(text, nap_1="a"), 0.0)
-    assert isinstance(verdict, Ignore)
-    assert "neither" in verdict.why
+    assert isinstance(verdict, str)
+    assert "neither" in verdict
