@@ -48,7 +48,10 @@ class Observer(Protocol):
     """Is called inside the hooks of an attempt, in the thread and the context of its function."""
 
     def entered(self) -> None:
-        """Note that the function is about to be called."""
+        """Note that the hooks have been entered."""
+
+    def calling(self) -> None:
+        """Note that nothing is left to do before the function is called. Only a job with a rate limit reports this."""
 
     def failed(self, outcome: Outcome) -> None:
         """Note that the function has ended with an exception."""
@@ -136,6 +139,8 @@ class Invocation(NamedTuple):
             return Outcome(refusal, ClusterError(self.record.error))
         self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
         self.job._room = self.max_payload - len(self.record.args) - len(self.record.kwargs)  # noqa: SLF001 - likewise
+        if self.kind.options.rate[0]:
+            self.observer.calling()
         return partial(self.kind.function, *args, **kwargs)
 
     def _call_plain(self, call: Callable[[], Any]) -> Any:

@@ -11,6 +11,8 @@ from pathlib import Path
 
 from clusterkit import current_job, job
 
+if "IMPORT_PID_FILE" in os.environ:
+    Path(os.environ["IMPORT_PID_FILE"]).write_text(f"{os.getpid()}\n")
 time.sleep(float(os.environ.get("IMPORT_SECONDS", "0")))
 CHANGED = []
 TENANT = ContextVar("tenant", default="")
@@ -39,6 +41,15 @@ def save(path: str) -> int:
 @job(process="spawn", retries=0)
 async def in_steps() -> int:
     return await current_job().step("pid", os.getpid)
+
+
+@job(process="spawn", rate_limit=(2, 1))
+def paced() -> float:
+    return time.monotonic()
+
+
+@job(name="hourly", process="spawn", rate_limit=(1, 3_600), requeue=False)
+def hourly() -> None: ...
 
 
 @job(process="spawn", retries=0)

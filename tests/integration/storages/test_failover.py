@@ -12,10 +12,13 @@ from clusterkit import KeyDeleted, KeyPut, LockLost, Node, NoQuorum, Resynced, U
 from clusterkit.jobs.model.backlog import Backlog
 from clusterkit.jobs.storage.index import DatabaseIndex
 from clusterkit.jobs.working.lease import ClusterLimit
+from clusterkit.jobs.working.rates import RateLimit
+from clusterkit.runtime import now
 from clusterkit.testing.ports import hold_port
 from tests.support.counting import Work
 from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import TIMEOUT, Postgres, run_postgres
+from tests.support.rates import shortest_span, wait_for_holders, wait_for_no_living_token
 
 pytestmark = pytest.mark.slow
 
@@ -54,6 +57,9 @@ class Pair:
 
     async def fail_over(self):
         await asyncio.to_thread(self.primary.stop, "immediate")
+        await self.promote()
+
+    async def promote(self):
         await asyncio.to_thread(self.standby.run, "pg_ctl", "-D", "data", "-w", "-t", int(TIMEOUT), "promote")
 
 
@@ -221,6 +227,64 @@ async def test_a_failover_frees_no_slot_that_was_passed_on(pair, monkeypatch):
         for handle in handles:
             await handle.result(timeout=TIMEOUT)
     assert max(peaks) == 3
+
+
+@pytest.mark.parametrize("standby", ["synchronous", "lagging"])
+async def test_a_rate_limit_holds_through_a_failover_and_keeps_no_token(pair, standby):
+    """A lagging standby forgets the starts that it lacked, so the limit then holds on each side of the failover."""
+    starts, limit, period = [], 20, 0.5
+
+    @job(name="call", rate_limit=(limit, period), retries=10, backoff=0.01)
+    async def call() -> None:
+        starts.append(now())
+
+    if standby == "synchronous":
+        await pair.make_synchronous()
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(Node("shop", database=pair.url, config=QUICK)) for _ in range(3)]
+        handles = await nodes[0].jobs.enqueue_many(call, [()] * 200)
+        for node in nodes:
+            node.jobs.work(call, concurrency=3)
+        await eventually(lambda: len(starts) > limit, TIMEOUT)
+        if standby == "lagging":
+            await pair.wait_for_standby()
+            await pair.stop_replication()
+        known = len(starts)
+        await eventually(lambda: len(starts) > known + limit, TIMEOUT)
+        await asyncio.to_thread(pair.primary.stop, "immediate")
+        before = len(starts)
+        await pair.promote()
+        for handle in handles:
+            await handle.result(timeout=TIMEOUT)
+        await wait_for_no_living_token(nodes[0], "call")
+
+    assert len(starts) > before + limit
+    for times in [starts] if standby == "synchronous" else [starts[:before], starts[before:]]:
+        assert shortest_span(times, limit) >= period
+
+
+async def test_a_start_that_a_failover_has_lost_is_counted_again_while_its_job_runs(pair, monkeypatch):
+    """The standby has the job's token and its claim, and lacks the write that has turned the token into a start."""
+    may_end, give_back = asyncio.Event(), RateLimit.give_back
+
+    @job(name="call", rate_limit=(2, 3_600))
+    async def call() -> None:
+        await may_end.wait()
+
+    async def give_back_unreplicated(limit, **options):
+        await pair.wait_for_standby()
+        await pair.stop_replication()
+        await give_back(limit, **options)
+
+    monkeypatch.setattr(RateLimit, "give_back", give_back_unreplicated)
+    async with Node("shop", database=pair.url, config=QUICK) as node:
+        node.jobs.work(call)
+        handle = await node.jobs.enqueue(call)
+        await wait_for_holders(node, "call", tokens=0, starts=1)
+        await pair.fail_over()
+        await wait_for_holders(node, "call", tokens=0, starts=1)
+        may_end.set()
+        await handle.result(timeout=TIMEOUT)
 
 
 def lagging_keys(load):
