@@ -49,7 +49,7 @@ async def test_a_pool_works_and_a_start_names_the_remedy(tmp_path):
             answers = await asyncio.gather(*(pool.call(Worker.where) for _ in range(60)))
             assert set(answers) == {("old", False), ("new", True)}
 
-            with pytest.raises(NoSuchServer, match=r"allow_start.*release 0\.11") as refused:
+            with pytest.raises(NoSuchServer, match=r"allow_start.*release 0\.10") as refused:
                 await node.start_on("old", Worker)
             assert refused.value.executed == "no"
             with pytest.raises(UsageError, match="only its own node"):

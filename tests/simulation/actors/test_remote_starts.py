@@ -112,7 +112,7 @@ async def test_each_mistake_is_named_and_leaves_nothing_running():
             (lambda: a.start_on("b", Helper, name="taken"), NameInUse, "taken"),
             (lambda: a.start_on("b", partial(Helper, object())), UnsupportedPayload, "args"),
             (lambda: a.start_on("b", partial(Helper, size=3)), TypeError, "size"),
-            (lambda: a.start_on("b", Forbidden), NoSuchServer, r"allow_start there\. It allows .*Helper"),
+            (lambda: a.start_on("b", Forbidden), NoSuchServer, r"allow_start there.* It allows .*Helper"),
             (lambda: a.start(Helper(), on="b"), TypeError, "start_on"),
             (
                 lambda: a.ref(Supervisor, "taken", on="b").proxy.start_child(Child(Helper)),

@@ -96,6 +96,20 @@ async def test_a_refused_call_goes_to_another_worker_or_reports_the_refusal():
         assert set(await asyncio.gather(*(pool_of(sim).call(Worker.work, number) for number in range(9)))) == {"c"}
 
 
+async def test_a_refused_call_keeps_its_place_and_a_refusing_actor_gets_few_blocks():
+    async def in_a_block():
+        async with pool_of(sim).acquire() as ref:
+            return await ref.call(Worker.work, 0, 0.01)
+
+    async with SimCluster(3) as sim:
+        await sim.run("b", sim["b"].services.register("worker", "work"))  # without such an actor
+        await serve(sim, "c")
+        await asyncio.gather(*(pool_of(sim).call(Worker.work, number, 0.11) for number in range(40)))
+        assert max(abs(place - number) for place, number in enumerate(begun)) <= 2
+        outcomes = await asyncio.gather(*(in_a_block() for _ in range(100)), return_exceptions=True)
+        assert outcomes.count("c") > 90
+
+
 @pytest.mark.parametrize("repeat", [0, 1])
 async def test_a_call_that_may_have_run_is_sent_again_only_with_repeat(repeat):
     async with SimCluster(3) as sim:
@@ -189,6 +203,8 @@ async def test_mistakes_are_named_at_once_even_without_a_worker():
                 mistake()
         with pytest.raises(AttributeError, match="acquire"):
             _ = pool.proxy.note
+        with pytest.raises(AttributeError, match="acquire"):
+            _ = pool.cast
         with pytest.raises(UsageError, match="@cast"):
             await pool.call(Worker.note, 1)
         with pytest.raises(UnsupportedPayload, match="name of its resource"):
