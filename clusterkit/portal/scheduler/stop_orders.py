@@ -29,7 +29,7 @@ class Reading(NamedTuple):
 
 
 NO_READING = Reading(-inf, {}, {}, None)
-"""What a Transfer knows when it starts. It is too old to prove anything."""
+"""The reading with which a Transfer starts. It is too old to prove anything."""
 
 
 def decide(last: Reading, reading: Reading, now: float) -> dict[str, str] | str | None:

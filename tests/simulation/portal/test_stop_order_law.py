@@ -159,7 +159,7 @@ async def play(seed):
 
 
 @pytest.mark.law
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(20))
 def test_no_order_stops_a_newer_worker(seed):
     simulate(play, seed, seed=seed)
 
