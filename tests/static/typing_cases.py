@@ -441,7 +441,7 @@ async def pools_and_remote_starts(node: Node) -> None:
     assert_type(await pool.proxy.owner(), str)
     async with pool.acquire() as ref:
         assert_type(ref, Ref[Account])
-    await pool.call(Account.withdraw, "5")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument to a pool
+    await pool.call(Account.withdraw, "5")  # type: ignore[call-overload]  # pyright: ignore  # wrong pool argument
     assert_type(await node.start_on("b", partial(Account, 3), name="ada"), Ref[Account])
     assert_type(await node.start_on("b", Other), Ref[Other])
     await node.start_on("b", Account)  # type: ignore[arg-type]  # pyright: ignore  # a class that needs arguments

@@ -105,7 +105,8 @@ async def test_a_refused_call_keeps_its_place_and_a_refusing_actor_gets_few_bloc
         await sim.run("b", sim["b"].services.register("worker", "work"))  # without such an actor
         await serve(sim, "c")
         await asyncio.gather(*(pool_of(sim).call(Worker.work, number, 0.11) for number in range(40)))
-        assert max(abs(place - number) for place, number in enumerate(begun)) <= 2
+        # A node that has just opened holds the first call for a moment, in case the actor is about to start.
+        assert max(abs(place - number) for place, number in enumerate(begun)) <= 5
         outcomes = await asyncio.gather(*(in_a_block() for _ in range(100)), return_exceptions=True)
         assert outcomes.count("c") > 90
 
