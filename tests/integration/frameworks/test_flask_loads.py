@@ -193,7 +193,7 @@ async def test_a_write_that_the_connection_has_committed_gets_no_warning(node, a
 
 @pytest.mark.parametrize("is_full", [True, False])
 async def test_a_load_that_waits_for_a_full_pool_gets_a_warning(node, app, caplog, monkeypatch, is_full):
-    monkeypatch.setattr("clusterkit.kernel.frameworks._STARVED", -1.0)  # every load has waited too long
+    monkeypatch.setattr("clusterkit.runtime.frameworks._STARVED", -1.0)  # every load has waited too long
     with app.app_context(), ExitStack() as held:
         for _ in range(14):
             held.enter_context(db.engine.connect())
