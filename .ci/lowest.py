@@ -33,7 +33,7 @@ TESTS = {
     "httpx": ["integration/locks/test_locks_etcd.py"],
     "asyncpg": ["integration/storages/test_postgres.py", "integration/storages/test_postgres_environment.py"],
     "uvloop": [
-        "unit/kernel/test_watchdog.py::test_uvloop_is_watched_too",
+        "unit/node/test_watchdog.py::test_uvloop_is_watched_too",
         f"integration/web/test_web.py::{_FRAMEWORKS}",
     ],
     "django": ["integration/contrib/test_cache.py", f"integration/transactions/test_django_alias.py::{_OF_DJANGO}"],
