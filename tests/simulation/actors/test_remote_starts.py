@@ -68,7 +68,6 @@ def leftovers(sim):
     return [info.kind for node in sim.running for info in node.inspect() if info.kind in ("Helper", "Tether")]
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("host", "ab")
 async def test_an_actor_runs_on_its_host_until_any_member_stops_it(host):
     async with SimCluster(3, app=app) as sim:
