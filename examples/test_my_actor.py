@@ -1,4 +1,4 @@
-"""How to test your own actor: in isolation, over half an hour of virtual time, and on two simulated nodes.
+"""How to test your own actor: in isolation, with a fake, in virtual time, and on two simulated nodes.
 
 python -m pytest examples/test_my_actor.py
 """
@@ -36,6 +36,34 @@ async def test_payloads_are_what_a_remote_caller_would_see() -> None:
         assert await ref.call(Account.history, ("mo", "tu")) == [["mo", "tu"]]  # not annotated: a list
         with pytest.raises(UnsupportedPayload, match=r"args\[0\]"):
             await ref.call(Account.history, object())
+
+
+class Checkout(GenServer):
+    @call
+    async def pay(self, amount: int) -> str:
+        try:
+            await self.node.ref(Account, "account").call(Account.withdraw, amount)
+        except ValueError:
+            return "declined"
+        return "paid"
+
+
+class EmptyAccount(GenServer):  # the fake
+    def __init__(self) -> None:
+        self.amounts: list[int] = []
+
+    @call
+    async def withdraw(self, amount: int) -> int:
+        self.amounts.append(amount)
+        raise ValueError("not enough money")
+
+
+async def test_a_payment_is_declined() -> None:
+    checkout, fake = Checkout(), EmptyAccount()
+    async with isolated(checkout) as ref:
+        await checkout.node.start(fake, name="account")
+        assert await ref.call(Checkout.pay, 4) == "declined"
+    assert fake.amounts == [4]
 
 
 class Session(GenServer):
