@@ -41,6 +41,9 @@ ELSEWHERE = {
     "# migrations/env.py": "integration/docs/test_flask_page.py",
     "# game/": "integration/frameworks/test_recipes.py",
     "# shop/": "integration/contrib/test_django_workers.py",
+    "del os.environ[name]": "integration/docs/test_desk_pages.py",
+    'if "node" in globals()': "integration/docs/test_desk_pages.py",
+    "logging.config.dictConfig(": "integration/docs/test_desk_pages.py",
     "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }
 # The same for commands.

@@ -1,0 +1,98 @@
+"""The recipes of the pages on testing and debugging do what the pages say, and the trouble appears without them."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import clusterkit.sync
+from clusterkit import GenServer, call
+from clusterkit.testing import isolated
+from examples.test_my_actor import Account, EmptyAccount
+from tests.support.pages import ROOT, blocks_of
+
+APPLICATION = """
+import clusterkit.sync
+print(clusterkit.sync.Node("shop").store("carts").get("ada"))
+"""
+CRASH = """
+import asyncio
+from clusterkit import GenServer, Node, cast
+
+class Mailer(GenServer):
+    @cast
+    async def send(self) -> None:
+        1 / 0
+
+async def main():
+    async with Node("mail") as node:
+        mailer = await node.start(Mailer())
+        async with node.monitor(mailer) as down:
+            await mailer.cast(Mailer.send)
+            await down
+"""
+NOTEBOOK = """
+import ast, asyncio, sys
+
+async def main():
+    names, cell = {}, compile(sys.argv[1], "cell", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    for _ in range(2):
+        await eval(cell, names)
+    print(len(names["node"].ring.alive))
+    await names["node"].aclose()
+
+asyncio.run(main())
+"""
+
+
+def block(page: str, words: str) -> str:
+    [text] = [block.text for block in blocks_of(ROOT / "docs/guides" / page) if words in block.text]
+    return text
+
+
+def run(folder: Path, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    own = {"CLUSTERKIT_LOCAL_DIR": str(folder / "local"), "TMPDIR": str(folder), "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-c", program, *arguments]
+    done = subprocess.run(
+        command, cwd=folder, env=os.environ | own, capture_output=True, text=True, timeout=120, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_database", [False, True])
+def test_the_recipe_keeps_a_test_away_from_a_running_site(tmp_path, monkeypatch, has_database):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    if has_database:
+        monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/shop.db")
+    with clusterkit.sync.Node("shop") as site:
+        site.store("carts").put("ada", "pear")
+        assert run(tmp_path, APPLICATION).stdout == "pear\n"
+        assert run(tmp_path, block("testing.md", "del os.environ[name]") + APPLICATION).stdout == "None\n"
+
+
+async def test_a_factory_puts_a_fake_in_the_place_of_an_actor_by_key():
+    class Checkout(GenServer):
+        @call
+        async def pay(self) -> int:
+            return await self.node.actors(Account)["ada"].withdraw(4)
+
+    checkout = Checkout()
+    async with isolated(checkout) as ref:
+        checkout.node.actors(Account, factory=EmptyAccount)
+        with pytest.raises(ValueError, match="not enough money"):
+            await ref.call(Checkout.pay)
+
+
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_the_logging_configuration_keeps_crashes_visible(tmp_path, is_disabled):
+    configuration = block("develop.md", "dictConfig(").replace("False", str(is_disabled))
+    log = run(tmp_path, f"{CRASH}\n{configuration}\nasyncio.run(main())").stderr
+    assert ("ZeroDivisionError" in log) is not is_disabled
+
+
+def test_a_cell_that_runs_again_leaves_one_member(tmp_path):
+    assert run(tmp_path, NOTEBOOK, block("develop.md", "globals()")).stdout == "1\n"
