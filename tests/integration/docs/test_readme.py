@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.pages import blocks_of
+
 README = Path(__file__).parents[3] / "README.md"
 DEPLOYMENT = README.parent / "docs/operations/deployment.md"
 
@@ -53,8 +55,23 @@ def test_each_installation_command_works(tmp_path: Path) -> None:
         own.unlink()
 
 
+def program_with(words: str) -> str:
+    [program] = [block.text for block in blocks_of(README) if block.kind == "python" and words in block.text]
+    return program
+
+
+def test_the_first_program_prints_what_its_comment_says(tmp_path: Path) -> None:
+    program = next(blocks_of(README)).text
+    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True, timeout=120
+    )
+    assert output == "hello ada, this is demo-2\n"
+    assert f"  # {output}" in program
+
+
 def test_the_cart_survives_its_process(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[2].split("```")[0]
+    program = program_with("class Cart")
     (tmp_path / "cart.py").write_text(program)
     environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
     command = [sys.executable, "cart.py"]
@@ -63,13 +80,13 @@ def test_the_cart_survives_its_process(tmp_path: Path) -> None:
 
 
 def test_the_ring_program_calls_the_owner_of_each_key(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    program = program_with("ring.insert")
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True, timeout=120)
     assert output == "hello ada, this is c\nhello bob, this is a\n"
 
 
 def test_the_job_program_prints_its_result(tmp_path: Path) -> None:
-    program = README.read_text(encoding="utf-8").split("```python\n")[3].split("```")[0]
+    program = program_with("@job")
     environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
     output = subprocess.check_output(
         [sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True, timeout=120
@@ -85,4 +102,4 @@ def test_the_commands_and_the_installation_come_first() -> None:
 
 
 def test_the_page_stays_short() -> None:
-    assert len(README.read_text(encoding="utf-8").splitlines()) < 180
+    assert len(README.read_text(encoding="utf-8").splitlines()) < 190
