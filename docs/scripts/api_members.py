@@ -21,9 +21,19 @@ class AsUsed(griffe.Extension):
                 cls.set_member(member.name, _blocking_method(member))
             elif maker == "Provided":
                 member.value = member.annotation = None
-            elif maker == "field" or "class-attribute" not in member.labels:
+            elif maker == "field" or "class-attribute" not in member.labels or str(member.value) == member.name:
                 member.value = None
+            if member.annotation is None and "instance-attribute" in member.labels:
+                member.annotation = _type_of_argument(cls, member.name)
             member.labels &= {"property", "writable"}
+
+
+def _type_of_argument(cls: griffe.Class, name: str) -> str | griffe.Expr | None:
+    """Return the type of the constructor's argument, for an attribute that is set as in ``self.name = name``."""
+    constructor = cls.members.get("__init__")
+    if isinstance(constructor, griffe.Function) and name in constructor.parameters:
+        return constructor.parameters[name].annotation
+    return None
 
 
 def _blocking_method(member: griffe.Attribute) -> griffe.Function:

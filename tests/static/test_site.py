@@ -1,5 +1,6 @@
 """The site's menu is the complete table of contents, and the site builds without a broken link."""
 
+import inspect
 import re
 from importlib.util import find_spec
 from pathlib import Path
@@ -46,6 +47,33 @@ def test_the_api_page_is_up_to_date() -> None:
     assert make_api_page.PAGE.read_text() == make_api_page.text(), "run python -m docs.scripts.make_api_page"
 
 
+def test_each_name_of_the_api_page_has_a_sentence_and_its_source() -> None:
+    rows = re.findall(r"^\| \[`([\w.]+)`\]\((\S+)\).*? \| (.+) \|$", make_api_page.text(), re.MULTILINE)
+    listed = {(name, (make_api_page.PAGE.parent / link).resolve(), sentence) for name, link, sentence in rows}
+    assert {name for name, _, _ in listed} >= set(clusterkit.__all__) - {"Client"}
+    assert all(file.is_file() and sentence.endswith(".") for _, file, sentence in listed)
+    for value in (clusterkit.Node, clusterkit.job, clusterkit.Store, clusterkit.CallTimeout):
+        sentence = make_api_page.first_sentence(value.__doc__ or "")
+        assert (value.__name__, Path(inspect.getfile(value)).resolve(), sentence) in listed
+
+
+@pytest.mark.parametrize(
+    ("docstring", "sentence"),
+    [
+        ("One. Two.", "One."),
+        ("It has two\n    lines.\n\n    More.", "It has two lines."),
+        ("Waits 0.5 s for ``a. b`` or `Node.open`. More.", "Waits 0.5 s for `a. b` or `Node.open`."),
+        ("An example follows::\n\n    run()", "An example follows."),
+    ],
+)
+def test_the_first_sentence_of_a_docstring(docstring: str, sentence: str) -> None:
+    assert make_api_page.first_sentence(docstring) == sentence
+
+
+def test_the_menu_has_one_entry_for_the_api() -> None:
+    assert re.findall(r'"(API[^"]*)" =', menu()) == ["API reference"]
+
+
 def test_links_are_rewritten_to_the_paths_of_the_site() -> None:
     assert page("[a](../../README.md#speed) [b](../../examples/a.py) [c](actors.md)", "docs/guides/web.md") == (
         "[a](../index.md#speed) [b](../examples/a.py) [c](actors.md)"
@@ -77,6 +105,9 @@ def test_the_site_builds_without_a_broken_link(tmp_path: Path) -> None:
     assert "async with" in node
     assert 'id="clusterkit.node.Node.start"' in node
     assert 'id="clusterkit.node.Node.spawn"' not in node
+    store = (tmp_path / "site" / "api" / "store.html").read_text(encoding="utf-8")
+    assert "node.store(...)" in store
+    assert not re.search(r">\s*__call__\s*<", store)
     pages = "".join(path.read_text(encoding="utf-8") for path in (tmp_path / "site" / "api").glob("*.html"))
     members = re.findall(r'<h3 id="clusterkit\.[\w.]+\.(\w+\.\w+)"', pages)
     assert [name for name in members if name.startswith("GossipRing.")][:2] == ["GossipRing.join", "GossipRing.leave"]
