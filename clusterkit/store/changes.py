@@ -73,7 +73,11 @@ C = TypeVar("C", bound=_Change)
 
 
 class UnreadChanges(Generic[C]):
-    """The changes that wait for a reader: all of them up to ``limit`` changes or ``max_size`` bytes, then each key's last."""
+    """The changes that wait for a reader.
+
+    All changes are kept up to ``limit`` changes or ``max_size`` bytes. Beyond that, only each key's last change is
+    kept.
+    """
 
     def __init__(self, limit: int, max_size: int) -> None:
         self._limit = limit
@@ -115,9 +119,9 @@ class UnreadChanges(Generic[C]):
 class WatchQueue(UnreadChanges[TableChange]):
     """The unread changes of one watcher, of the keys that begin with ``prefix``, or only of that key if it ``is_key``.
 
-    The state is read from the table, so it costs no memory. For a reader that is behind, at most one change waits for each
-    key that exists or that the reader knows, and it shares its value with the table. A key that was created and deleted in
-    the meantime costs nothing.
+    The state is read from the table, so it costs no memory. For a reader that is behind, at most one change waits for
+    each key that exists or that the reader knows, and that change shares its value with the table. A key that was
+    created and deleted in the meantime costs nothing.
 
     >>> from clusterkit.store.limits import pack
     >>> table = Table([("ada", Record(pack(1), 1))])

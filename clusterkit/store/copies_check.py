@@ -52,7 +52,7 @@ def wrong_copies(name: str, copies: int, found: list[int]) -> ConfigError:
 
 
 class CopiesCheck:
-    """The check of one name and number on one node."""
+    """The check of one store name and one number of copies, on one node."""
 
     def __init__(self, kernel: Kernel, backend: Backend, tasks: Tasks, name: str, copies: int) -> None:
         self.has_passed = False
@@ -68,7 +68,7 @@ class CopiesCheck:
         self._is_stopped = False
 
     async def confirm(self, probe: KeyOperation | None, timeout: float | None) -> float:
-        """Raise `ConfigError` if the store has its data elsewhere. Return the remainder of an operation's timeout.
+        """Raise `ConfigError` if the store has its data under other ``copies``. Return what is left of ``timeout``.
 
         If there is no quick answer, the cluster may still be starting. In that case ``probe``, a read in the partition
         that the operation needs, waits as the operation would and raises the same error. The check then gets one more

@@ -1,8 +1,8 @@
 """The rules of `Store.increment`. Pure.
 
-An increment is an update (`clusterkit.store.updates`): a read, and a write that is conditional on the version. So it needs
-nothing from a leader or a database that earlier releases lack, and concurrent increments on one node share a write.
-A back end that has a true attribute ``can_add`` gets them as an `Addition` instead, which needs no read.
+An increment is an update (`clusterkit.store.updates`): a read, and a write that is conditional on the version. So it
+needs nothing from a leader or a database that earlier releases lack, and concurrent increments on one node share a
+write. A back end that has a true attribute ``can_add`` gets increments as an `Addition` instead, which needs no read.
 """
 
 from collections.abc import Sequence
@@ -18,9 +18,9 @@ _RECEIPT, _ADDITION_RECEIPT = b"increment:", b"addition:"
 _MAX_STEP = 1 << 42  # a float holds the sum of a thousand such amounts exactly
 
 NOT_ADDED = Outcome(CONFLICT)
-"""An `Addition` has not happened, and never will. Its increments have to be made as updates."""
+"""The outcome of an `Addition` that has not happened, and never will. Its increments have to be made as updates."""
 BUSY = Outcome(CONFLICT, version="busy")
-"""An `Addition` has not happened, because another node has the key's turn."""
+"""The outcome of an `Addition` that has not happened, because another node has the key's turn."""
 
 
 class Addition(KeyOperation):
@@ -72,8 +72,8 @@ def sums(former: bytes | None, amounts: Sequence[float]) -> list[float]:
 class Receipt(NamedTuple):
     """A write with an unknown outcome, and the result of one increment in it. It travels in `NoQuorum.request`.
 
-    Sending that write again settles the outcome. It is acknowledged if it was applied or still can be. After a conflict
-    it is certain that the increment has not counted.
+    Sending that write again settles the outcome. The write is acknowledged if it was applied or still can be. After a
+    conflict it is certain that the increment has not counted.
 
     The receipt of an `Addition` has no ``version``, and its ``result`` is the increment's place among the amounts.
     """
@@ -87,7 +87,7 @@ class Receipt(NamedTuple):
 
     def to_bytes(self) -> bytes:
         """Pack the receipt."""
-        prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT  # earlier releases must refuse the former
+        prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT  # earlier releases must refuse an addition's
         return prefix + pack(list(self), 2 * len(self.packed or b"") + 8_192)
 
     @classmethod

@@ -1,4 +1,4 @@
-"""The stores of a database on connections of their own, which make no member.
+"""The stores of a database on separate connections, which do not count as a member.
 
 They serve the callers that block a member's own event loop: these stores need nothing from that loop, and only tell it
 of their commits. They also serve commands without a member, whose commits the members find at their next poll.

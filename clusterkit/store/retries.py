@@ -1,4 +1,4 @@
-"""`Store.with_(retry=)`: repeats single operations after `NoQuorum`, so that every method of a store does.
+"""`Store.with_(retry=)`: repeats single operations after `NoQuorum`, on which every method of a store is built.
 
 A write keeps its id in all attempts, and `clusterkit.store.client.repeats` makes sure that it is applied at most once.
 """
@@ -23,7 +23,7 @@ _FIRST_DELAY, _LONGEST_DELAY = 0.1, 1.0  # seconds
 
 
 async def retried(retries: int, attempt: Callable[[NoQuorum | None], Awaitable[T]]) -> T:
-    """Call ``attempt`` with the error of the previous one, until it succeeds or no retries are left.
+    """Call ``attempt`` until it succeeds or no retries are left. It gets the previous attempt's error, or None.
 
     The ``executed`` and ``doubt`` of an error cover all attempts so far.
     """
@@ -68,7 +68,7 @@ class RetryingBackend:
         return await retried(self.retries, lambda _: self.backend.stale(part, key))
 
     async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
-        """Return the first keys after one."""
+        """Return the first keys after ``after``."""
         return await retried(
             self.retries, lambda last: self.backend.page(scope, after, self.timeout if last else timeout)
         )

@@ -136,7 +136,7 @@ class Batch:
         return value
 
     def increment(self, key: str, amount: float, ttl: float | None) -> Any:
-        """Add to a number and return the sum. A missing key counts as 0, and only it gets the ``ttl``."""
+        """Add to a number and return the sum. A missing key counts as 0, and only a missing key gets the ``ttl``."""
         if self.get(key) is None:
             return self.update(key, lambda _: amount, ttl)
         return self.update(key, lambda value: add(key, value, amount), None)

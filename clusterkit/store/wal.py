@@ -32,7 +32,7 @@ _SYNC_INTERVAL = 256  # commits between two syncs of a witness
 
 class _Frame(NamedTuple):
     is_valid: bool
-    """Whether it continues the checksum that is stored in the frame before it."""
+    """Whether the frame continues the checksum that is stored in the previous frame."""
     commits: bool
     page: bytes
 

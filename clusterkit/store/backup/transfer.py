@@ -43,10 +43,10 @@ class BackupReport:
 
     stores: int
     keys: int
-    """This includes the state and the alarms of actors by key."""
+    """The number of keys, including the state and the alarms of actors by key."""
     fences: int
     jobs: int
-    """Records of `Node.once`."""
+    """The number of records of `Node.once`."""
     expired: int = 0
     """Keys that were not imported because their TTL had run out."""
     replaced: int = 0
@@ -153,7 +153,9 @@ async def import_archive(
     name, contents = name_of(file, "read"), _Contents()
     if not isinstance(copies, Mapping):
         raise ConfigError(f"copies is {copies!r:.80}: it must map the names of stores to numbers")
+
     async with _opened(reading(file), name, "read") as opened:
+        # First pass: verify the whole archive, and make sure that the cluster can take it.
         async for block in _blocks(opened, name, copies):
             contents.add(block)
         names = Counter(store for store, _ in contents.stores)
@@ -161,6 +163,8 @@ async def import_archive(
             raise ConfigError(f"copies names {min(unknown)!r:.80}, and {name} has no such store; nothing was written")
         needs_locks = bool(contents.rows["once"] or contents.rows["fences"])
         accepted = await target.check(sorted(contents.stores), contents.largest, needs_locks=needs_locks)
+
+        # Second pass: write it.
         try:
             blocks = _blocks(opened, name, copies)
             written = await _write_all(blocks, target, contents, accepted, progress, keep_existing=keep_existing)
@@ -168,6 +172,7 @@ async def import_archive(
         except Exception as error:
             error.add_note("the import is incomplete: repeat it")
             raise
+
     contents.warnings += _warnings(names, accepted, written)
     return contents.report(written.expired, written.replaced, written.kept)
 

@@ -1,13 +1,13 @@
 """The changes in partitions since a reader last asked. This module is pure.
 
 For each partition, a reader keeps the stamp of the last change that it has seen. Any leader can continue from there,
-because stamps only grow and each leader starts with all committed changes. The exception is a partition that
-lost its quorum, was merged or was restored from a backup. Its terms and stamps may then be lower than those that the
-reader has seen, so its leader looks like a deposed one. Only a page, which a quorum confirms, tells them apart.
+because stamps only grow and each leader starts with all committed changes. The exception is a partition that lost its
+quorum, was merged or was restored from a backup. Its terms and stamps may then be lower than those that the reader has
+seen, so its leader looks like a deposed leader. Only a page, which a quorum confirms, tells the two cases apart.
 
 A request lists only the partitions that the reader believes the member to lead, and says so with `PARTIAL`. The member
 names any other partition that it leads, and the reader asks again. Members of earlier releases report such a partition
-from its beginning instead, which the reader takes to mean the same.
+from its beginning instead, and the reader treats that in the same way.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -28,7 +28,7 @@ _NOTHING = Position(NO_TERM, 0)
 
 
 def covering(prefixes: Collection[str]) -> tuple[str, ...]:
-    """Return prefixes that cover all of these: the same ones, or their common prefix if there are many.
+    """Return prefixes that cover all given ones: the same prefixes, or their common prefix if there are many.
 
     >>> covering(["cart:ada", "cart:bob"]), covering([f"cart:{number}" for number in range(100)])
     (('cart:ada', 'cart:bob'), ('cart:',))
@@ -67,25 +67,33 @@ class NewsBuilder:
         self._size = 0
 
     def add(self, part: int, replica: Replica, term: Term, settled: int, now: float) -> None:
-        """Add the changes of a partition up to ``settled``, the last one that a majority has."""
+        """Add the changes of a partition up to ``settled``, the stamp of its last committed change."""
         since = self.stamps.get(part, 0)
         if since == IGNORED:
             return
+
+        # The reader does not know that this member leads the partition. Name it, so that the reader asks again.
         if part not in self.stamps and PARTIAL in self.stamps:
             self.news[part] = StoreNews(part, since, Position(term, settled), None)
             self.is_urgent = True
             return
+
+        # Continue after what the reader has seen, or after what an earlier call has added.
         seen = self.news[part].position.stamp if part in self.news else since
         if 0 < settled < since:  # the reader is ahead, and has to find out why
             self.news[part] = StoreNews(part, since, Position(term, settled), [])
         if settled <= max(seen, since):
             return
         seen = max(seen, since)
+
+        # The log must reach back to exactly that change. Otherwise the reader has missed changes.
         missing = list(takewhile(lambda change: change.stamp >= seen, reversed(replica.log)))
         if seen != (missing.pop().stamp if missing and missing[-1].stamp == seen else replica.oldest.stamp):
             self.news[part] = StoreNews(part, since, Position(term, settled), None)
             self.is_urgent = True
             return
+
+        # Add the committed changes that fit. If the reply has nothing urgent yet, an update of any size fits.
         updates: list[Any] = []
         for change in reversed(missing):
             if change.stamp > settled:
@@ -154,7 +162,10 @@ class Progress:
         return dict(self._positions)
 
     def rewind(self, before: Mapping[int, Position], confirmed: Mapping[int, Position]) -> bool:
-        """Go to the positions of a page that do not continue those from ``before`` it. Return whether there are any."""
+        """Move to a page's ``confirmed`` positions where they contradict the reader's; return whether any do.
+
+        ``before`` has the reader's positions from before the page was read.
+        """
         broken = [part for part, at in before.items() if not _continues(confirmed.get(part, _NOTHING), at)]
         for part in broken:
             if part in confirmed:

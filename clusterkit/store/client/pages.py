@@ -69,7 +69,7 @@ class KeyUpdate(NamedTuple):
 
 
 class Position(NamedTuple):
-    """How far a partition was read: up to a change of this term or of an earlier one."""
+    """How far a partition was read: up to the change ``stamp``, which is of this term or of an earlier term."""
 
     term: Term
     stamp: int
@@ -137,14 +137,14 @@ class MemberPage(NamedTuple):
 
     holder: str
     known: Sequence[int]
-    """The partitions of which it has a replica. Only release 0.1 reads this."""
+    """The partitions of which the member has a replica. Only release 0.1 reads this."""
     read: Sequence[Any]
-    """The partitions that it leads, each with the number, leader and branch of its term, and its last stamp."""
+    """The partitions that the member leads, each followed by the three fields of its term and its last stamp."""
     fields: Sequence[Any]
-    """Updates, flat."""
+    """The fields of the `KeyUpdate`s, in one flat list."""
     last: str
     unconfirmed: Sequence[Any] = ()
-    """Partitions that no quorum has confirmed, as pairs: a configuration, and those that have it in the form of ``read``."""
+    """The partitions that no quorum has confirmed, as pairs of a configuration and a list in the form of ``read``."""
     promises: Mapping[str, Sequence[int]] = {}
     """By leader: the partitions in which this member's last promise is to that leader, each with the term's number."""
 

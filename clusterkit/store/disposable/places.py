@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class Places:
-    """Without a ``database``, ``stores`` returns a store of the ring by its name."""
+    """Opens the tables of a member's disposable stores.
+
+    They are in ``database``. Without a database they are in the ring, and ``stores`` returns a ring's store by its
+    name.
+    """
 
     def __init__(self, database: Database | None, stores: Callable[[str], Store]) -> None:
         self._database, self._stores = database, stores

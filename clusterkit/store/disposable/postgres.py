@@ -127,7 +127,7 @@ class PostgresTable(Table):
         return self._entries(await self._run(_PAGE, max(first, self._key(after) + b"\0"), first + b"\xff"))
 
     async def _write(self, values: Mapping[str, Value], sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
-        """Run a statement that stores values. On a full disk, give up all entries for it."""
+        """Run a statement that stores values. If the disk is full, delete all entries of this store and try again."""
         try:
             rows = await self._run(sql, *arguments, may_repeat=sql is _PUT)
         except StoreError as error:
@@ -164,6 +164,8 @@ class PostgresTable(Table):
         return rows[0][0] if rows else None
 
     async def _add_batch(self, batch: Sequence[QueuedOperation]) -> list[int | None]:
+        """Apply many additions in one statement. Return the sum after each, or None where `Table.add` would."""
+        # One statement can change a row only once, so the amounts of each key are added up first.
         additions = [(queued.operation.key, int(queued.operation.packed or b"")) for queued in batch]
         amounts: Counter[str] = Counter()
         for key, amount in additions:
@@ -171,6 +173,7 @@ class PostgresTable(Table):
         fitting = {key: amount for key, amount in amounts.items() if abs(amount) < MAX_NUMBER}
         ttls = {queued.operation.key: queued.operation.ttl for queued in reversed(batch)}  # the first one creates it
         columns = [*map(self._key, fitting)], [*map(str, fitting.values())], [ttls[key] for key in fitting]
+
         try:
             rows = await self._write(fitting, _ADD_MANY, *columns, new_version())
         except (ClusterError, asyncio.CancelledError) as error:  # the lane would repeat the batch after a timeout
@@ -178,6 +181,8 @@ class PostgresTable(Table):
                 unknown = NoQuorum(self._server.explain(""), executed="maybe")
                 queued.fail(copy(error) if isinstance(error, ClusterError) else unknown)
             raise
+
+        # The statement returns only each key's last sum. Work out the sum after each single addition.
         totals = {key[len(self._first) :].decode(): total for total, key in rows}
         results: list[int | None] = []
         for key, amount in additions:

@@ -75,6 +75,7 @@ class Server:
                         failure, delays = str(error), delays or retry_delays()
                     await asyncio.sleep(delays.next())
         except StoreError as error:
+            # Whichever try failed, the error must say whether any of them may have been applied.
             error.executed = statement.executed
             raise
         except TimeoutError:
@@ -84,11 +85,17 @@ class Server:
         raise NoQuorum(self.explain(failure), executed=statement.executed)
 
     async def _try(self, statement: _Statement, connection: Connection) -> Sequence[Sequence[Any]] | StoreError:
-        """Return a refusal instead of raising it, which would close the connections that durable data needs too."""
+        """Run a statement on a connection.
+
+        A refusal is returned and not raised, because an exception would close the connections that durable data needs
+        too.
+        """
         if not self._prefix:
             self._prefix = f"{(await connection.fetch(_SCHEMA))[0][0]}."
         sql, before = statement.sql.replace(TABLE, self._prefix + TABLE_NAME), statement.executed
         has_checked = False
+
+        # Repeat the statement if another transaction was faster, and once after trying to restore a missing table.
         while True:
             if not sql.startswith("SELECT"):
                 statement.executed = "maybe"

@@ -22,7 +22,7 @@ class _NoCounter(Exception):
 
 
 def store_name(name: str) -> str:
-    """Return the name of the ring's store that has the entries of a disposable one."""
+    """Return the name of the ring's store that has the entries of the disposable store ``name``."""
     return f"clusterkit.disposable.{sha256(name.encode()).hexdigest()[:12]}"
 
 

@@ -143,7 +143,11 @@ class DisposableStore:
         return await self._update(key, function, ttl, KEEP if ttl is None else ttl)
 
     async def _update(self, key: str, function: Callable[[Any], Any], first_ttl: float | None, ttl: float) -> Any:
-        """On an event loop, the updates of a key take turns, because all but one of them would have to be repeated."""
+        """Update a key. It gets ``first_ttl`` if it is missing, and otherwise ``ttl``.
+
+        On an event loop, the updates of a key take turns, because otherwise all but one of them would have to be
+        repeated.
+        """
         turn = None if self.blocks else self._turns.setdefault(key, asyncio.Lock())
         if turn is not None:
             try:

@@ -22,7 +22,7 @@ def size_of(key: str, value: Value | None) -> int:
 
 
 class Sweeps:
-    """Awaits ``sweep`` whenever this process has written a part of ``size``, the limit of the store ``name``."""
+    """Runs ``sweep`` whenever this process has written 5 % of ``size``, the limit of the store ``name``."""
 
     def __init__(self, name: str, size: int, sweep: Callable[[], Awaitable[None]]) -> None:
         self._name, self._sweep = name, sweep

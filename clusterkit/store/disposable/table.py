@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeAlias
 from clusterkit.runtime import rng
 
 Value: TypeAlias = int | bytes
-"""An int is a counter, and smaller than `MAX_NUMBER` in either direction."""
+"""The value of an entry. An int is a counter, whose absolute value is below `MAX_NUMBER`."""
 
 DEFAULT_SIZE = 100_000_000  # bytes
 MAX_NUMBER = 1 << 62  # so that the sum of two fits into 64 bits
@@ -38,7 +38,7 @@ def new_version() -> int:
 
 
 class Table(ABC):
-    """The methods raise `NoQuorum` and `StoreError`."""
+    """The entries of one disposable store. The methods raise `NoQuorum` and `StoreError`."""
 
     @abstractmethod
     async def read(self, keys: Sequence[str]) -> dict[str, Value]:
@@ -58,7 +58,10 @@ class Table(ABC):
 
     @abstractmethod
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
-        """Write a value, or delete with None, and return True if the key has ``version``. A missing key has ""."""
+        """Write a value, or delete with None, if the key has ``version``, and return whether it had.
+
+        The version of a missing key is "".
+        """
 
     @abstractmethod
     async def delete(self, keys: Sequence[str]) -> None:
@@ -69,7 +72,7 @@ class Table(ABC):
         """Delete all keys, and return how many there were."""
 
     async def add(self, key: str, amount: int, ttl: float | None) -> int | None:
-        """Add to a counter, and return the sum. A missing one is created with ``ttl``, unless that is `KEEP`.
+        """Add to a counter, and return the sum. A missing counter is created with ``ttl``, unless that is `KEEP`.
 
         Return None, and change nothing, if the key has no counter or the sum would be too large for one.
         """

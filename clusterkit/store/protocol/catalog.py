@@ -36,7 +36,7 @@ class Loss(NamedTuple):
 
     @property
     def cause(self) -> str:
-        """One of "quorum", "rollback" and "merge". It is not a field, because programs unpack the other three.
+        """One of "quorum", "rollback" and "merge". It is not a field, because programs unpack the three fields.
 
         "quorum": partitions continued without the members. "rollback": a member used a state directory that was rolled
         back or copied. "merge": the members had separate stores with keys, which were merged.
@@ -105,7 +105,7 @@ def recorded_parts(catalog: Replica | None) -> list[int]:
 
 
 def catalog_copies(catalog: Replica | None) -> int:
-    """Return how many voters the catalog should have: as many as the most replicated store."""
+    """Return how many voters the catalog should have: the highest ``copies`` of any store, and at least three."""
     last = next(_keys(catalog, _PART, reverse=True), record_key(0))
     return max(USUAL_COPIES, copies_of(int(last.removeprefix(_PART))))
 

@@ -37,16 +37,16 @@ class StoreEntry(NamedTuple):
     stamp: int
     expires: float | None = None
     siblings: tuple["StoreEntry", ...] = ()
-    """Earlier values of other branches, which this one has not replaced."""
+    """Earlier values of the key from other branches, which this value has not replaced."""
     base: "StoreEntry | None" = None
-    """The value that this branch began with, if this one replaced it."""
+    """The value that the key had when this branch began, if a write in the branch has replaced it."""
 
 
 class Change(NamedTuple):
     """One change of a partition: a key has an entry, or None after a delete.
 
-    Without a key it changes the configuration and `Replica.clock`. An entry that was merged from another branch keeps its
-    own stamp.
+    A change with an empty key sets the configuration and `Replica.clock`. An entry that was merged from another branch
+    keeps its own stamp.
     """
 
     key: str
@@ -96,7 +96,7 @@ def version_of(entry: StoreEntry | None) -> str:
 
 
 def version_at(term: Term, stamp: int) -> str:
-    """Return the version of a value that was written then."""
+    """Return the version of a value that was written in this term and at this stamp."""
     return f"{stamp:x}.{term.number:x}.{term.leader}"
 
 

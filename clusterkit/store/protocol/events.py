@@ -22,7 +22,7 @@ class Submit(NamedTuple):
     timeout: float
     token: Any
     sender: str = ""
-    """The name of the member that has sent them, if it is another one."""
+    """The name of the member that has sent the operations, unless that is this member."""
 
 
 class Received(NamedTuple):
@@ -56,7 +56,8 @@ class ViewChanged(NamedTuple):
 class Seed(NamedTuple):
     """The catalog's record of a partition: its configuration at some time, in the form of a status without data.
 
-    With ``may_create`` it is the committed first configuration: if a quorum of it knows nothing, the partition begins there.
+    With ``may_create`` the record is the committed first configuration. If a quorum of that configuration has never
+    heard of the partition, the election creates it.
     """
 
     statuses: Sequence[ReplicaStatus] = ()
@@ -90,7 +91,7 @@ class Departed(NamedTuple):
 
 
 class Forget(NamedTuple):
-    """This member votes in no partition, and has joined another ring: its replicas belong to the former one."""
+    """This member votes in no partition, and has joined another ring: its replicas belong to the former ring."""
 
 
 Event: TypeAlias = (
@@ -116,7 +117,7 @@ class Respond(NamedTuple):
 
 
 class Decided(NamedTuple):
-    """Operations have their outcomes."""
+    """The operations of a `Submit` have their outcomes."""
 
     token: Any
     outcomes: list[Outcome]
@@ -157,7 +158,7 @@ class Committed(NamedTuple):
 
 
 class CatalogChanged(NamedTuple):
-    """This member's replica of the catalog has changed, or a configuration that the catalog should record."""
+    """This member's replica of the catalog has changed, or a configuration that it should record is committed."""
 
 
 class Conflicted(NamedTuple):

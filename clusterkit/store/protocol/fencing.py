@@ -5,7 +5,7 @@ own marks, so that its leader can compare and write in one step. Rules:
 
 - A mark is an entry under a key that no store can have. It is replicated, saved and handed over like a value, and is
   never deleted.
-- A mark is raised by the change before the write, so no replica has the write without the mark.
+- The change that raises a mark comes just before the change of the write, so no replica has the write without the mark.
 - When two branches meet, the higher mark is kept.
 """
 
@@ -16,9 +16,9 @@ from clusterkit.store.protocol.entries import Change, StoreEntry, Term
 from clusterkit.store.protocol.replica import Replica
 
 MARK = "\0"
-"""Begins the keys of marks. All other keys begin with the name of a store, which cannot have this character."""
+"""The prefix of the keys of marks. All other keys begin with the name of a store, which cannot have this character."""
 TICKETS = "clusterkit.turns\0ticket/"
-"""Begins the keys of `clusterkit.store.protocol.tickets` in a ring. Release 0.9 leaves this store out of exports."""
+"""The prefix of the keys of `clusterkit.store.protocol.tickets` in a ring. Exports of release 0.9 skip this store."""
 _MAX_NAME = 256  # bytes
 _MAX_TOKEN = 2**63 - 1
 
@@ -39,7 +39,7 @@ class HeldLock(Protocol):
 
 
 Fencing: TypeAlias = HeldLock | NamedToken
-"""A `Lock`, or the name and the token of one."""
+"""A `Lock`, or the name and the token of a lock."""
 
 
 def check_fence(fence: Fencing) -> NamedToken:

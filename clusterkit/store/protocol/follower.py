@@ -43,7 +43,7 @@ def promise(
 
 
 def adopt(context: Context, request: Adopt, depose: Callable[[int], object]) -> list[int]:
-    """Follow a leader in the partitions whose last position is the one that it expects. Return the others.
+    """Follow a leader in the partitions that are at the position it expects, and return the partitions that refuse.
 
     The term changes together with all missing changes. So a replica that reports a term has everything that its leader had
     when it was elected, which is what lets elections compare terms before positions.
@@ -68,6 +68,8 @@ def append(context: Context, request: Append) -> tuple[list[int], bool]:
     """Apply changes. Return the partitions that refuse them or do not follow this leader, and whether there were changes."""
     refused: dict[int, None] = {}
     replicas, now, leader = context.replicas, context.now, request.leader
+
+    # The first row has pairs of a partition and a term number, for which the leader only asks for a confirmation.
     confirmed, *records = unpack_rows(request.rows)
     for part, number in zip(confirmed[::2], confirmed[1::2], strict=True):
         replica = replicas.get(part)
@@ -75,12 +77,14 @@ def append(context: Context, request: Append) -> tuple[list[int], bool]:
             refused[part] = None
         else:
             replica.leader = leader
+
+    # A change applies only directly after the stamp `before`, so a lost message never leaves a gap.
     for record in records:
         part, number, before, key, stamp, value, ttl, write_id, rare = record
         replica = replicas.get(part)
         if replica is None or replica.last.stamp != before or not replica.follows(number, leader):
             refused[part] = None
-        elif rare is None and value is not None:
+        elif rare is None and value is not None:  # a plain put, which needs no `Change` object
             replica.put(key, value, stamp, None if ttl is None else now + ttl, write_id, now)
             context.changed(part, key)
         else:

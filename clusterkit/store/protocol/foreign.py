@@ -11,14 +11,14 @@ from clusterkit.store.protocol.quorum import has_quorum
 
 
 class Claim(NamedTuple):
-    """The store that a member knows."""
+    """The store that the member ``name`` knows."""
 
     name: str
     stores: frozenset[str] = frozenset()
-    """Its identity, and the identities that were merged into it. Empty if the member knows none."""
+    """The store's identity, and the identities that were merged into it. Empty if the member knows no store."""
     stamp: int = 0
     voters: Sequence[str] = ()
-    """The voters of its catalog at that stamp."""
+    """The voters of the store's catalog at ``stamp``."""
     is_up: bool = True
 
 
@@ -26,13 +26,13 @@ class Screening(NamedTuple):
     """One member's decision about the others, by their names."""
 
     hidden: frozenset[str] = frozenset()
-    """The members that it must not work with."""
+    """The members that this member must not work with."""
     refused: tuple[str, ...] = ()
-    """The running members whose store lacks its quorum while another store has one. It may be among them itself."""
+    """The running members, perhaps including this one, whose store lacks its quorum while another store has one."""
     foreign: frozenset[str] = frozenset()
-    """The running members that have another store than its own."""
+    """The running members whose store differs from this member's."""
     missing: tuple[str, ...] = ()
-    """The voters of its own catalog that cannot be reached."""
+    """The voters of this member's catalog that cannot be reached."""
 
 
 def screen(me: Claim, others: Sequence[Claim], reachable: Collection[str]) -> Screening:

@@ -14,7 +14,7 @@ from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol.entries import LogPosition, StoreEntry, Term
 
 _SEPARATOR = "\n"
-MAX_BRANCHES = 16  # that a clock keeps although no value comes from them
+MAX_BRANCHES = 16  # a clock keeps the latest so many, even if no value comes from them
 
 
 def clock_at(position: LogPosition) -> VectorClock:
@@ -63,7 +63,7 @@ class History:
         return stamp <= self.clock.get(term.branch)
 
     def includes(self, other: "History", branch: str) -> bool:
-        """Return whether the replica has seen all that another one has of a branch."""
+        """Return whether this replica has seen all changes of a branch that the other replica has."""
         if (latest := other.latest.get(branch)) is not None:
             number, leader, stamp = latest
             return self.covers(Term(number, leader, branch), stamp)

@@ -14,7 +14,7 @@ Invariants:
 4. A replica in `Leader.acknowledged` has saved this term, and every change up to that index.
 
 A *confirmation* is the term that a voter follows, having promised no later one. With three replicas, a read that
-carries one takes a single round trip.
+carries a confirmation takes a single round trip.
 """
 
 from collections import deque
@@ -41,24 +41,24 @@ class Round:
         self.token = token
         self.outcomes: list[Outcome] = []
         self.uncommitted: dict[Leader, int] = {}
-        """The index that it waits for in each partition."""
+        """The index that the round waits for in each partition."""
 
 
 class FollowerState(Enum):
-    """How far a leader has got with one follower. It only moves down this list, and may skip states."""
+    """How far a leader has got with one follower. The state only moves down this list, and may skip entries."""
 
     PROBING = auto()
-    """Its last position is unknown. `Prepare` asks for it."""
+    """The follower's last position is unknown. `Prepare` asks for it."""
     BEHIND = auto()
-    """Its position is known, and it waits for its turn in the stream."""
+    """The follower's position is known, and the partition waits for its turn in the stream."""
     DOWNLOADING = auto()
-    """The log lacks that position, so it reads `Leader.snapshot`. At most one follower of a partition does."""
+    """The log lacks that position, so the follower reads `Leader.snapshot`. Only one follower does so at a time."""
     ADOPTING = auto()
-    """`Adopt` is on its way. From now on it is in `Leader.replicating`, so later indexes are queued behind that."""
+    """`Adopt` is on its way. The follower is now in `Leader.replicating`, so later indexes queue behind `Adopt`."""
     FOLLOWING = auto()
-    """It has adopted the term. Only now is it in `Leader.acknowledged`, and counts towards a quorum if it votes."""
+    """The follower has adopted the term. Only now is it in `Leader.acknowledged`, and can count towards a quorum."""
     ENDED = auto()
-    """The leader has no trace of it, and whatever is queued or in flight for this attempt is ignored."""
+    """The leader has dropped this attempt, and ignores whatever is queued or in flight for it."""
 
 
 class Progress:
@@ -142,6 +142,8 @@ class Leader:
         self.replica = replica
         self.term = replica.term
         self.voters = voters_of(replica.sets)
+
+        # The indexes, and how far they are committed.
         self.index = 1  # the first index stands for everything from earlier terms
         self.changed_index = 1  # of the last change; all later indexes, up to `index`, are reads
         self.config_index = 1  # of the current configuration; at most `changed_index`
@@ -151,6 +153,8 @@ class Leader:
         """The last index of each replica that follows this term, including the leader's own."""
         self.waiting: deque[tuple[int, int, Round | None]] = deque([(1, replica.last.stamp, None)])
         """Indexes whose commit matters, each with the last stamp at that index."""
+
+        # The followers.
         self.progress: dict[str, Progress] = {}
         """The current attempt for each connected follower: voters, guests, and the members that follow the catalog."""
         self.replicating: list[Progress] = []
@@ -158,6 +162,8 @@ class Leader:
         self.snapshot: Snapshot | None = None
         self.guests: dict[str, None] = {}
         """Replicas without a vote, which are brought up to date and then released. That is a role, and not a state."""
+
+        # A move to another replica set, or to another leader.
         self.target: tuple[str, ...] = ()
         """The replica set that the partition is moving to."""
         self.handed_over_at = -1e9  # when the preferred leader was last asked to take over
@@ -186,10 +192,11 @@ class Leader:
     def is_confirmed_by(self, confirmed: str | None) -> bool:
         """Return whether a read that carries this `confirmation` may be answered without asking any follower.
 
-        Its sender had promised no later term at a moment after the read began, and neither has the leader, or it would have
-        stepped down. If the two are a quorum, no later leader existed when the read began, so every write that had returned
-        by then is here. That is what a read index proves, and it needs no clock either. An index also waits for earlier
-        changes, so this applies only while all of them are committed, including the term's first index and the configuration.
+        The sender of the read had promised no later term at a moment after the read began, and neither has the leader,
+        or it would have stepped down. If the two are a quorum, no later leader existed when the read began, so every
+        write that had returned by then is here. That is what a read index proves, and it needs no clock either. An
+        index also waits for earlier changes, so this applies only while all of them are committed, including the term's
+        first index and the configuration.
         """
         if confirmed is None or self.changed_index > self.committed_index:
             return False
@@ -199,7 +206,7 @@ class Leader:
         )
 
     def can_dismiss(self, follower: str, status: ReplicaStatus) -> bool:
-        """Return whether a follower is not needed, and has been released already: its offer crossed the release."""
+        """Return whether a follower is not needed and already released: its `ReplicaOffer` crossed the `Release`."""
         is_tombstone = status.knows and not status.has_data
         return is_tombstone and follower not in (*self.voters, *self.target, *voters_of(status.sets))
 

@@ -42,7 +42,10 @@ class Lineage(NamedTuple):
     holder: str = ""
 
     def contains(self, other: "Lineage") -> bool:
-        """Return whether this file has the last commit of another lineage. One before the known runs counts as contained."""
+        """Return whether this file has the last commit of another lineage.
+
+        A commit that is older than all known runs of this file counts as contained.
+        """
         return other.commits <= self.commits and self.author(other.commits) in ("", other.author(other.commits))
 
     def author(self, commit: int) -> str:
@@ -50,7 +53,7 @@ class Lineage(NamedTuple):
         return next((run.token for run in reversed(self.runs) if run.start < commit), "")
 
     def diverged_at(self, other: "Lineage") -> int | None:
-        """Return the stamp after which this file has saved promises or changes that the other lacks; None if it has not."""
+        """Return the stamp after which this file has saved promises or changes that the other file lacks, or None."""
         tokens = {run.token for run in other.runs}
         shared = max((place for place, run in enumerate(self.runs) if run.token in tokens), default=-1)
         own = self.runs[shared + 1 :] or self.runs[-1:]
@@ -64,7 +67,7 @@ def unpack_lineage(fields: Sequence[Any]) -> Lineage:
 
 
 def with_mark(known: Sequence[Lineage], mark: Lineage) -> tuple[Lineage, ...]:
-    """Return the marks of a replica after another one was learned. Two remain if they contradict each other."""
+    """Return the known marks of a replica, updated with a new mark. Two remain if they contradict each other."""
     if any(old.contains(mark) for old in known):
         return tuple(known)
     return (*(old for old in known if not mark.contains(old)), mark)[:2]

@@ -56,7 +56,7 @@ def _join(
 
 
 def _values(entry: StoreEntry | None) -> dict[tuple[Term, int], StoreEntry]:
-    """Return the values of a key, each by the write that made it."""
+    """Return the values of a key, by the term and stamp of the write that made each."""
     values = () if entry is None else (entry._replace(siblings=()), *entry.siblings)
     return {(value.term, value.stamp): value for value in values}
 

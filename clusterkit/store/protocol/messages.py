@@ -76,14 +76,20 @@ class Download(NamedTuple):
 
 
 class Release(NamedTuple):
-    """A configuration without the receiver is committed. It may delete its data, unless told to ``keep`` it. Reply: True."""
+    """Say that a configuration without the receiver is committed. Reply: True.
+
+    The receiver may delete its data, unless ``keep`` is true.
+    """
 
     parts: Sequence[int]
     keep: bool
 
 
 class ReplicaOffer(NamedTuple):
-    """A replica has data, and no leader is looking after it. The leader of a partition connects it. Reply: True."""
+    """Offer a replica that has data, but that no leader looks after. Reply: True.
+
+    If the receiver leads one of the partitions, it connects the replica as a guest.
+    """
 
     replica: str
     parts: Sequence[int]

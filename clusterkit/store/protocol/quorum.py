@@ -28,7 +28,7 @@ def name_of(replica: str) -> str:
 
 
 def has_quorum(sets: ReplicaSets, answered: Container[str]) -> bool:
-    """Return whether a majority of each set has answered. No answer is a quorum of an unknown configuration.
+    """Return whether a majority of each set has answered. An unknown (empty) configuration never has a quorum.
 
     >>> has_quorum((("a", "b", "c"),), {"a", "c"}), has_quorum((("a", "b"), ("a", "c")), {"a", "b"}), has_quorum((), {"a"})
     (True, False, False)

@@ -60,7 +60,7 @@ def change_of(record: Sequence[Any], term: Term, now: float) -> Change:
 
 
 def pack_rows(*rows: Any) -> bytes:
-    """Pack plain values, which cross as one: looking at each of thousands of fields costs more than packing them.
+    """Pack plain values into one ``bytes``, because checking thousands of fields in a call costs more than packing.
 
     >>> unpack_rows(pack_rows([1, b"x"], ("y",)))
     [[1, b'x'], ['y']]

@@ -25,14 +25,17 @@ class Branch(NamedTuple):
 
 
 class Tally:
-    """The ``promises`` of replicas by their ids, and ``hints``: statuses that tell of configurations, and are no votes."""
+    """The state of an election, from the ``promises`` of replicas by their ids.
+
+    ``hints`` are further statuses, such as the catalog's records. They tell of configurations, but are no votes.
+    """
 
     def __init__(self, promises: Mapping[str, ReplicaStatus], hints: Collection[ReplicaStatus]) -> None:
         self._promises = promises
         known = [status for status in (*promises.values(), *hints) if status.knows]
         every = [self._branch(name, known) for name in dict.fromkeys(status.term.branch for status in known)]
         self.branches = [one for one in every if not any(other.latest.supersedes(one.latest) for other in every)]
-        """The branches that no other one has continued."""
+        """The branches that no other branch has continued."""
         sources = {branch.source: promises[branch.source] for branch in every if branch.source}
         self.sources = {
             source: status
@@ -58,7 +61,7 @@ class Tally:
         return [branch for branch in self.branches if branch.source and has_quorum(branch.sets, self._promises)]
 
     def lost(self, view: View) -> tuple[str, ...]:
-        """Return the replicas without which the partition may continue; empty if it has to wait for one.
+        """Return the replicas without which the partition may continue; empty if it has to wait for a replica.
 
         If all voters have answered and none has the data, their directories were restored from a time when they had none.
         """
@@ -72,7 +75,7 @@ class Tally:
     def is_complete(self) -> bool:
         """Whether the sources have every committed change: each possible quorum includes a replica that has promised.
 
-        That takes less than a quorum if a set has an even size, such as one replica of two.
+        For a set of even size, half of its replicas are enough, although they are no quorum: one of two, for example.
         """
         is_covered = all(2 * sum(voter in self._promises for voter in voters) >= len(voters) for voters in self.sets)
         return is_covered and all(branch.source for branch in self.branches)

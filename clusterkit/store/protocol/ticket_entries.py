@@ -1,6 +1,7 @@
 """How a partition keeps the tickets of `clusterkit.store.protocol.tickets`. This module is pure.
 
-A ticket changes after its write, and before the answer. If a new leader has only the write, the sender asks again.
+The change of a ticket comes after the change of its write, and is committed before the answer. So if a new leader has
+only the write, the sender has had no answer, and asks again.
 """
 
 from heapq import nsmallest
@@ -35,7 +36,7 @@ def decide_with_ticket(
 
 
 def _finished_earlier(operation: KeyOperation) -> Outcome:
-    """Answer for a write that is not among the recent ones. The version of a put is unknown, so it stays in doubt."""
+    """Answer for a finished write that the replica no longer remembers. A put stays in doubt: its version is lost."""
     if operation.kind == "put":
         return Outcome(SILENT)
     if "delete" in (operation.kind, operation.version):

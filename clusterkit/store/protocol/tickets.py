@@ -32,7 +32,7 @@ class SharedWrite(KeyOperation):
 
 
 class RepeatedWrite(SharedWrite):
-    """A repeat whose query the member makes for it, so that the later writes of its sender stay behind it."""
+    """A repeated write whose query is made by the member that relays it, so that later writes cannot overtake it."""
 
     __slots__ = ()
 
@@ -85,7 +85,10 @@ def record_outcome(operation: KeyOperation, ticket: int, outcome: Outcome) -> tu
 
 
 def next_claim(write: KeyOperation, outcome: Outcome) -> KeyOperation | None:
-    """Return the claim to send if only its ticket has refused this one. Only a caller that still waits may send it."""
+    """Return the claim to send next, if only its ticket has refused ``write``; otherwise None.
+
+    Only a caller that still waits may send the new claim.
+    """
     if outcome.code != CONFLICT or outcome.packed is not None or not _is_claim(write):
         return None
     return write._replace(version=_missing_version(int(outcome.ttl or NO_TICKET)))

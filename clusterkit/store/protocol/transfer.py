@@ -24,7 +24,8 @@ _KEY_FIELDS = 5
 class Transfer:
     """Makes ``target`` equal to the replica of ``source``, in one step at the end.
 
-    ``on_done`` gets whether that succeeded. It fails if the target changes or makes another promise in the meantime.
+    ``on_done`` gets whether the transfer succeeded. A transfer fails if the target changes or makes another promise in
+    the meantime.
     """
 
     def __init__(

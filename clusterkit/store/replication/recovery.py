@@ -19,12 +19,12 @@ _RETRY = 0.1  # seconds
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPlan:
-    """What `Stores.recover` would give up. It is false if no partition is waiting."""
+    """What `Stores.recover` would give up. A plan is false if no partition is waiting."""
 
     partitions: tuple[int, ...] = ()
     """The partitions that have no quorum. Number 0 is the catalog, which records the others."""
     members: tuple[str, ...] = ()
-    """The members that they are waiting for."""
+    """The members that these partitions are waiting for."""
     replicas: tuple[str, ...] = ()
     """The replica ids of those members."""
 
@@ -68,7 +68,7 @@ class Recovery:
         raise NoQuorum(f"{len(waiting)} partitions still have no leader after {timeout:g} s{others}", silent=silent)
 
     async def _restart(self, parts: list[int]) -> list[int]:
-        """Return the partitions that have no leader yet."""
+        """Start elections for partitions, and return those that have no leader yet."""
         for part in parts:
             self._router.forget(part)
         await self._router.find(parts)

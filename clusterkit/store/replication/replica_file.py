@@ -7,7 +7,7 @@ It implements `clusterkit.store.replication.journal.Disk`. Rules:
 - Changes that have been moved stay in the log until the next ones have been moved too, because a replica must remember
   its latest changes.
 - Deleted values stay in the log and in free pages until `ReplicaFile.tidy` finds it worthwhile to rewrite the file.
-- Every change of a leader adds a term. Terms that no value has any more are deleted when the file is opened or rewritten, and
+- Every new leader adds a term. Terms that no value has any more are deleted when the file is opened or rewritten, and
   after every few thousand new ones, because finding them takes a pass over all values.
 - The replica id is created once and belongs to the file, whichever member opens it. A new file is a new replica, and
   so is a file that turns out to be a copy: see `ReplicaFile.rename`.
@@ -111,7 +111,7 @@ _MAX_RUNS = 1_000
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _MIN_WASTE = 1 << 20  # bytes of the log and of free pages, before the file is rewritten
 _MAX_REWRITE = 64 << 20  # bytes of content; more would hold up writes for too long, and waits for the next opening
-_BUSY = 256 << 10  # bytes written since the last `tidy`, from which it waits: the writes reuse the space anyway
+_BUSY = 256 << 10  # bytes written since the last `tidy`, above which it waits: new writes reuse the space anyway
 _FIELDS = 7  # of an entry in the log
 
 _Entries: TypeAlias = dict[str, StoreEntry | None]
@@ -125,8 +125,8 @@ class LineageTables:
 
     They are an addition to format 2 that earlier releases ignore. Commits that such a release makes count towards the last run.
 
-    Creating this object reads the tables, and begins a run after ``commits``. ``stamp`` is the latest one in the file. The
-    methods return statements, which the file executes with its next commit.
+    Creating this object reads the tables, and begins a run after ``commits``. ``stamp`` is the latest stamp in the
+    file. The methods return statements, which the file executes with its next commit.
     """
 
     def __init__(
@@ -139,11 +139,11 @@ class LineageTables:
         self.marks = {replica: tuple(map(unpack_lineage, msgpack.unpackb(packed))) for replica, packed in rows("mark")}
         """The marks that were in the file when it was opened."""
         self.unsaved: dict[str, Sequence[Lineage]] = {}
-        """Marks for the next commit. One thread may add some while another takes them."""
+        """Marks for the next commit. One thread may add marks while another takes them."""
         self._stamp = stamp
 
     def begin_run(self) -> Iterator[Rows]:
-        """Record the new run. It replaces one that has made no commit."""
+        """Record the new run. It replaces an earlier run that has made no commit."""
         yield _CUT_RUNS, [(self.runs[0].start, self.runs[-1].start)]
         yield self._put_run()
 
@@ -175,13 +175,18 @@ class ReplicaFile:
         """The last commit of this run that is on disk and that others may rely on; 0 for none."""
         self.is_untidy = False
         """Whether `tidy` may find space to give back."""
+
         self._written = 0  # bytes of the log since the last `tidy`
         self._database = database
         self._wall_time = wall_time
         self._saved_at = modified  # the wall time that belongs to `clock`
+
+        # Entries refer to their terms by row numbers, which these fields keep track of.
         self._numbers: dict[Term, int] = {}  # of the terms in the file
         self._next_number = 1
-        self._retired: tuple[int, int] | None = None  # lower numbers than the first are in no log row after the second
+        self._retired: tuple[int, int] | None = None  # (n, row): the log after `row` uses no term number below n
+
+        # The replicas, and the changes on their way from the log to the tables.
         self._heads: dict[int, _Head] = {}
         self._remembered: dict[int, tuple[LogPosition, list[Change]]] = {}  # last changes, while the file is read
         self._logged: dict[int, _Entries] = {}  # the entries that are only in the log
@@ -189,6 +194,8 @@ class ReplicaFile:
         self._begun = self._former = 0  # the log's last row when the latest move began, and the move before it
         self._last = 0  # the last row of the log
         self._size = 0  # bytes of the log since changes were moved
+
+        # Read the file, and add the time for which it was closed to its clock.
         try:
             self._copies = self._read()
         except (LookupError, ValueError) as error:
@@ -196,12 +203,16 @@ class ReplicaFile:
         if (elapsed := wall_time() - self._saved_at) > 0:
             self.clock += elapsed
             self._saved_at += elapsed
+
         if database.format == 1:
             self.replica = f"{name}/{self.id}"
             database.upgrade(("DROP TABLE store", ()), (_STORE, ()), (_MARK, self._mark()))
+
+        # Record this opening, and begin its run.
         stamp = max((replica.last.stamp for replica in self._copies.values()), default=0)
         self.tables = LineageTables(database, self._rows, token, self._last, stamp)
         database.write((_MARK, [self._mark()]), *self.tables.begin_run())  # detects a read-only file or a full disk now
+
         size, free = database.usage()
         if free > max(size // 4, _MAX_REWRITE):
             database.vacuum()
@@ -255,6 +266,8 @@ class ReplicaFile:
         if since_format_2:
             self._saved_at, self.replica = since_format_2
         self.opened = opened + 1
+
+        # Read the tables.
         terms = {number: Term(*term) for number, *term in self._rows("reign")}
         used: dict[int, None] = {}
         entries: defaultdict[int, _Entries] = defaultdict(dict)
@@ -263,6 +276,8 @@ class ReplicaFile:
             entries[part][key.decode()] = StoreEntry(packed, terms[term], stamp, expires, *_unpack_more(more))
         for part, header in self._rows("copy"):
             self._heads[part] = _unpack_head(msgpack.unpackb(header))
+
+        # Apply the log to them. Its rows are numbered without gaps, and its entries are the next to move to the tables.
         for number, log in self._rows("log"):
             if self._last and number != self._last + 1:
                 raise LookupError(f"log {self._last + 1}")
@@ -271,9 +286,12 @@ class ReplicaFile:
         for part, changed in self._logged.items():
             entries[part].update(changed)
         self._moving, self._logged, self._begun = self._logged, {}, self._last
+
+        # Delete the terms that no entry refers to.
         self._numbers = {terms[number]: number for number in used}
         self._next_number = max(terms, default=0) + 1
         self._database.write((_DROP_TERM, [(number,) for number in terms.keys() - used.keys()]))
+
         if strange := entries.keys() - self._heads.keys():
             raise LookupError(f"copy {min(strange)}")
         copies = {part: self._replica(part, entries.get(part, {})) for part in self._heads}
@@ -296,10 +314,13 @@ class ReplicaFile:
             yield row
 
     def _read_log(self, log: bytes, terms: dict[int, Term], used: dict[int, None]) -> None:
+        """Apply one row of the log, whose format `_pack_log` describes."""
         clock, self._former, stamps, headers, records, fields, *since_format_2 = msgpack.unpackb(log)
         if clock > self.clock:  # otherwise the file was opened after this row was written
             self.clock = clock
             [self._saved_at] = since_format_2 or [self._saved_at]
+
+        # The headers. The remembered changes must have no gap, so they begin again if a header does not continue them.
         for part, (*term, stamp), *head in headers:
             before = LogPosition(Term(*term), stamp)
             if part not in self._remembered or self._heads[part][1].last != before:
@@ -309,12 +330,16 @@ class ReplicaFile:
         for part, stamp in zip(stamps[::2], stamps[1::2], strict=True):
             promised, status = self._heads[part]
             self._heads[part] = promised, status._replace(last=status.last._replace(stamp=stamp))
+
+        # The changes.
         for record in records_in(records):
             part = record[0]
             change = change_of(record, self._heads[part][1].term, 0.0)
             self._remembered[part][1].append(change)
             if change.key:
                 self._logged[part][change.key] = change.entry
+
+        # The entries that arrived in another way, such as a transfer.
         rest = iter(fields)
         while some := tuple(islice(rest, _FIELDS)):
             part, key, packed, term, stamp, expires, more = some
@@ -374,9 +399,9 @@ class ReplicaFile:
     def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
 
-        It contains, in order: the clock; the last row that can be read without this one; the partitions in which only
-        the last change is new, each with its stamp; the other partitions, each with its whole header; the changes; the
-        entries that arrived in another way; and the wall time.
+        A row contains, in order: the clock; the last row that can be read without this one; the partitions in which
+        only the last change is new, each with its stamp; the other partitions, each with its whole header; the changes;
+        the entries that arrived in another way; and the wall time.
         """
         stamps: list[int] = []
         whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
@@ -391,6 +416,8 @@ class ReplicaFile:
             for change in changes:
                 records += record_of(part, 0, change, status.term, 0.0)
                 changed[part, change.key] = change.entry
+
+        # An entry that one of those changes contains is not written a second time.
         fields: list[Any] = []
         for place, entry in entries.items():
             part, key = place
@@ -403,6 +430,7 @@ class ReplicaFile:
                 fields += part, key, None, 0, 0, None, None
             else:
                 fields += part, key, *self._columns(entry)
+
         return pack([self.clock, self._begun, stamps, whole, records, fields, self._saved_at])
 
     def _number(self, term: Term) -> int:
@@ -412,7 +440,10 @@ class ReplicaFile:
         return number
 
     def _move(self, least: float) -> Iterator[Rows]:
-        """Move changes from the log to the tables once it is long: as many as given, and whole partitions."""
+        """Move changes from the log to the tables once the log is long.
+
+        One call moves whole partitions, until it has moved more than ``least`` entries.
+        """
         if not self._moving:
             if self._size <= _MAX_LOG:
                 return

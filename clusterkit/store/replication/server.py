@@ -21,7 +21,7 @@ SERVER = "clusterkit.store"
 
 
 class StoreServer(GenServer):
-    """Answers for its node. It stops after the actors of the program, which may still write.
+    """Answers the store's calls to this node. It stops after the actors of the program, which may still write.
 
     ``begin`` opens the replicas when the actor starts.
     """
@@ -42,7 +42,7 @@ class StoreServer(GenServer):
 
     @call(concurrent=True)
     async def work(self, seconds: float, packed: bytes) -> bytes:
-        """Decide operations, and return their outcomes within some seconds."""
+        """Decide operations, and return their outcomes within ``seconds``."""
         return await self._service.work(seconds, packed)
 
     @call(concurrent=True)
@@ -62,7 +62,7 @@ class StoreServer(GenServer):
 
     @call(concurrent=True)
     async def relay(self, name: str, method: str, seconds: float, *arguments: Any) -> Any:
-        """Call a method of another member, for one that cannot reach it."""
+        """Call a method of the member ``name``, on behalf of a member that cannot reach it."""
         return await self._service.member.calls.relay(name, method, seconds, arguments)
 
     @call(concurrent=True)

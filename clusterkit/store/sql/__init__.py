@@ -9,6 +9,7 @@ Read `plan`, `batches` and `dialect` first. A put goes this way:
    unchanged. Otherwise the batch is read and decided again.
 4. The members that watch the store are woken, and their `feed.Feed` reads the change log.
 
-The database also says who belongs to the cluster. `roster` keeps the members' `records`, `attendance` compares them with
-the ring, `identity` and `copies` tell the database from a copy, and `secret` lets the users of a SQLite file authenticate.
+The database also says who belongs to the cluster. `roster` keeps the members' `records`, `attendance` compares them
+with the ring, `identity` and `copies` distinguish the database from a copy, and `secret` lets the users of a SQLite
+file authenticate.
 """

@@ -19,7 +19,7 @@ RECORDED = "SELECT id FROM clusterkit_request WHERE id >= $1 AND id < $2"
 
 
 def id_range(operation: KeyOperation) -> tuple[bytes, bytes]:
-    """Return the arguments with which `RECORDED` finds an operation. No packed number begins with two such bytes."""
+    """Return the range of ids in which `RECORDED` finds an operation. No packed number begins with 0xFF 0xFF."""
     return operation.request, operation.request + b"\xff\xff"
 
 

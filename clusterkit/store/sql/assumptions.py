@@ -1,8 +1,8 @@
 """Plans a batch of writes without reading first, which saves a round trip to a server. Pure.
 
 A conditional write says which version it expects, and that is usually right. So the plan is made from the rows that its
-operations expect. Its guards protect it like any other plan. If one fails, the same statement returns the real rows, so a
-wrong assumption costs no more round trips than reading first.
+operations expect. Its guards protect it like any other plan. If a guard fails, the same statement returns the real
+rows, so a wrong assumption costs no more round trips than reading first.
 
 The database's time is unknown here. The plan is made at time 0, so each ``expires`` is a duration, and `KEEP` stands for
 the expiry time of the row that is replaced. The server converts both, and refuses the plan if a guarded row has expired.
@@ -23,13 +23,16 @@ _MAX_SIZE = 2_048  # bytes of a remembered value
 
 
 class Assumptions:
-    """Makes such plans. It remembers the rows of locks and fences, whose operations do not name their versions."""
+    """Makes plans without reading.
+
+    It remembers the rows of locks and fences, because their operations do not name the versions that they expect.
+    """
 
     def __init__(self) -> None:
-        self._rows: dict[str, Row] = {}  # from the one that was seen longest ago
+        self._rows: dict[str, Row] = {}  # the least recently seen first
 
     def plan(self, operations: Sequence[KeyOperation]) -> Plan | None:
-        """Return a plan in which every operation writes, or None. Any other outcome would have no guard.
+        """Return a plan in which every operation writes, or None: an outcome without a write would have no guard.
 
         >>> put = KeyOperation("put", 0, "key", b"x", version="61", request=b"b")
         >>> Assumptions().plan([put]).guards, Assumptions().plan([put, put._replace(request=b"c")])

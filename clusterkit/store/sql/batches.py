@@ -55,10 +55,13 @@ class Batches:
 
     async def _write(self, operations: Sequence[KeyOperation], batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
         keys, requests = keys_to_read(operations), [operation.request for operation in operations]
+        # Plain puts depend on no row, so they are committed without a read. If that is refused, read after all.
         if not keys:
             plan = Plan(operations, NOTHING_READ)
             if await self._commit(plan, batch):
                 return self._committed(plan, keys)
+
+        # With a server, first try the rows that the operations expect. A refusal brings the real rows along.
         server = self._server if keys else None
         keys.update(filter(None, map(ticket_key, operations)))
         if server is not None and (assumed := self._assumptions.plan(operations)) is not None:
@@ -67,6 +70,8 @@ class Batches:
             snapshot = snapshot_of(rows)
         else:
             snapshot = await self.load(keys, requests)
+
+        # Plan and commit, until no other process has changed a guarded row in between.
         while True:
             if self._server is not None:
                 self._assumptions.note_read(keys, snapshot.rows)
@@ -89,7 +94,10 @@ class Batches:
     async def _attempt(
         self, batch: Sequence[QueuedOperation], commit: Callable[[Attempt], Awaitable[T]], plan: Plan | None = None
     ) -> T:
-        """Try to commit a batch, or the part of it that writes according to a plan. Keep track of an unknown outcome."""
+        """Try to commit a batch, and mark its operations as "maybe" executed if the outcome is unknown.
+
+        With a ``plan``, only the operations that write in that plan are marked.
+        """
         attempt = Attempt(self._new_request())
         try:
             return await commit(attempt)
@@ -123,7 +131,7 @@ class Batches:
         return outcomes
 
     async def _withdraw(self, addition: KeyOperation) -> Outcome:
-        """Make sure that an addition does not happen from now on, and return whether it has."""
+        """Make sure that an addition does not happen from now on. Return its outcome, which says if it has happened."""
         withdrawal = addition.request + additions.WITHDRAWN
         await self._record(withdrawal)
         recorded = {

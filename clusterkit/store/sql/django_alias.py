@@ -1,8 +1,8 @@
 """``database="django:default"``: the PostgreSQL of an alias in Django's ``DATABASES``, and its stand-in during tests.
 
 Tests do not get Django's test database. Django creates that late, or not at all if no test has models, and cannot clone
-or drop it while a node is connected. They get a SQLite file and a folder for groups that end with the test run, so
-they do not meet the members of a development server either. Processes that they start inherit both.
+or drop it while a node is connected. They get a SQLite file and a folder for groups that end with the test run, so they
+do not meet the members of a development server either. Processes that the tests start inherit the file and the folder.
 """
 
 import os
@@ -67,7 +67,11 @@ def parameters_of(alias: str) -> dict[str, str]:
 
 
 def _check_engine(alias: str, engine: str) -> None:
-    """Ask the back end, because PostGIS, django-tenants and others wrap Django's under names of their own."""
+    """Raise `ConfigError` unless an engine is PostgreSQL.
+
+    This asks the back end for its vendor, because PostGIS, django-tenants and others wrap Django's back end under names
+    of their own.
+    """
     try:
         vendor = import_module("django.db.utils").load_backend(engine).DatabaseWrapper.vendor
     except import_module("django.core.exceptions").ImproperlyConfigured as error:

@@ -3,8 +3,9 @@
 The tables have an identity that differs in a restored or renamed copy, so that members of a copy never join the original's
 members. If the copy takes the original's place, running members continue with it, and take its identity too.
 
-A member of an earlier release keeps the identity with which it started. While its record shows that it uses this database,
-all members of its ring use its identity instead. A record may have been copied with the data, so only a renewal shows that.
+A member of an earlier release keeps the identity with which it started. While its record shows that it uses this
+database, all members of its ring use its identity instead. A record may have been copied with the data, so only its
+renewal shows that the member uses this database.
 """
 
 from collections.abc import Callable, Mapping
@@ -33,9 +34,9 @@ class Identity:
     def __init__(self, found: str) -> None:
         self.current = found
         self.callbacks: list[Callable[[str], object]] = []
-        """They get each new identity."""
+        """The functions that are called with each new identity."""
         self._earlier: Mapping[bytes, Earlier] | None = None  # by their owners; None before the first read
-        self._running: set[bytes] = set()  # those that have written their records since then
+        self._running: set[bytes] = set()  # the owners that have written their records since the first read
 
     @property
     def is_in_doubt(self) -> bool:

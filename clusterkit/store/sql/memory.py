@@ -1,4 +1,4 @@
-"""Estimates for how long a database has forgotten no write. Pure.
+"""Estimates for how long back a database remembers every write. Pure.
 
 Request ids have stamps, but no times. So a member notes now and then which stamp the database has reached.
 """
@@ -24,7 +24,10 @@ class WriteMemory:
             self._seen.append((stamp, time))
 
     def forgotten_at(self, first_request: int, *known: tuple[int, float]) -> float:
-        """Return a time by which all writes before the first remembered one were applied. ``known`` adds stamps."""
+        """Return a time by which all forgotten writes had been applied: those before the stamp ``first_request``.
+
+        ``known`` are further pairs of a stamp and a time, as `note` takes them.
+        """
         if first_request <= 1:
             return -inf
         return min((time for stamp, time in (*self._seen, *known) if stamp >= first_request), default=inf)

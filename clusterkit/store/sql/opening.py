@@ -124,7 +124,7 @@ async def note_database(directory: Path, database: Database) -> None:
 
 
 def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
-    """Return whether the ring's replicas have keys of stores.
+    """Return whether the ring's replicas in a state directory have any keys of stores.
 
     It reads a copy: opening the file itself would lock it against the other workers, and could convert its format.
     """

@@ -40,9 +40,9 @@ class Polled(NamedTuple):
     """The `waking_time` after which the database was read."""
     register: Outcome
     writers: set[bytes] | None
-    """Who has changed the keys after the poll's stamp; None if that is unknown."""
+    """The nodes, by their `WRITER` bytes, that have changed the keys after the poll's stamp; None if unknown."""
     stamp: int
-    """Of the newest change."""
+    """The stamp of the newest change."""
     epoch: bytes | None
     """See `clusterkit.store.sql.database.Database.epoch`."""
 

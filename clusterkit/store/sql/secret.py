@@ -31,7 +31,7 @@ _MAX_SIZE = 1_024  # bytes
 
 
 async def find_secret(url: SqliteUrl, roster: Roster) -> bytes | None:
-    """Return the secret for a member, as `read_secret` does, but replace a refused one that no running member uses."""
+    """Return the secret for a member, as `read_secret` does, but replace a refused secret if no member is running."""
     proposal = SecretBytes(entropy(32).hex().encode())
     with suppress(StateError):
         return await in_thread(partial(read_secret, url, proposal))
@@ -67,7 +67,7 @@ def read_secret(url: SqliteUrl, proposal: bytes | None) -> bytes | None:
 
 
 def _replace(path: Path, database: Path, secret: bytes) -> None:
-    """Replace a regular file that is refused. Of the processes that start together, the first one does it."""
+    """Replace a regular file that is refused. If several processes start together, only the first replaces it."""
     if not stat.S_ISREG(path.lstat().st_mode):
         return
     with no_fork, closing(wait_for_lock(path, create=False)):

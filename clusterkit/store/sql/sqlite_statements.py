@@ -47,5 +47,8 @@ def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]
 
 
 def parameters_of(values: Iterable[Any]) -> list[Any]:
-    """Convert `bytes`, for each of which `sqlite3` would search for an adapter. That takes half the time of a small write."""
+    """Convert `bytes` to `bytearray`, for which `sqlite3` does not search for an adapter.
+
+    That search would take half the time of a small write.
+    """
     return [bytearray(value) if type(value) is bytes else value for value in values]

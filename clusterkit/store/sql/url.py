@@ -1,14 +1,13 @@
 """Database URLs, as libpq, SQLAlchemy and dj-database-url spell them.
 
 asyncpg knows some of libpq's parameters, and sends the others to the server as settings. So each of the others is
-translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks.
-As in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables. The
-exceptions are ``options`` and PGHOSTADDR, which would lead existing deployments away from their tables. They give a
-warning, and apply only to an alias of Django. So does PGCONNECT_TIMEOUT, without a warning: for a URL, the default is
-``Config.connect_timeout``.
-See https://www.postgresql.org/docs/current/libpq-connect.html.
+translated here, left out if it only tunes another client, or refused if it asks for protection that asyncpg lacks. As
+in libpq, what the URL leaves out comes from its service, and else from the ``PG...`` variables. The exceptions are
+``options`` and PGHOSTADDR, which would lead existing deployments away from their tables. Those two give a warning, and
+apply only to an alias of Django. PGCONNECT_TIMEOUT also applies only to an alias, but gives no warning: for a URL, the
+default is ``Config.connect_timeout``. See https://www.postgresql.org/docs/current/libpq-connect.html.
 
-No message of this module quotes a URL: one that cannot be parsed may have its password anywhere.
+No message of this module quotes a URL: a URL that cannot be parsed may have its password anywhere.
 """
 
 import os
@@ -78,14 +77,14 @@ class PostgresUrl:
     shown: str
     secrets: tuple[str, ...] = field(repr=False)
     dsns: tuple[str, ...] = field(repr=False)
-    """For asyncpg, one for each host in the order in which they are tried."""
+    """The URLs for asyncpg, one for each host, in the order in which they are tried."""
     schema: str = ""
     """The schema of the tables; empty if the search path decides."""
     connect_timeout: float | None = None
     former: "PostgresUrl | None" = None
     """Where releases up to 0.3 connected, if that differs. They ignored PGDATABASE, PGSERVICE and a service's dbname."""
     warnings: tuple[str, ...] = field(default=(), compare=False)
-    """About what libpq would take from the environment, and this URL does not."""
+    """Warnings about settings that libpq would take from the environment, and that this URL does not."""
 
     def __str__(self) -> str:
         return self.shown
@@ -172,6 +171,8 @@ def _parse_sqlite(rest: str) -> SqliteUrl:
 def _parse_postgres(
     rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool, is_former: bool = False
 ) -> PostgresUrl:
+    """Parse what follows ``://``. With ``is_former``, find the database as releases up to 0.3 did."""
+    # Split the URL, and read its parameters.
     head, *query = _QUERY.split(rest, maxsplit=1)
     login, _, place = head.rpartition("@")  # so a password may contain @, / and # without escapes
     user, _, password = map(unquote, login.partition(":"))
@@ -185,6 +186,8 @@ def _parse_postgres(
         raise ConfigError("dbname and the path name different databases: remove one of them")
     if password:
         options.setdefault("password", password)
+
+    # Fill in what it leaves out, from its service and from the environment.
     service = _find_service(hosts, name, options, environ, is_former=is_former)
     named, user = service.pop("dbname", ""), options.pop("user", user) or service.get("user", "")
     warnings = _unused_path(options, service.pop("options", ""), environ)
@@ -192,11 +195,15 @@ def _parse_postgres(
         warnings += ("PGHOSTADDR is not used: name the server in the URL, as its host or with ?hostaddr=",)
     if not is_former:
         name = name or named or environ.get("PGDATABASE", "")
+
+    # Build the form that may be shown, before `_take_servers` removes the host and the port from the options.
     login, path = f"{quote(user, safe='')}@" if user else "", quote(name, safe="")
     listed = f"?host={options['host']}" if "host" in options else ""
     shown = f"postgresql://{login}{'' if listed else hosts}/{path}{listed}"
     if options.get("port", _DEFAULT_PORT) != _DEFAULT_PORT:
         shown += f"{'&' if listed else '?'}port={options['port']}"
+
+    # Turn the options into parameters for asyncpg, and take out those that only clusterkit reads.
     servers = _take_servers(hosts, options, environ)
     _translate_security(options, environ)
     options |= {key: value for key, value in service.items() if key not in options and key != "user"}
@@ -208,6 +215,7 @@ def _parse_postgres(
     timeout, schema = options.pop("connect_timeout", "0"), options.pop("schema", "")
     if not _SECONDS.fullmatch(timeout):
         raise ConfigError("connect_timeout must be a number of seconds")
+
     return PostgresUrl(
         shown=shown,
         secrets=tuple(filter(None, (password, *map(options.get, _SECRETS)))),
@@ -268,10 +276,12 @@ def _find_service(
 
 
 def _take_servers(authority: str, options: dict[str, str], environ: Mapping[str, str]) -> list[dict[str, str]]:
-    """Return the parameters ``host`` and ``port`` of each server. One that is missing is left to the driver."""
+    """Return the parameters ``host`` and ``port`` of each server. A missing parameter is left to the driver."""
     servers = _split_hosts(map(unquote, authority.split(",")))
     if "hostaddr" in options and ("host" in options or servers[0][0]):
         raise ConfigError("hostaddr cannot be combined with a host: name the server in only one of them")
+
+    # Parameters override the hosts and ports of the URL's authority, and the variables apply only if both are silent.
     default = "" if servers[0][0] else environ.get("PGHOST", "")
     ports = [port for _, port in servers]
     if listed := options.pop("host", "") or options.pop("hostaddr", "") or default:
@@ -282,6 +292,8 @@ def _take_servers(authority: str, options: dict[str, str], environ: Mapping[str,
         ports = environ.get("PGPORT", "").split(",")
     if len(ports) not in (1, len(servers)):
         raise ConfigError("port must be one number, or one for each host")
+
+    # A listed host may bring its own port. A single port applies to all hosts.
     found = []
     for (host, own_port), common_port in zip(servers, cycle(ports)):
         port = (own_port if listed else "") or common_port

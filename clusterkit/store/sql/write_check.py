@@ -1,8 +1,9 @@
 r"""Finds out whether a node can write to its database, by test writes that take the same way as real ones.
 
-Real writes cannot answer that. One may fail for a reason of its own, such as a short timeout, and on a full disk those
-that fit into a used page still succeed. An idle node has none. So a failed write only starts the test, which is
-repeated until it succeeds. A test write adds rows under ``\0\0w`` that fill a page, and they expire immediately.
+Real writes cannot answer that. A real write may fail for a reason of its own, such as a short timeout, and on a full
+disk the writes that fit into a used page still succeed. An idle node makes no writes at all. So a failed write only
+starts the test, which is repeated until it succeeds. A test write adds rows under ``\0\0w`` that fill a page, and they
+expire immediately.
 """
 
 import asyncio

@@ -43,7 +43,7 @@ class _Commit(NamedTuple):
     """The statements for one kind of plan. They have the same parameters."""
 
     plain: str
-    """It needs nothing of `clusterkit.store.sql.postgres.sharing`."""
+    """The statement that needs nothing of `clusterkit.store.sql.postgres.sharing`."""
     shared: str
     lone: str
     convert: Callable[[Any], _Rows]
@@ -94,11 +94,15 @@ class PostgresDialect:
         return await self._connections.use(lambda connection: self._tables.find_use(connection.raw))
 
     async def _check_former(self, former: Self) -> None:
-        """Refuse a first start here if an earlier release has kept the data where it took the same settings to lead."""
+        """Raise `ConfigError` if this is a first start here, and an earlier release has left the data in ``former``.
+
+        ``former`` is the database to which releases up to 0.3 connected with the same settings.
+        """
         try:
             here = await self._find_use()
             if here.is_own and here.has_data:
                 return
+
             try:
                 there = await former._find_use()
             except StoreError:  # such as a database that does not exist, or that the role may not use
@@ -112,6 +116,8 @@ class PostgresDialect:
                 return
         finally:
             await former.aclose()
+
+        # Tables that only other rings have used, or the very same tables, are no reason to refuse.
         if there.has_data and not there.is_foreign and there.identity != here.identity:
             raise ConfigError(
                 f"the URL, its service and the PG... variables lead to {self._url}, but clusterkit 0.3 and earlier"

@@ -19,12 +19,12 @@ class Part(NamedTuple):
     routines: tuple[str, ...] = ()
 
     def privileges(self, prefix: str) -> list[str]:
-        """Return what a role must be granted to use them."""
+        """Return the privileges that a role needs to use these objects."""
         kinds = {"SELECT, INSERT, UPDATE, DELETE ON": self.tables, "EXECUTE ON ROUTINE": self.routines}
         return [f"{kind} {', '.join(prefix + name for name in names)}" for kind, names in kinds.items() if names]
 
     def add(self) -> str:
-        """Return the statements that create them next to ``clusterkit_entry``, with its grants."""
+        """Return the statements that create these objects next to ``clusterkit_entry``, with that table's grants."""
         return f"""
             SELECT set_config('search_path', relnamespace::regnamespace::text, true) FROM pg_class WHERE {_ENTRY};
             {self.create("")}

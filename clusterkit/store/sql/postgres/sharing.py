@@ -287,7 +287,7 @@ END $$;
 # Each has the parameters of the statement in `clusterkit.store.sql.postgres.functions` that it stands for.
 _CHANGES = "$3, $4, $5, $6, $7, $8, $9, $10, $11"
 SHARE_COMMIT = f"CALL {_PROCEDURE}('commit', $1, $2, {_CHANGES}, NULL, NULL, NULL, NULL, NULL, NULL)"
-"""Its answer is NULL if the plan is refused."""
+"""The call that stands for `COMMIT`. Its answer is NULL if the plan is refused."""
 SHARE_ASSUMED = f"CALL {_PROCEDURE}('assume', $1, NULL, {_CHANGES}, $2, NULL, NULL, NULL, NULL, NULL)"
 SHARE_ADD = (
     f"CALL {_PROCEDURE}('add', $1, NULL, $3, NULL, $2, NULL, $4, $5, NULL, NULL, NULL, NULL, $6, $7, $8, NULL, NULL)"

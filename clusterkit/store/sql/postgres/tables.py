@@ -5,8 +5,8 @@ them, they may be another application's. A node ignores them if its role may not
 only if they are empty or its ring has used them before. For that, each ring leaves the row ``\0\0u<ring>`` in
 ``clusterkit_entry``, outside of the change log.
 
-Tables may also appear in an earlier schema than those that a ring uses. A running node keeps its schema first in the search
-path, and a node that starts refuses the earlier tables if only the later ones have its row.
+Tables may also appear in an earlier schema than the schema that a ring uses. A running node keeps its schema first in
+the search path, and a node that starts refuses the earlier tables if only the later ones have its ring's row.
 
 A member adds all optional parts when it opens, whether it will use them or not, because a table that appeared later
 would stop logical replication. While it runs, it only brings back those that a restore or a DROP has removed.
@@ -57,7 +57,10 @@ _OBJECTS = f"""
 """The schema and name of our tables and function in the order of the search path, and whether this role may write each."""
 _USED_BY = "\0\0u"
 _FOUND_WITHOUT_RING = f"{_USED_BY}\1"
-"""The row of nodes that know no ring yet and name no schema. It gives no right to borrow, because they all share it."""
+"""The row left by nodes that know no ring yet and name no schema.
+
+All such nodes share this row, so it gives no right to use the tables of a later schema.
+"""
 _HAS_KEYS = "SELECT EXISTS (SELECT FROM {}clusterkit_entry WHERE key >= $1 AND key < $2)"
 """Whether there is a key from ``$1`` to before ``$2``."""
 _IS_EMPTY = """
@@ -114,9 +117,9 @@ class Use(NamedTuple):
     database: str
     has_data: bool
     is_own: bool
-    """Whether the ring has used them. For a node without a ring it is True if they exist."""
+    """Whether the ring has used the tables. For a node without a ring, it is True if the tables exist."""
     is_foreign: bool
-    """Whether only other rings have."""
+    """Whether only other rings have used the tables."""
 
 
 class _Found(NamedTuple):
@@ -126,7 +129,7 @@ class _Found(NamedTuple):
     home: str
     """The schema that has the tables, or is to get them."""
     present: set[str]
-    """The objects that it has."""
+    """The objects of clusterkit that ``home`` has."""
     hidden: list[str]
     """Later schemas with tables that the role could use too."""
 
@@ -150,9 +153,9 @@ class Tables:
         self.has_standby = False
         """Whether commits wait for a synchronous standby, as of the last `check`."""
         self.identity = ""
-        """As of the last `check`. A restored copy has another one, and so has a renamed database."""
+        """The identity of the tables, as of the last `check`. A restored copy or a renamed database has another."""
         self.lineage = ""
-        """The same for all copies."""
+        """An id that is the same for all copies of the database."""
 
     async def configure(self, raw: Any, *, is_direct: bool) -> None:
         """Set a new connection up. Behind a pooler nothing is set, because other programs would inherit it."""
@@ -200,9 +203,12 @@ class Tables:
             raise StoreError(
                 f"{self._url} has no tables of clusterkit in the schema {home!r}, so no member has used it"
             )
+
         await self._create_missing(raw, present)
         version, self._id, *_ = meta = await raw.fetchrow(_META)
         check_schema(version, self._url)
+
+        # Unless the URL names the schema, the search path may lead to tables that are not this ring's.
         if hidden and not named and self._ring is not None:
             await self._check_hidden(raw, home, hidden)
         is_borrowed = not named and home != first
@@ -214,18 +220,22 @@ class Tables:
                 f" in no other application's search path, and name that one. Add schema={first} only after all"
                 f" applications that use the tables in {home!r} run with schema={home}, because the new tables would hide them"
             )
+
         await self._update(raw, meta)
+        # Leave the row by which later starts recognize these tables as this ring's.
         if self._ring or (self._ring is not None and not named):
             row = f"{_USED_BY}{self._ring}\0" if self._ring or is_borrowed else _FOUND_WITHOUT_RING
             if not await _has_keys(raw, row):  # so later starts need no write, which might have to wait
                 await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, row.encode())
+
+        # Keep this schema first in the search path, even if tables appear in an earlier schema later.
         if is_direct and not named:
             await raw.execute(_put_first(home))
             self._pin = _put_first(home)
         self.identity, self.lineage = _identity_of(meta), sha256(str(self._id).encode()).hexdigest()
 
     async def _check_hidden(self, raw: Any, home: str, hidden: list[str]) -> None:
-        """Raise `ConfigError` if the ring has not used the tables that the search path leads to, but later ones."""
+        """Raise `ConfigError` if the ring has not used the tables in ``home``, but has used those in a later schema."""
 
         async def has_used(schema: str) -> bool:
             prefix = f"{_quote(schema)}."
@@ -276,7 +286,10 @@ class Tables:
                 self._may_add.discard(part)
 
     async def _update_functions(self, raw: Any, meta: Any) -> None:
-        """Replace the functions of an earlier release, which a restore may also bring back. They stay correct."""
+        """Replace the functions of an earlier release, which a restore may also bring back.
+
+        If that is not allowed, the node continues with the old functions, which are slower but correct.
+        """
         self.can_add = bool(meta["is_current"] and meta["can_add"])
         if self.can_add:
             return
@@ -296,7 +309,10 @@ class Tables:
         self.can_add = (await raw.fetchrow(_META))["can_add"]
 
     async def _update_sharing(self, raw: Any, meta: Any) -> None:
-        """Create what lets commits share a sync, which earlier releases and some backups lack. All works without it."""
+        """Create the routines by which commits share a sync, which earlier releases and some backups lack.
+
+        Everything works without them, only more slowly.
+        """
         self.has_standby = meta["has_standby"]
         self.can_share = self.can_add and meta["can_share"]
         if self.can_share or not self.can_add or SHARING not in self._may_add:
@@ -313,7 +329,7 @@ class Tables:
             )
 
     async def _may_borrow(self, raw: Any) -> bool:
-        """Return whether the tables are empty, or have a row of this ring. Earlier releases left only those of locks."""
+        """Return whether the tables are empty, or have a row of this ring. Earlier releases left only rows of locks."""
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
             return True
         return await self._has_row_of_ring(raw)
@@ -370,7 +386,7 @@ def ddl(schema: str = "", role: str = "") -> str:
 
 
 async def _execute_unless(states: tuple[str, ...], raw: Any, sql: str, *arguments: Any) -> Any:
-    """Run a statement. Return the server's error instead of raising it if it has one of some SQLSTATEs."""
+    """Run a statement. Return the server's error instead of raising it, if its SQLSTATE is among ``states``."""
     try:
         await raw.execute(sql, *arguments)
     except Exception as error:
