@@ -1,8 +1,8 @@
 """The place where `clusterkit.testing.IsolatedJobs` puts its queue for the time of a test.
 
 While `current` is set, nodes and clients open on that queue's database, their ``jobs`` lead to it, and neither
-schedules nor outboxes run by themselves. Each part that acts differently then says so by reading `current`. The parts
-are in layers above this one, so their types are not named here.
+schedules nor outboxes run by themselves. Every module that acts differently in such a test reads `current`. Nodes,
+clients and queues are in higher layers, so their types are not named here.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,9 +17,9 @@ class Isolation(Protocol):
     """The queue of a test, as the library sees it."""
 
     node: Any
-    """The `Node` that stands in for those of blocking code and back ends. It runs on the background loop."""
+    """The `Node` that stands in for the nodes of blocking code and of back ends. It runs on the background loop."""
     client: Any
-    """A client of that node, which stands in for their clients."""
+    """A client of `node`, which stands in for the clients of blocking code and of back ends."""
     jobs: Any
     """The ``jobs`` of every node and client. Any event loop may use them."""
 
@@ -30,7 +30,7 @@ class Isolation(Protocol):
         """Return the target and the network for a client that is about to open."""
 
     def learn(self, kinds: Iterable[Any]) -> None:
-        """Note some `JobType` objects, whose jobs it may have to run."""
+        """Note some `JobType` objects, because the test's queue may have to run their jobs."""
 
     def committed(self) -> None:
         """Move the rows that this thread has committed to an outbox of Django."""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from clusterkit.errors import ConfigError
 
 FINDER = "__clusterkit_find__"
-"""The attribute of a function that has no name in a module: something that can be pickled, and that returns it."""
+"""The attribute for a function that cannot be imported by name. It holds a picklable callable that returns it."""
 
 
 class Importable(NamedTuple):
@@ -26,7 +26,7 @@ class Importable(NamedTuple):
 
 
 def importable(function: Callable[..., Any]) -> Importable:
-    """Refer to the function of a job. Raises `ConfigError` if another process could not import it."""
+    """Return a reference to a job's function for another process. Raises `ConfigError` if it cannot be imported."""
     finder = getattr(function, FINDER, None)
     try:
         packed = pickle.dumps(finder or function)

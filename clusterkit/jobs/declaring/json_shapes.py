@@ -1,7 +1,7 @@
-"""Checks JSON against the *shape* of a type, so that a member without that type can refuse what cannot become it.
+"""Checks JSON against the *shape* of a type, so that a member without that type can refuse JSON that cannot fit.
 
 A shape (`Codec.json_shape`) never refuses what `Codec.from_json` accepts. It may accept more, since validators and
-constraints are the program's code. It is None for anything, or one of these lists:
+constraints are the program's code. A shape is None, which accepts anything, or one of these lists:
 
 ==========================================  ================================================================
 ``["is", names]``                           a value of one of these types of Python
@@ -14,7 +14,7 @@ constraints are the program's code. It is None for anything, or one of these lis
 ``["object", shapes, required, is_closed]``  an object with these shapes by key. If closed, it has no others
 ==========================================  ================================================================
 
-Any other list counts as anything, so later releases may add some.
+Any other list accepts anything, so later releases may add kinds of shapes.
 """
 
 from datetime import date, datetime, time, timedelta
@@ -30,7 +30,7 @@ _STANDARD: dict[str, type] = {kind.__name__: kind for kind in (UUID, Decimal, da
 
 
 def check_shape(value: Any, shape: JsonShape) -> None:
-    """Raise `Mismatch` unless some JSON has a shape."""
+    """Raise `Mismatch` unless a JSON value fits a shape."""
     expected = ""
     match shape:
         case ["is", names] if type(value).__name__ not in names:
@@ -43,6 +43,7 @@ def check_shape(value: Any, shape: JsonShape) -> None:
             expected = "a number"
         case ["any of", shapes]:
             first_fit(shapes, lambda member: check_shape(value, member))
+        # Check the container itself first, and then its parts.
         case ["list" | "tuple", _] if type(value) is not list:
             expected = "a list"
         case ["map" | "object", *_] if type(value) is not dict:

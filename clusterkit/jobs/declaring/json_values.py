@@ -1,8 +1,8 @@
 """Marks arguments that are JSON from the command line. Only these are converted to their types (`Codec.from_json`).
 
-JSON cannot write a UUID or a dataclass, but values from programs are never converted. A value that is sent has a flag.
-Packed arguments begin with the longest header that msgpack has for a list or a map. Our packer never uses it for so few
-items, and every release can read it.
+JSON cannot write a UUID or a dataclass, but values from programs are never converted. A value that is sent to a job is
+marked by a flag. Packed arguments are marked by beginning with the longest header that msgpack has for a list or a map.
+Our packer never uses that header for so few items, and every release can read it.
 """
 
 from typing import Any

@@ -54,15 +54,15 @@ SUBMIT_OPTIONS = ("id", *ManyOptions.__annotations__)
 
 
 class Keys(NamedTuple):
-    """The keys of a new job, each empty if it has none."""
+    """The keys of a new job. An empty string means that the job has no such key."""
 
     concurrency: str | None
-    """None if a worker has to compute it."""
+    """The ``concurrency_key``; None if a worker has to compute it."""
     unique: str
 
 
 def check_call(args: object, kwargs: object, options: Iterable[str], known: Sequence[str]) -> None:
-    """Raise `TypeError` unless these are positional arguments, named arguments and known options."""
+    """Raise `TypeError` unless ``args`` is a list or tuple, ``kwargs`` is a mapping, and all options are ``known``."""
     if not isinstance(args, list | tuple) or not isinstance(kwargs, Mapping):
         raise TypeError(f"args is {args!r:.80} and kwargs is {kwargs!r:.80}: they must be a list or tuple and a dict")
     for option in options:
@@ -151,7 +151,7 @@ def _with_keys(
 
 
 def _with_deadline(record: JobRecord, kind: JobType, expires: float | timedelta | datetime | None) -> JobRecord:
-    """Give a job its deadline. One that has passed is no error, since the job is then dropped visibly."""
+    """Give a job its deadline. A deadline in the past is no error, since the job then shows up as expired."""
     if isinstance(expires, datetime):
         return transitions.expiring(record, max(_timestamp(expires, "expires"), 1.0))
     seconds = kind.options.expires if expires is None else check_stored_seconds("expires", expires)
@@ -159,7 +159,7 @@ def _with_deadline(record: JobRecord, kind: JobType, expires: float | timedelta 
 
 
 def pack_arguments(kind: JobType, args: Any, kwargs: Mapping[str, Any], limit: int, owner: str) -> tuple[bytes, bytes]:
-    """Check and pack the arguments of ``owner``. Raises `TypeError` and `MessageTooLarge`."""
+    """Check and pack arguments. Raises `TypeError`, and `MessageTooLarge` with a message that names ``owner``."""
     if isolation.current is not None:
         isolation.current.learn([kind])
     try:

@@ -46,13 +46,17 @@ class Agenda:
             self._changed[name] = None
 
     def take_changed(self, limit: int) -> list[str]:
-        """Remove and return the latest changes, so that they do not wait while all schedules are planned at a start."""
+        """Remove and return the names that have changed most recently.
+
+        At a start all schedules count as changed, and a new change should not have to wait for them.
+        """
         return [self._changed.popitem()[0] for _ in range(min(limit, len(self._changed)))]
 
     def due(self, now: float, limit: int) -> list[str]:
         """Return up to ``limit`` names that are due.
 
-        Half of them have waited longest, and half the least, so that a frequent schedule does not wait for a backlog.
+        Half of them are the names that have been due longest, and half became due most recently, so that a frequent
+        schedule does not wait for a backlog.
         """
         end = self._order.bisect_left((nextafter(now, inf), ""))
         oldest = min(end, limit - limit // 2)

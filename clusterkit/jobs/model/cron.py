@@ -1,12 +1,13 @@
 """The occurrences of a schedule, and which of them it enqueues next. Pure.
 
-An expression that names all 24 hours follows elapsed time, and so does an interval. Any other follows the local
-calendar: a time that the clocks skip occurs right after the change, and a time that they repeat occurs once.
+An expression that names all 24 hours follows elapsed time, and so does an interval. Any other expression follows the
+local calendar: a time that the clocks skip occurs right after the change, and a time that they repeat occurs once.
 
-A cursor in the future means that a clock is or was wrong, and nobody knows which one. If a member with the faster clock still
-advances the schedule, all is well. So a member only notes when it saw that, and takes the cursor back if it has not moved for
-a whole period. The schedule then runs by the slower clock, and remembers how far it had come. If the clock jumps beyond that
-point, because it was the wrong one, the schedule continues from there and repeats nothing.
+A schedule's *cursor* is the time up to which its occurrences are dealt with. A cursor in the future means that a clock
+is or was wrong, and nobody knows which clock. If a member with the faster clock still advances the schedule, all is
+well. So a member only notes when it first saw the cursor ahead, and takes the cursor back if the cursor has not moved
+for a whole period. The schedule then runs by the slower clock, and remembers how far the cursor had come. If the slower
+clock was the wrong one, and is corrected to beyond that point, the schedule continues from there and repeats nothing.
 """
 
 from collections.abc import Iterable, Mapping
@@ -111,7 +112,10 @@ def _local_time(naive: datetime, zone: Any) -> float:
 
 
 def latest(expression: str, timezone: str, first: float, now: float) -> float:
-    """Return the last occurrence up to ``now``, given that ``first`` is one. It bisects, since downtime may be long."""
+    """Return the last occurrence up to ``now``, given that ``first`` is an occurrence.
+
+    It bisects, since downtime may be long.
+    """
     if (interval := interval_of(expression)) is not None:
         return first + floor((now - first) / interval) * interval
     low, high = first, now
@@ -125,7 +129,11 @@ def latest(expression: str, timezone: str, first: float, now: float) -> float:
 
 
 class Declared(NamedTuple):
-    """The newest declaration of a schedule, the time of the oldest, and the workers that declare it, if it is not saved."""
+    """The declarations that the running workers have for one schedule.
+
+    ``newest`` is the declaration that counts, and ``since`` is the time of the oldest. A saved schedule has no
+    ``workers``.
+    """
 
     newest: Declaration
     since: float
@@ -145,9 +153,9 @@ def declared_schedules(workers: Mapping[str, WorkerRecord]) -> dict[str, Declare
 
 
 class Marks(NamedTuple):
-    """The ``job`` field of a `ScheduleRecord`: the name, and after tabs what is known about a wrong clock, if anything.
+    """The ``job`` field of a `ScheduleRecord`: the job's name, and after tabs any times that concern a wrong clock.
 
-    Whoever advances the schedule normally writes only the name. Release 0.3.0 always does, and that is safe.
+    Whoever advances the schedule normally writes only the name. Release 0.3.0 never writes the times, and that is safe.
     """
 
     job: str
@@ -195,12 +203,12 @@ def redefine(stored: ScheduleRecord | None, declared: Declaration, now: float) -
 
 
 class Turn(NamedTuple):
-    """The times that keep a dispatcher's own delay before a schedule's turn from counting as downtime."""
+    """The times that keep a dispatcher's own delay from counting as downtime, while a schedule waits for its turn."""
 
     busy_since: float = inf
     """Since when the dispatcher has been busy with schedules. The occurrences after that are taken one by one."""
     up_since: float = inf
-    """Since when its member has been a worker that can write to the store, without a gap."""
+    """Since when the dispatcher's member has been a worker that can write to the store, without a gap."""
 
 
 def plan(
@@ -217,18 +225,25 @@ def plan(
     ``since`` is the time since which running members have declared it, and ``is_busy`` says whether its last job is
     unfinished.
     """
+    # A new or changed schedule is only stored, and enqueues nothing in this step.
     rule, record = rule_of(declared.expression), redefine(stored, declared, now)
     if stored is None or record is not None or rule.is_paused:
         return Plan(record)
+
     timing, reached = (rule.timing, declared.timezone), marks_of(stored).reached
     first = following(*timing, stored.cursor)
     if is_ahead(stored, now) or 0 < reached <= now:
         return _follow_clock(stored, first - stored.cursor, now)
     if first > now:
         return Plan(None, wake_at=first)
+
+    # An occurrence is due. If the last run is in its way, it waits, unless it is to be skipped.
     is_blocked = is_busy and not declared.overlap
     if is_blocked and declared.missed != "skip":
         return Plan(None)
+
+    # Move the cursor to the last occurrence that was missed, or with missed="all" to the first. Occurrences that only
+    # had to wait for the dispatcher were not missed, and so get a step each.
     until = now if is_blocked else min(now, max(first, since, turn.busy_since))
     occurrence = first if declared.missed == "all" and not reached else latest(*timing, first, until)
     is_late = occurrence < min(now, *turn) - LATE or occurrence < since <= now
@@ -258,8 +273,9 @@ def is_ahead(stored: ScheduleRecord, now: float) -> bool:
 
 
 def _follow_clock(stored: ScheduleRecord, period: float, now: float) -> Plan:
+    """Decide the next step of a schedule whose cursor is or was in the future; see the module's docstring."""
     job, noticed, reached = marks_of(stored)
-    if 0 < reached <= now:
+    if 0 < reached <= now:  # this clock has caught up with the former cursor
         return Plan(stored._replace(job=job, cursor=max(stored.cursor, reached)))
     if not 0 < noticed <= now + LATE:
         return Plan(stored._replace(job=Marks(job, now, reached).text))
@@ -269,14 +285,15 @@ def _follow_clock(stored: ScheduleRecord, period: float, now: float) -> Plan:
 
 
 def is_stranded(run: JobRecord, stored: ScheduleRecord, now: float) -> bool:
-    """Return whether a run waits for a time that it has taken from the wrong clock. It does not hold up its schedule."""
+    """Return whether a run waits for a time that came from a wrong clock. Such a run does not hold up its schedule."""
     return bool(marks_of(stored).reached) and run.state != RUNNING and min(run.started, run.due) > now + LATE
 
 
 def is_leftover(run: JobRecord, declared: Declaration, workers: Iterable[WorkerRecord]) -> bool:
     """Return whether an unfinished run is from an earlier declaration, and no worker can execute it.
 
-    Such a run does not hold up its schedule. One of the current declaration does, or they would pile up without a worker.
+    Such a run does not hold up its schedule. A run of the current declaration does, or runs would pile up while there
+    is no worker.
     """
     current = declared.job, declared.args, declared.kwargs, queue_in(rule_of(declared.expression).needs)
     if run.state == RUNNING or (run.name, run.args, run.kwargs, run.queue) == current:
@@ -288,8 +305,9 @@ def is_leftover(run: JobRecord, declared: Declaration, workers: Iterable[WorkerR
 def propose(name: str, declared: Declaration, occurrence: float, token: str) -> JobRecord:
     """Return the job of an occurrence, as a proposal.
 
-    Release 0.3.0 would drop the newer options of a proposal that it completes. It leaves one alone that seems to lie beyond
-    the cursor and whose token the schedule does not name. So such a proposal has its time in ``due``, and see `approval`.
+    Release 0.3.0 would drop the newer options of a proposal that it completes. But it leaves a proposal alone if that
+    seems to lie beyond the cursor, and the schedule does not name its token. So a proposal with needs is ``enqueued``
+    in the far future and has its real time in ``due``, and `approval` adds a ``+`` to its token.
     """
     rule, packed = rule_of(declared.expression), (declared.args, declared.kwargs)
     record = JobRecord(declared.job, PROPOSED, *packed, declared.priority, occurrence, schedule=name, token=token)
@@ -300,7 +318,7 @@ def propose(name: str, declared: Declaration, occurrence: float, token: str) -> 
 
 
 def approval(proposal: JobRecord) -> str:
-    """Return the ``last_token`` with which a schedule decides for a proposal."""
+    """Return the ``last_token`` that a schedule stores to confirm a proposal."""
     return proposal.token + "+" * bool(proposal.due)
 
 
@@ -310,7 +328,9 @@ def approved(proposal: JobRecord) -> JobRecord:
 
 
 def occurrence_id(schedule: str, occurrence: float, *, is_repeated: bool = False) -> str:
-    """Return the id of the job of an occurrence. After the cursor was taken back, the usual one may be in use.
+    """Return the id of the job of an occurrence.
+
+    After the cursor was taken back, the usual id may be in use, so an occurrence that ``is_repeated`` gets a ``+``.
 
     >>> occurrence_id("report", 9000.0)
     'report@1970-01-01T02:30:00Z'

@@ -1,10 +1,11 @@
 """The text in which a schedule stores its timing and its newer options. Pure.
 
-The timing is a cron expression, or an interval such as ``@every 1h30m``. Options that release 0.3.0 lacks follow it as notes:
-``0 3 * * * (saved, paused, expires 60.0, +queue=mail)``. To that release, an interval or a note makes the expression
-invalid. So it neither advances nor forgets such a schedule, yet it lists it. A note of a later release has the same effect here.
+The timing is a cron expression, or an interval such as ``@every 1h30m``. Options that release 0.3.0 lacks follow it as
+notes: ``0 3 * * * (saved, paused, expires 60.0, +queue=mail)``. To that release, an interval or a note makes the
+expression invalid. So 0.3.0 lists such a schedule, but neither advances nor forgets it. A note of a later release has
+the same effect here.
 
-The record of a schedule cannot gain fields instead, because 0.3.0 would refuse the whole lease that lists it.
+The record of a schedule cannot gain fields instead, because 0.3.0 would refuse the whole lease that lists the schedule.
 """
 
 import re
@@ -39,7 +40,7 @@ class Rule(NamedTuple):
     expires: float = 0.0
     """The seconds after an occurrence within which its job must start; 0.0 without a limit."""
     needs: str = ""
-    """The needs of its jobs, which include their queue."""
+    """The `JobRecord.needs` of the schedule's jobs, which include their queue."""
 
     @property
     def text(self) -> str:
@@ -91,8 +92,8 @@ def interval_of(timing: str) -> float | None:
 def misleading_step(expression: str) -> str | None:
     """Return a warning if a valid cron expression has a step that can never be the time between two runs.
 
-    A step starts again at the end of its field, so ``*/90`` in the minutes runs hourly. ``*/7`` gets no warning: most of its
-    runs are seven minutes apart.
+    A step starts again at the end of its field, so ``*/90`` in the minutes runs hourly. ``*/7`` gets no warning: most
+    of its runs are seven minutes apart.
     """
     for field, (unit, size) in zip(reversed(expression.split()), reversed(_FIELDS), strict=False):
         for term in field.split(","):

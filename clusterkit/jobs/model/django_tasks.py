@@ -1,7 +1,8 @@
 """Finds the Django task in a job, so that every view of the job can name it. Pure.
 
-All tasks of a queue share the job ``django:<alias>:<queue>``, whose arguments are the task's path, two JSON strings and a
-time. The path is read from these arguments, so it is known for the jobs of every release, and to members without Django.
+All tasks of a queue share the job ``django:<alias>:<queue>``, whose arguments are the task's path, two JSON strings and
+a time. The path is read from these arguments, so it is known for the jobs of every release, and to members without
+Django.
 """
 
 from typing import Any
@@ -21,7 +22,7 @@ def task_in(name: str, args: Any) -> str:
 
 
 def task_of(record: JobRecord) -> str:
-    """Return what `task_in` does, for a stored job."""
+    """Return the path of the task that a stored job runs; empty if it is an ordinary job."""
     if not (record.args and record.name.startswith(PREFIX)):
         return ""
     try:

@@ -75,20 +75,23 @@ class JobInfo:
     parent: str | None = None
     """The id of the job whose step has enqueued this one."""
     key: str | None = None
-    """Its ``concurrency_key``."""
+    """The job's ``concurrency_key``."""
     waiting_for: str | None = None
-    """Why it cannot continue yet, for people: "its children", "a value for 'approval'", "the end of the sleep 'pause'",
-    several of these, or "a worker that its arguments fit"."""
+    """Why the job cannot continue yet, as text for people.
+
+    That is "its children", "a value for 'approval'", "the end of the sleep 'pause'", several of these, or "a worker
+    that its arguments fit".
+    """
     awaited_values: tuple[str, ...] = ()
-    """The names for which it waits in ``run.wait``; the first ones, if there are many."""
+    """The names for which the job waits in ``run.wait``; only the first names, if there are many."""
     unique_key: str | None = None
-    """Its ``unique_key``, or a digest of the arguments by which it is unique."""
+    """The job's ``unique_key``, or a digest of the arguments by which it is unique."""
     expires_at: datetime | None = None
-    """The time by which it must start, or had to."""
+    """The deadline for the start of the job. It may have passed."""
     queue: str | None = None
-    """The queue into which it was enqueued. Without one, it is in the queue that the workers' ``@job`` names."""
+    """The queue that the job's producer has named. With None, it is in the queue that the workers' ``@job`` names."""
     task: str | None = None
-    """The path of its Django task, if it is the job of a queue of those."""
+    """The path of the Django task that the job runs; None for an ordinary job."""
 
     @property
     def is_finished(self) -> bool:
@@ -97,7 +100,7 @@ class JobInfo:
 
     @property
     def cursor(self) -> str:
-        """The ``after`` that continues a listing of the newest jobs, even if this one is gone or retried by then."""
+        """The ``after`` that continues a listing of the newest jobs, even if this job is gone or retried by then."""
         return cursor_of(self.id, self.enqueued_at)
 
 
@@ -122,14 +125,17 @@ class JobCounts:
     """How many of the waiting jobs have arguments that fit no running worker."""
     expired: int = 0
     queues: dict[str, int] = field(default_factory=dict)
-    """The queues into which these jobs were enqueued, unless they are done, with the number that waits in each."""
+    """The number of waiting jobs in each queue. A queue is listed while it has jobs of this name that are not done."""
     unserved: list[str] = field(default_factory=list)
     """The queues with waiting jobs that no running worker takes."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduleInfo:
-    """One schedule. Its arguments are plain values. Of one that is neither declared nor saved, the options are unknown."""
+    """One schedule, with its arguments as plain values.
+
+    If the schedule is neither declared nor saved, its options are unknown, and those fields have their defaults.
+    """
 
     name: str
     job: str
@@ -137,13 +143,16 @@ class ScheduleInfo:
     """A cron expression, or an interval such as "@every 1h30m"."""
     timezone: str
     members: list[str]
-    """The running members that declare it. Unless it has some or is saved, it enqueues nothing, and ``next_at`` is None."""
+    """The running members that declare the schedule.
+
+    A schedule that has no such member and is not saved enqueues nothing, and its ``next_at`` is None.
+    """
     next_at: datetime | None
     """The next occurrence. It is in the past while the previous run delays it."""
     last_id: str | None
-    """The job of the last occurrence."""
+    """The id of the job of the last occurrence."""
     saved: bool = False
-    """Whether it is kept in the store. A member's declaration of the same name counts first."""
+    """Whether the schedule is kept in the store. A member's declaration of the same name takes precedence."""
     paused: bool = False
     args: list[Any] = field(default_factory=list)
     kwargs: dict[str, Any] = field(default_factory=dict)
@@ -155,7 +164,7 @@ class ScheduleInfo:
 
 
 class Tally(NamedTuple):
-    """The number of some jobs. For ready ones also the oldest, and since when it is ready."""
+    """The number of jobs with one state, name and lane. For ready jobs, also the oldest and since when it is ready."""
 
     state: str
     name: str
@@ -174,10 +183,13 @@ def state_of(record: JobRecord, wall: float) -> str:
 
 def describe_job(job_id: str, record: JobRecord, wall: float) -> JobInfo:
     """Describe a job."""
+    # Each line of `waits_at` has the kind of a wait and its name, as in "wait approval".
     is_suspended = record.state == WAITING and record.due > wall and record.waits_at
     waits = [line.partition(" ")[::2] for line in record.waits_at.split("\n")] if is_suspended else []
     args = _plain(record.args) or []
     has_progress = record.progress or record.total or record.message or record.details
+
+    # Where a record has 0.0 or an empty string for "none", programs get None.
     return JobInfo(
         job_id,
         record.name,
@@ -224,7 +236,7 @@ def takers(name: str, lane: str, workers: Mapping[str, WorkerRecord]) -> list[st
 
 
 def fits_none(name: str, lane: str, workers: Mapping[str, WorkerRecord]) -> bool:
-    """Return whether every worker of a job has a version that has refused the jobs of a lane."""
+    """Return whether every worker that could take the jobs of a lane has a version that has refused them."""
     return all(workers[worker].jobs[name] in lane.split() for worker in takers(name, lane, workers))
 
 
@@ -238,14 +250,18 @@ def count_jobs(
             groups.setdefault(group.name, []).append(group._replace(state=EXPIRED))
         elif group.state in STATES:
             groups.setdefault(group.name, []).append(group)
+
     rows = []
     for name, found in sorted(groups.items()):
+        # Find the workers for each lane with unfinished jobs, and for the ordinary lane.
         served = {lane: takers(name, lane, workers) for lane in {"", *(g.lane for g in found if g.state not in FINAL)}}
         members, waiting = _members(chain(*served.values())), [g for g in found if g.state == WAITING and g.number]
         queues = sorted({queue_in(group.lane) for group in found} - {""})
+        # If the name has no worker at all, `workers` shows that, and the default queue is not listed as well.
         unserved = {
             queue_in(g.lane) or DEFAULT for g in waiting if not served[g.lane] and (members or queue_in(g.lane))
         }
+
         ready_at, oldest_id = min(((group.ready_at, group.oldest_id) for group in found), default=(inf, ""))
         unfit = (g.number for g in waiting if served[g.lane] and fits_none(name, g.lane, workers))
         rows.append(
@@ -273,6 +289,8 @@ def describe_schedule(
         next_at = following(rule.timing, record.timezone, record.cursor) if current and not rule.is_paused else inf
     except ConfigError:  # this program lacks cronsim or the time zone
         next_at = inf
+
+    # The record has only the timing. The options come from a declaration or a saved definition, if there is any.
     members, job = _members(declared.workers if declared else ()), marks_of(record).job
     info = ScheduleInfo(name, job, rule.timing, record.timezone, members, _moment(next_at), record.last_id or None)
     if current is None:

@@ -1,7 +1,7 @@
 """The rows of an outbox, and the placeholders through which their jobs enter the store. Pure.
 
 A row holds a prepared job in the format of `clusterkit.jobs.model.records`. Its *placeholder* is that job in the state
-*tentative*, which users do not see and workers do not run. Unlike other tentative jobs, it does not expire.
+*tentative*, which users do not see and workers do not run. Unlike other tentative jobs, a placeholder does not expire.
 `clusterkit.jobs.transactions.draining` has the protocol.
 """
 
@@ -13,7 +13,7 @@ from clusterkit.jobs.model.records import HELD, TENTATIVE, JobRecord, dump
 from clusterkit.jobs.model.uniqueness import propose
 
 OUTBOX: Final = "outbox/"
-"""Begins the key in the store of jobs that a producer writes to announce rows. The name of the outbox follows."""
+"""The prefix of the key that a producer writes in the store of jobs to announce rows. The outbox's name follows."""
 DUPLICATE: Final = "duplicate"
 """The mark of a row whose job id was taken."""
 
@@ -24,11 +24,14 @@ class Row(NamedTuple):
     """One job in an outbox."""
 
     id: str
-    """Unique, even if the job's id is not. Ids are in the order of the calls that made them."""
+    """The row's own id, which is unique even if the job's id is not. Ids sort in the order of the enqueuing calls."""
     job_id: str
     record: bytes
     mark: str = ""
-    """Empty until a drainer sets it, once: to the mark of the only placeholder that may become the job, or to `DUPLICATE`."""
+    """Empty until a drainer sets it, which happens once.
+
+    It is then the mark of the only placeholder that may become the job, or `DUPLICATE`.
+    """
 
 
 class Placeholder(NamedTuple):
@@ -58,6 +61,6 @@ def hold(record: JobRecord, placeholder: Placeholder) -> JobRecord:
 
 
 def placeholder_in(record: JobRecord) -> Placeholder | None:
-    """Return what a placeholder stands for; None for any other job."""
+    """Return the row, mark and outbox that a placeholder's token names; None for any other job."""
     fields = record.token.removeprefix(HELD).split(" ", 2)
     return Placeholder(*fields) if record.state == TENTATIVE and len(fields) == len(Placeholder._fields) else None

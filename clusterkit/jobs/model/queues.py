@@ -1,11 +1,11 @@
 """Queues: classes of jobs that workers can be given. Pure.
 
-A job's queue is a word among its needs, as in ``+queue=mail``. So it has its own line in the index and at the dispatcher, and
-earlier workers leave it alone. A job without such a word, as from a producer that has only its name, is in the queue that the
-code of each worker declares for it.
+A job's queue is a word among its needs, as in ``+queue=mail``. So each queue has its own line in the index and at the
+dispatcher, and workers of earlier releases leave such a job alone. A job without such a word, as from a producer that
+has only its name, is in the queue that the code of each worker declares for it.
 
-For each job name a worker has a *selection*: the queues from which it takes, or None for all. `UNSTATED` in a selection stands
-for the jobs without a word.
+For each job name a worker has a *selection*: the queues from which it takes, or None for all. `UNSTATED` in a selection
+stands for the jobs without a word.
 """
 
 import re
@@ -46,17 +46,17 @@ def check_queues(names: Iterable[str]) -> frozenset[str]:
 
 
 def in_queue(record: JobRecord, queue: str) -> JobRecord:
-    """Put a job into a queue instead of its former one. An empty name leaves it as it is."""
+    """Return a job that is in ``queue`` instead of its former queue. An empty ``queue`` changes nothing."""
     if not queue:
         return record
     return require(require(record, QUEUE + queue_in(record.needs), is_needed=False), QUEUE + queue)
 
 
 def selection_of(queues: frozenset[str], declared: str) -> frozenset[str]:
-    """Return the selection of a worker of some queues, for a function that is declared to be in one."""
+    """Return the selection of a worker that takes from ``queues``, for a function whose own queue is ``declared``."""
     return queues | {UNSTATED} if declared in queues else queues
 
 
 def takes(selection: Collection[str] | None, lane: str) -> bool:
-    """Return whether a selection includes the jobs with some needs, or in some lane."""
+    """Return whether a selection includes the queue of a job, given the job's lane or its needs."""
     return selection is None or queue_in(lane) in selection

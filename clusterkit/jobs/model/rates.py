@@ -13,7 +13,7 @@ from clusterkit.jobs.model.records import Holders
 
 
 class Block(NamedTuple):
-    """Its times are on the worker's wall clock, so it does not matter which member applies it."""
+    """One worker's changes to a rate limit. Times are on that worker's wall clock, whichever member applies them."""
 
     name: str
     """The name of the job."""

@@ -3,11 +3,12 @@
 Each call that ends gets a *position*, which is stored with it. Calls return to the function one at a time, by position.
 
 - **The history comes first**, in its stored order. A call that does not come back, because the code or the path has
-  changed, is passed over after the ``pause`` that its branch has once taken before it. It takes its turn if it comes later.
+  changed, is passed over after the ``pause`` that its branch took before that call in the earlier run. If the call
+  comes after all, it still takes its turn.
 - **Waits that have ended since then follow**, by the times at which they really ended.
 - **A late run catches up as a straight run would have.** Positions are times on the job's own clock, which begins where
-  the history ends. It advances while steps run, and jumps to the next end when none does. So the steps that follow the
-  winner of a race take place before the loser ends, although both ended long ago.
+  the history ends. That clock advances while steps run, and jumps to the end of the next wait when no step runs. So the
+  steps that follow the winner of a race take place before the loser ends, although both ended long ago.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ Entry = tuple[float, str]
 
 
 class Turn(NamedTuple):
-    """Lets a call return."""
+    """The permission for one call to return to the function."""
 
     key: str
     position: float
@@ -36,7 +37,8 @@ class Turn(NamedTuple):
 class StepOrder:
     """The calls of one run that have ended and not yet returned. All times are Unix times.
 
-    ``history`` has the position and the pause of each stored call that has one. ``latest`` is the time of the last step.
+    ``history`` has the position and the pause of each stored call that has a position. ``latest`` is the time of the
+    last step.
     """
 
     def __init__(self, history: Mapping[str, tuple[float, float]], latest: float, wall: float) -> None:
@@ -47,9 +49,9 @@ class StepOrder:
         self._begun: set[str] = set()
         self._ready: set[str] = set()
         self._ends: dict[str, float] = {}  # of the waits that have no position yet
-        self._fresh: SortedList[Entry] = SortedList()  # the same, by time
+        self._fresh: SortedList[Entry] = SortedList()  # the same waits, by the time of their end
         self._horizon = self._last = max(self._positions.values(), default=0.0)
-        self._lag = wall - (self._horizon or latest or wall)  # of the job's clock
+        self._lag = wall - (self._horizon or latest or wall)  # how far the job's clock is behind
         self._returned = _SPACING  # the position of the last call that has returned
         self._returned_at = wall
 
@@ -65,7 +67,10 @@ class StepOrder:
 
     @property
     def first_end(self) -> float:
-        """When the first wait without a position has ended. All others that ended earlier must be known before `next`."""
+        """When the first wait without a position has ended.
+
+        The caller must report all waits that ended earlier before it calls `next`.
+        """
         return self._fresh[0][0] if self._fresh else -inf
 
     # -- what the branches do
@@ -83,7 +88,7 @@ class StepOrder:
         return self._add(key, wall - self._lag)
 
     def place_cancelled(self, key: str) -> float:
-        """Return the position of a step that the function has cancelled, and that so returns without a turn."""
+        """Return the position of a step that the function has cancelled. Such a step returns without a turn."""
         self.leave(key)
         self._returned = nextafter(self._returned, inf)
         return self._returned
@@ -122,9 +127,9 @@ class StepOrder:
     def next(self, wall: float, quiet: float, *, is_running: bool, is_looking: bool, is_leaving: bool) -> Turn | float:
         """Return the call that returns now, or else the seconds after which to ask again if nothing happens.
 
-        Ask only when the function has had time to react to the last turn. ``quiet`` is the time since any call began
-        or ended. ``is_running`` says whether a step runs, and ``is_looking`` whether a wait may be about to report its end.
-        While the job ``is_leaving`` its worker, its clock stands still.
+        Ask only when the function has had time to react to the last turn. ``quiet`` is the time since any call began or
+        ended. ``is_running`` says whether a step runs, and ``is_looking`` whether a wait may be about to report its
+        end. While the job ``is_leaving`` its worker, its clock stands still.
         """
         while self._queue and (key := self._queue[0][1]) not in self._begun:
             pause = min(self._history[key][1] * _MARGIN, _LONGEST_PAUSE)
@@ -143,7 +148,7 @@ class StepOrder:
         return Turn(key, position)
 
     def _admit(self, wall: float, quiet: float, *, is_running: bool) -> float:
-        """Give the first wait that has ended its position if its time has come, or else return the seconds until then."""
+        """Give the first ended wait a position, or return the seconds until the job's clock reaches its end."""
         if not self._fresh:
             self._lag = 0.0
             return inf

@@ -17,7 +17,7 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 class TimePlace(NamedTuple):
-    """The place of a job. A newer job has a greater one."""
+    """The place of a job in the order of time. A newer job has a greater place."""
 
     enqueued: int
     key: str
@@ -33,7 +33,7 @@ class TimeRow(NamedTuple):
 
     id: bytes
     state: str
-    """As users see it, except that a scheduled job is waiting."""
+    """The state as users see it, except that a scheduled job counts as waiting."""
     name: bytes
     enqueued: int
     due: float
@@ -66,7 +66,7 @@ def place_in(cursor: str) -> TimePlace | None:
 
 
 def time_rows(jobs: Mapping[str, tuple[str, JobRecord | None]]) -> tuple[list[TimeRow], list[bytes]]:
-    """Return the rows of the `Changes.jobs` that exist, and the ids of the others."""
+    """Return the rows for the jobs in `Changes.jobs` that exist, and the ids of the deleted jobs."""
     rows, removed = [], []
     for key, (_, record) in jobs.items():
         if record is None:

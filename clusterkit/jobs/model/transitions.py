@@ -6,8 +6,9 @@
        ^                  |------fail, lose (no retries left)--> failed
        '--fail, lose, release--'
 
-`cancel` ends a waiting or running job, `expire` cancels one that has not started in time, and `retry` lets a failed or cancelled one wait again. Each function returns the next
-record, which the caller writes only over the version that it has read. So only the current attempt can record an outcome.
+`cancel` ends a waiting or running job, `expire` cancels a job that has not started in time, and `retry` lets a failed
+or cancelled job wait again. Each function returns the next record, which the caller writes only over the version that
+it has read. So only the current attempt can record an outcome.
 """
 
 from typing import NamedTuple
@@ -75,7 +76,7 @@ def is_held_by(record: JobRecord, token: str) -> bool:
 
 
 def claim(record: JobRecord, token: str, policy: Policy, now: float) -> JobRecord:
-    """Begin an attempt of a waiting job. It is counted now, because a job may kill its worker."""
+    """Begin an attempt of a waiting job. The attempt is counted now, because a job may kill its worker."""
     return changed(
         record,
         state=RUNNING,
@@ -97,20 +98,23 @@ def claim(record: JobRecord, token: str, policy: Policy, now: float) -> JobRecor
 
 
 def require(record: JobRecord, feature: str, *, is_needed: bool = True) -> JobRecord:
-    """Keep a job from the workers that lack one of the `clusterkit.jobs.model.records.FEATURES`, or cease to do so."""
+    """Add one of the `clusterkit.jobs.model.records.FEATURES` to a job's needs, or remove it unless it ``is_needed``.
+
+    A worker that lacks a needed feature does not get the job.
+    """
     others = set(record.needs.split()) - {feature}
     return record._replace(needs=" ".join(sorted(others | {feature} if is_needed else others)))
 
 
 def accept_values(record: JobRecord, generation: str) -> JobRecord | None:
-    """Prepare an unfinished job for the first value that is sent to it, even while it runs; None if it needs nothing."""
+    """Prepare a waiting or running job for the first value that is sent to it; None if nothing has to change."""
     if record.state not in (WAITING, RUNNING) or (record.generation and VALUES in record.needs.split()):
         return None
     return require(record._replace(generation=record.generation or generation), VALUES)
 
 
 def keep_values(record: JobRecord, stored: JobRecord) -> JobRecord:
-    """Add to the next record of an attempt what `accept_values` has changed in the stored one."""
+    """Return an attempt's next ``record``, with the changes that `accept_values` has made to the ``stored`` record."""
     if VALUES not in stored.needs.split():
         return record
     record = record._replace(generation=stored.generation, unsettled=record.unsettled or record.state in FINAL)
@@ -122,14 +126,20 @@ def _is_linked(record: JobRecord) -> bool:
 
 
 def suspend(record: JobRecord, due: float, waits_for: str, waits_at: str = "") -> JobRecord:
-    """End an attempt without counting it, until a time or until a child or a value wakes the job. It keeps its place."""
+    """End an attempt without counting it. The job waits until ``due``, or until a child or a value wakes it.
+
+    The job keeps its place in the queue.
+    """
     return release(record)._replace(
         kept_place=record.place, due=due, waits_for=waits_for, waits_at=waits_at, unsettled=bool(waits_for)
     )
 
 
 def progress(record: JobRecord, *, resets_retries: bool) -> JobRecord:
-    """Note that the running attempt has stored a new step or wait. So the job has got past whatever killed its workers."""
+    """Note that the running attempt has stored a new step or wait.
+
+    The job has then got past whatever killed its workers, so its losses are forgotten.
+    """
     return record._replace(losses=0, attempts=1 if resets_retries else record.attempts)
 
 
@@ -141,7 +151,10 @@ def as_child(record: JobRecord, parent_id: str, parent: JobRecord) -> JobRecord:
 
 
 def with_key(record: JobRecord, key: str) -> JobRecord:
-    """Give a waiting job the key that a worker has computed. A child that has not started gives its parent's place back."""
+    """Give a waiting job the key that a worker has computed.
+
+    A child that has not started gives its parent's place back.
+    """
     if key and record.created and not record.token:
         record = record._replace(enqueued=record.created, created=0.0)
     return record._replace(key=key)
@@ -173,8 +186,8 @@ def lose(record: JobRecord, now: float, chance: float) -> JobRecord:
     """End an attempt whose worker is gone.
 
     After its first loss a job restarts immediately, even without retries: the function may never have been called. That
-    is likely if it was claimed ahead of its slot, so such an attempt does not count. A lost job is not claimed ahead again.
-    With ``requeue=False`` it fails, since the function may have been called.
+    is likely if the job was claimed ahead of its slot, so such an attempt does not count. A lost job is not claimed
+    ahead again. With ``requeue=False`` the job fails, since the function may have been called.
     """
     error = f"WorkerLost: {member_of(record.worker)} died or stopped responding during attempt {record.attempts}"
     lost = record._replace(losses=record.losses + 1, error=error, traceback="", expires=0.0)
@@ -199,18 +212,25 @@ def abandon(record: JobRecord, now: float) -> JobRecord:
 
 
 def refuse(record: JobRecord, fingerprint: str, error: str, now: float, _chance: float = 0.0) -> JobRecord:
-    """End an attempt whose arguments do not fit this version of the function. It is not counted: see `after_attempt`."""
+    """End an attempt whose arguments do not fit this version of the function.
+
+    The attempt is not counted. `after_attempt` fails the job if it is still refused after its ``unfit_timeout``.
+    """
     avoid = " ".join([*record.avoid.split()[-_MAX_VERSIONS:], fingerprint])
     return release(record)._replace(avoid=avoid, unfit_since=record.unfit_since or now, error=error, traceback="")
 
 
 def reconsider(record: JobRecord, fingerprint: str) -> JobRecord:
-    """Forget that the arguments did not fit a version, before it tries them again."""
+    """Forget that a job's arguments did not fit a version of the function, before that version tries them again."""
     return record._replace(avoid=" ".join(other for other in record.avoid.split() if other != fingerprint))
 
 
 def after_attempt(record: JobRecord, fingerprint: str, deadline: float, now: float) -> JobRecord:
-    """Fail a job that was refused after a deadline. If its arguments have fitted, it no longer waits for a version."""
+    """Adjust the record at the end of an attempt of a job whose arguments have been refused, now or earlier.
+
+    If they fit the version ``fingerprint``, all refusals are forgotten. If not, the job fails once ``deadline`` has
+    passed.
+    """
     if fingerprint not in record.avoid.split():
         return record._replace(avoid="", unfit_since=0.0)
     return give_up(record._replace(attempts=record.attempts + 1), record.error, "", now) if now >= deadline else record
@@ -246,9 +266,9 @@ def is_expired(record: JobRecord) -> bool:
 
 
 def retry(record: JobRecord, now: float) -> JobRecord | None:
-    """Enqueue a failed or cancelled job again with all its retries, and with the steps that it has; None in other states.
+    """Enqueue a failed or cancelled job again, with all its retries and its stored steps; None in other states.
 
-    It loses its deadline and its unique key, which may belong to another job by now.
+    The job loses its deadline and its unique key, which may belong to another job by now.
     """
     if record.state not in (FAILED, CANCELLED):
         return None
