@@ -34,7 +34,10 @@ _LAG = 1.0  # seconds for which a renewal may arrive after the death of its work
 
 
 class Mirror:
-    """The leases, the schedules and the front of the queue, as far as a `clusterkit.jobs.dispatch.follower.Follower` has come."""
+    """The leases, the schedules and the front of the queue.
+
+    A `clusterkit.jobs.dispatch.follower.Follower` fills it, so it may lag behind the store.
+    """
 
     def __init__(self, liveness: Liveness) -> None:
         self.liveness = liveness
@@ -43,10 +46,10 @@ class Mirror:
         self.schedules: dict[str, ScheduleRecord] = {}
         self.saved: dict[str, Declaration] = {}
         self.changed_schedules: set[str] = set()
-        """The schedules whose records or jobs have changed. Their reviewer empties it."""
+        """The names of the schedules whose records or jobs have changed. `Schedules.review` empties the set."""
         self.is_synced = False
         self.offers_from = inf
-        """When it may offer jobs even if it does not know them all yet."""
+        """The loop time from which the dispatcher may offer jobs, even if it does not know them all yet."""
         self.changed_at = now()
         self._renewing: set[str] = set()  # the workers that have written their leases since the mirror was synced
         self._renewed_at: dict[str, float] = {}
@@ -57,7 +60,7 @@ class Mirror:
         """Take a change of one of `KINDS`, and return whether it calls for a review.
 
         A review costs time in proportion to the workers, so a mere renewal of a live worker's lease calls for none. The
-        exception is the oldest lease, which serves as a pulse.
+        exception is the oldest lease, whose renewals cause a review at regular intervals.
         """
         kind, _, name = key.partition("/")
         former = self.leases.get(name)
@@ -113,7 +116,10 @@ class Mirror:
             (self.schedules if kind == CRON else self.backlog.rates).pop(name, None)
 
     def _drop_lost_tokens(self, name: str) -> None:
-        """Let a job be offered for the token of a lost worker. The attempt that gets it frees that token."""
+        """Ignore the tokens of lost workers in a rate limit, so that jobs are offered in their place.
+
+        The attempt of such a job then removes the token from the stored record.
+        """
         tokens = self.backlog.rates[name].tokens
         tokens[:] = [token for token in tokens if worker_of(token) in self.leases]
 
@@ -125,7 +131,10 @@ class Mirror:
         return worker not in self.leases or self._renewed_at[worker] < self._died_at.setdefault(worker, now()) + _LAG
 
     def is_alive(self, worker: str) -> bool:
-        """Return whether gossip or a renewal shows that a worker runs. Its lease alone may be left from an earlier run."""
+        """Return whether gossip or a renewal shows that a worker runs.
+
+        Its lease alone is no proof, because that may be left from an earlier run.
+        """
         return worker in self._renewing or self.liveness.is_up(worker)
 
     def workers(self) -> Mapping[str, WorkerRecord]:

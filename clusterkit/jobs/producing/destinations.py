@@ -45,7 +45,7 @@ class AsyncRun(Protocol):
 
 
 class Reach(NamedTuple):
-    """A blocking caller's way to a queue. The optional fields each save a trip to its event loop."""
+    """How a blocking caller reaches a queue. Each optional field saves a trip to the queue's event loop."""
 
     run: Run
     producer: Producer | None = None
@@ -63,7 +63,7 @@ class Reach(NamedTuple):
 
 
 class Destination(ABC):
-    """Gets the jobs that ``producer`` prepares for one call. They come in batches, inside the ``on_send`` hooks."""
+    """Gets the jobs that ``producer`` prepares for one call. The jobs come in batches, inside the ``on_send`` hooks."""
 
     def __init__(self, producer: Producer) -> None:
         self.producer = producer
@@ -94,7 +94,11 @@ class ToStoreBlocking(Destination):
         self._reach = reach
 
     async def write(self, jobs: Prepared) -> list[Added]:
-        """Store the jobs. Several share their commits on the loop, and unique ones wait for each other there."""
+        """Store the jobs.
+
+        A single job is written by this thread, if it can. A batch goes to the queue's event loop, where its writes
+        share commits, and so does a unique job, because calls for one key wait for each other there.
+        """
         job_id, record = jobs[0]
         if self._reach.store is None or len(jobs) > 1 or record.is_unique:
             return self._reach.run(lambda producer: producer.store(jobs))
@@ -104,7 +108,7 @@ class ToStoreBlocking(Destination):
 
 
 class Transactional(Destination):
-    """A destination whose jobs depend on a transaction. It collects them, so that `flush` sends all of them or none."""
+    """A destination whose jobs depend on a transaction. It collects the jobs, so that `flush` sends all or none."""
 
     def __init__(self, producer: Producer) -> None:
         super().__init__(producer)
@@ -123,7 +127,7 @@ class Transactional(Destination):
         return [job_id for job_id, _ in self.jobs]
 
     def _pages(self) -> list[list[Row]]:
-        """Return the jobs as rows of an outbox, for one statement each."""
+        """Return the jobs as rows of an outbox, in pages that take one statement each."""
         rows = [new_row(*job, (next(_numbers) % 2**32).to_bytes(4) + entropy(8)) for job in self.jobs]
         return [rows[start : start + BATCH] for start in range(0, len(rows), BATCH)]
 
@@ -138,7 +142,7 @@ class AfterDjangoCommit(Transactional):
         self._on_commit = on_commit
 
     async def flush(self) -> None:
-        """Have Django report the commit."""
+        """Have Django store the jobs after the commit."""
         django.after_commits(self._store)
 
     def _store(self) -> None:
@@ -152,7 +156,10 @@ class AfterDjangoCommit(Transactional):
 
 @dataclass
 class _Commit:
-    """The work after the commit for one call. The calls of a transaction share ``row_ids``, so the first moves all."""
+    """The callback of one enqueuing call, for after the commit.
+
+    The calls of a transaction share the list ``row_ids``, so the first callback moves the rows of all.
+    """
 
     sender: Sender
     alias: str
@@ -217,7 +224,7 @@ class ToPostgresOutbox(Transactional):
 
 
 class ToTestQueue(Transactional):
-    """The queue of a test, in place of `ToPostgresOutbox`. It has no such outbox, so it does not wait for a commit."""
+    """The queue of a test, in place of `ToPostgresOutbox`. It has no outbox, so it does not wait for a commit."""
 
     def __init__(self, producer: Producer, arun: AsyncRun) -> None:
         super().__init__(producer)

@@ -38,7 +38,7 @@ class ScheduleChanges(SavedOptions, total=False):
 
 
 class ScheduleMethods:
-    """A part of `clusterkit.jobs.JobQueue`."""
+    """The methods of `clusterkit.jobs.JobQueue` that concern schedules."""
 
     _table: JobTable
     _known: dict[str, JobType]
@@ -69,10 +69,12 @@ class ScheduleMethods:
     async def change_schedule(self, name: str, **changes: Unpack[ScheduleChanges]) -> ScheduleInfo:
         """Change some of the ``job``, ``expression`` and options of a saved schedule, as in ``paused=True``.
 
-        A new timing counts from now on, and so does the end of a pause. Another job brings the options of its ``@job``.
-        Jobs that were enqueued stay as they are. An interval has no time zone, so ``every`` resets it to UTC.
+        A new timing counts from now on, and so does the end of a pause. With another ``job``, the priority, queue and
+        expiry come from that job's ``@job``, unless they are given too. Jobs that were enqueued stay as they are. An
+        interval has no time zone, so ``every`` resets the zone to UTC.
 
-        Raises what `save_schedule` does, `UnknownSchedule`, and `UsageError` for a schedule that only the code declares.
+        Raises what `save_schedule` does, `UnknownSchedule`, and `UsageError` for a schedule that only the code
+        declares.
         """
         check_call((), {}, changes, [*ScheduleChanges.__annotations__])
         check_name(name, "schedule name")
@@ -100,7 +102,7 @@ class ScheduleMethods:
         return await self.schedule(name)
 
     async def remove_schedule(self, name: str) -> bool:
-        """Remove a saved schedule, or one that is no longer declared. Return False if a running member declares it."""
+        """Remove a schedule that is saved or no longer declared. Return False if a running member declares it."""
         return await self._remove_stored_schedule(name)
 
     async def _remove_stored_schedule(self, name: str) -> bool:
@@ -126,7 +128,10 @@ class ScheduleMethods:
         after: str = "",
         limit: int | None = None,
     ) -> list[ScheduleInfo]:
-        """List the schedules of one job or all, whose names begin with ``prefix`` and follow ``after``, in that order."""
+        """List the schedules of one job or all, in the order of their names.
+
+        Only names that begin with ``prefix`` and follow ``after`` are listed.
+        """
         if not isinstance(prefix, str) or not isinstance(after, str):
             raise ConfigError(f"prefix is {prefix!r:.80} and after is {after!r:.80}: they must be strings")
         store, records = self._table.store, dict[str, ScheduleRecord]()
@@ -167,11 +172,16 @@ def _as_saved(declaration: Declaration, paused: bool) -> Declaration:
 
 
 def _changed(name: str, former: Declaration, kind: JobType, changes: dict[str, Any]) -> Declaration:
-    """Apply changes. Arguments that are not given stay packed, since only the job's function can restore their types."""
+    """Return the definition of a saved schedule after some changes.
+
+    Arguments that are not given stay packed, since only the job's function can restore their types.
+    """
     rule = rule_of(former.expression)
     paused = changes.pop("paused", rule.is_paused)
     if not changes:  # so that a program without cronsim, or with another version of the job, can pause it
         return _as_saved(former, paused)
+
+    # Collect the former options, which the changes then override.
     expression = changes.get("expression", None if changes.get("every") is not None else rule.timing)
     is_cron = isinstance(expression, str) and not expression.startswith(EVERY)
     options: dict[str, Any] = {
@@ -180,11 +190,14 @@ def _changed(name: str, former: Declaration, kind: JobType, changes: dict[str, A
         "overlap": former.overlap,
     }
     needs = set[str]()
-    if kind.name == former.job:  # another job brings its own
+    if kind.name == former.job:  # another job brings its own options
         options |= {"priority": former.priority, "expires": rule.expires or None, "queue": queue_in(rule.needs) or None}
         needs = {
             word for word in rule.needs.split() if not word.startswith(QUEUE)
         }  # this program may lack the function
+
+    # If the job or its arguments change and the function is known, all arguments are checked and packed again.
+    # Otherwise those that are not given are `kept` as they are stored.
     kept: dict[str, Any] = {"args": former.args, "kwargs": former.kwargs}
     if not changes.keys() & {"job", *kept}:
         kind = JobType(kind.options)  # nothing to check
@@ -196,6 +209,8 @@ def _changed(name: str, former: Declaration, kind: JobType, changes: dict[str, A
                 text = f"the saved arguments of {name!r} do not fit {kind.name}, so give both args= and kwargs="
                 raise TypeError(f"{text}: {error}") from error
         kept = {}
+
+    # Check the result like a new schedule, and put back the needs and the arguments that were kept.
     declared = _declare(kind, name, expression, options | changes, rule.timing)
     rule = rule_of(declared.expression)
     text = rule._replace(needs=" ".join(sorted(needs.union(rule.needs.split())))).text

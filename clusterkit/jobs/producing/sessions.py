@@ -24,7 +24,7 @@ Work: TypeAlias = Callable[[Producer], Awaitable[None]]
 
 
 class AfterSessionCommit(Transactional):
-    """The store, when ``session`` has committed. ``run`` is the way of a blocking caller to the queue."""
+    """The store, when ``session`` has committed. ``run`` is given by a blocking caller, to reach the queue."""
 
     def __init__(self, producer: Producer, session: object, run: Run | None = None) -> None:
         super().__init__(producer)
@@ -41,7 +41,7 @@ class AfterSessionCommit(Transactional):
         return f"the job {record.name!r} with id {job_id!r}{more}"
 
     async def flush(self) -> None:
-        """Have the session report its commit."""
+        """Have the session store the jobs after its commit."""
         if self.jobs:
             sqlalchemy.after_commit(self._session, self, _store_committed)
 
@@ -94,7 +94,10 @@ class _Batch:
 
 
 def _store_committed(calls: list[AfterSessionCommit]) -> None:
-    """Store the jobs of a transaction. Raises the first error, when each queue has been tried."""
+    """Store the jobs of a transaction.
+
+    If any queue fails, the others are still tried, and the first error is raised.
+    """
     batches: dict[Any, _Batch] = {}
     for call in calls:
         batches.setdefault(call.producer.sender, _Batch()).calls.append(call)

@@ -1,4 +1,4 @@
-"""Stores new jobs. An ordinary one is one write, and one with a deadline needs a notice first.
+"""Stores new jobs. An ordinary job takes one write, and a job with a deadline needs an expiry notice first.
 
 For a unique job, `clusterkit.jobs.model.uniqueness.next_step` decides, and `Adder._perform` makes the writes.
 """
@@ -28,16 +28,16 @@ _TIDY_INTERVAL, _TIDY_PER_KEY = 300.0, 0.02  # seconds between two looks at all 
 
 
 class Added(NamedTuple):
-    """The job that will do the work of a new one."""
+    """The job that will do the work of a new job: that job itself, or an earlier job of which it is a duplicate."""
 
     id: str
     is_duplicate: bool
     is_pending: bool = False
-    """Whether it depends on a transaction, and so enters the store later or never."""
+    """Whether the job depends on a transaction, and so enters the store later or never."""
 
 
 class _Key(NamedTuple):
-    """A unique key as a caller has read it: its pointer, and the job to which that leads."""
+    """A unique key as a caller has read it: its pointer with the version, and the job that the pointer names."""
 
     version: str
     pointer: Pointer
@@ -45,12 +45,15 @@ class _Key(NamedTuple):
 
 
 class _Call:
-    """One call that may replace a job. ``later`` is the next such call for its key, if that began before this one ended."""
+    """One call that may replace a job.
+
+    ``later`` is the next such call for the same key, if it began before this call ended.
+    """
 
     def __init__(self) -> None:
         self.later: _Call | None = None
         self.stored_as: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        """The id of the job that has its arguments, or a later call's; empty if it has failed."""
+        """The id of the job that has this call's arguments, or a later call's; empty if the call has failed."""
 
 
 class Adder:
@@ -80,7 +83,7 @@ class Adder:
         return added
 
     async def _add_in_order(self, job_id: str, record: JobRecord) -> Added:
-        """Add a unique job, and tell the earlier replacements of its key that are under way how that has ended."""
+        """Add a unique job, and report the outcome to earlier calls that are still replacing under the same key."""
         key, call, stored_as = pointer_key(record), _Call(), ""
         if record.replaces:
             if key in self._replacing:
@@ -116,19 +119,24 @@ class Adder:
         ]
 
     async def _add_unique(self, job_id: str, record: JobRecord, call: _Call) -> Added:
-        """Take steps until one is the last. After a conflict, another caller has made progress."""
+        """Take steps until a job does the new job's work. After a conflict, another caller has made progress."""
         table, name, has_proposed = self._table, pointer_key(record), False
         while True:
+            # Read the pointer, and the record under the new job's id. If that is a confirmed job, nothing is left to
+            # do.
             item = await table.store.item(name)
             own = await table.read(job_id)
             if own is not None:
                 check_owner(job_id, own.record, record)
                 if own.record.state != TENTATIVE:
                     return Added(job_id, is_duplicate=not has_proposed)
+
             key = await self._follow(name, item)
             step = self._next_step(record, key)
             if step.is_duplicate and key.pointer.id == job_id:
-                continue  # it was confirmed between the two reads
+                continue  # the new job itself was confirmed between the two reads
+
+            # A job needs a tentative record to take the key. A duplicate deletes any such record that it has left.
             with suppress(Conflict):
                 if step is Step.TAKE_KEY:
                     if own is None or pointer_key(own.record) != name:  # else a call with the same id has come this far
@@ -140,7 +148,7 @@ class Adder:
                     return added
 
     async def admit(self, job_id: str, own: Stored, record: JobRecord) -> bool:
-        """Take a step to turn the tentative record ``own`` into a job. Return whether it was the last.
+        """Take a step to turn the tentative record ``own`` into a job. Return whether that was the last step.
 
         Unlike `add`, this never deletes or creates that record. So it succeeds once, however late it is repeated.
         Raises `Conflict` if another caller has made progress.
@@ -178,8 +186,8 @@ class Adder:
     ) -> Added | None:
         """Make the writes of a step. Return the job that does the work, or None to look again. Raises `Conflict`.
 
-        Of concurrent replacements from one producer, only the latest is written, and the others wait for that ``later``
-        call. In the same way, one write extends the deadline for all concurrent calls.
+        Of concurrent replacements from one producer, only the latest is written, and each of the others waits for its
+        ``later`` call. In the same way, one write extends the deadline for all concurrent calls.
         """
         table, holder_id, held = self._table, key.pointer.id, key.held
         if step is Step.TAKE_KEY:
@@ -187,6 +195,8 @@ class Adder:
             await table.store.put(pointer_key(record), Pointer(job_id, own.record.token).dump(), version=key.version)
             await table.write(job_id, uniqueness.confirm(own.record), own.version)
             return Added(job_id, is_duplicate=False)
+
+        # A holder that is still tentative, or overdue, must be dealt with first.
         assert held is not None
         if step is Step.CONFIRM_HOLDER:
             await table.write(holder_id, uniqueness.confirm(held.record), held.version)
@@ -194,6 +204,8 @@ class Adder:
         if step is Step.DROP_HOLDER:
             await self._expiry.drop({holder_id: held})
             return None
+
+        # The holder waits, so the new job is a duplicate.
         warn_of_other_headers(table, held.record, record)
         if step is Step.REPLACE_HOLDER:
             if later is not None and (stored_as := await asyncio.shield(later.stored_as)):
@@ -209,7 +221,10 @@ class Adder:
 
 
 def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobRecord) -> None:
-    """Warn, once for each job, if one job does the work of two calls whose headers differ, such as their tenants."""
+    """Warn if one job does the work of two calls whose headers differ, such as their tenants.
+
+    It warns once for each job name or Django task.
+    """
     names = {name for name, _ in holder.headers.items() ^ duplicate.headers.items() if not hooks.is_tracing(name)}
     if names and table.warnings.allows(title := title_of(duplicate)):
         shown = ", ".join(map(repr, sorted(names)))  # the values may be secret
@@ -222,14 +237,17 @@ def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobReco
 
 
 async def add_prepared(table: JobTable, job_id: str, record: JobRecord) -> None:
-    """Enqueue a job whose id was handed out before. A duplicate is stored as cancelled, so repeating this does nothing."""
+    """Enqueue a job whose id was handed out before.
+
+    A duplicate is stored as cancelled, so a repetition of this call does nothing.
+    """
     added = await Adder(table, is_late=True).add(job_id, record)
     if added.id != job_id:
         await table.add(job_id, uniqueness.as_duplicate(record, added.id, wall_time()))
 
 
 async def add_all_prepared(table: JobTable, jobs: Sequence[tuple[str, JobRecord]]) -> None:
-    """Do what `add_prepared` does for the jobs of one call. Those that share a unique key become one job."""
+    """Do what `add_prepared` does for the jobs of one call. Jobs that share a unique key become one job."""
     records, wall = dict(jobs), wall_time()
     groups = uniqueness.duplicates((job for job in jobs if job[1].is_unique), wall)
     ended = {other: uniqueness.as_duplicate(records[other], first, wall) for first, *rest in groups for other in rest}
@@ -238,7 +256,7 @@ async def add_all_prepared(table: JobTable, jobs: Sequence[tuple[str, JobRecord]
 
 
 async def tidy_pointers_forever(table: JobTable) -> None:
-    """Delete the pointers whose jobs have ended. They do no harm, but there is one for each key that was ever used."""
+    """Delete the pointers whose jobs have ended. They do no harm, but every key that was ever used would keep one."""
     kept = 0
     while True:
         await asyncio.sleep(_TIDY_INTERVAL + kept * _TIDY_PER_KEY)

@@ -1,8 +1,8 @@
 """Drops the jobs that have not started by their deadlines.
 
-A worker never starts such a job, and any reader drops it. So that this also happens to jobs that are neither offered
-nor read, a *notice* ``expiry/<deadline>/<id>`` is written before each record with a deadline, and dispatchers go through
-the notices in the order of time. Everything here may be repeated, also concurrently.
+A worker never starts such a job, and any reader drops it. Jobs that are neither offered nor read must be dropped too.
+So a *notice* ``expiry/<deadline>/<id>`` is written before each record with a deadline, and dispatchers go through the
+notices in the order of time. Everything here may be repeated, also concurrently.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ def deadline_in(notice: str) -> int:
 
 
 class Expiry:
-    """All methods but `sweep_forever` raise the errors of the store."""
+    """The deadlines of jobs and their notices. All methods but `sweep_forever` raise the errors of the store."""
 
     def __init__(self, table: JobTable) -> None:
         self._table = table
@@ -51,7 +51,7 @@ class Expiry:
             await self._table.store.put(_notice_of(job_id, record), wall_time())
 
     async def announce_again(self, job_id: str, record: JobRecord, began: float) -> None:
-        """Write a notice again if the record has taken so long since ``began`` that the first may have been deleted."""
+        """Write a notice again if storing its job, since ``began``, took so long that a sweep may have deleted it."""
         if wall_time() > began + _IN_FLIGHT / 2:
             with suppress(ClusterError):  # the job is stored, so its producer must not see an error
                 await self.announce(job_id, record)
@@ -61,7 +61,7 @@ class Expiry:
         await self._table.store.delete(_notice_of(job_id, record))
 
     async def read(self, job_id: str) -> Stored | None:
-        """Return a job, after settling it if it is a proposal or dropping it if it is overdue; None if it does not exist."""
+        """Return a job; None if it does not exist. A proposal is settled first, and an overdue job is dropped."""
         stored = await settle_proposal(self._table, job_id)
         if stored is None or not stored.record.expires:
             return stored
@@ -78,7 +78,7 @@ class Expiry:
         return jobs
 
     async def drop(self, jobs: Mapping[str, Stored]) -> None:
-        """Drop some waiting jobs unless they have changed since they were read, and report that."""
+        """Drop some waiting jobs unless they have changed since they were read. Count and log the dropped jobs."""
 
         async def is_dropped(job_id: str) -> bool:
             record, version = jobs[job_id]
@@ -132,7 +132,10 @@ class Expiry:
         return min(next_at, await self._review(due)) if due else next_at
 
     async def _review(self, notices: dict[str, float]) -> float:
-        """Drop the jobs of some notices, and delete those that are no longer needed. Return when to look at the rest."""
+        """Drop the overdue jobs of some notices, and delete the notices that are no longer needed.
+
+        Return when to look at the remaining notices.
+        """
         ids = {key: key.split("/", 2)[2] for key in notices}
         jobs = await self.current(await self._table.read_many([*dict.fromkeys(ids.values())]))
 

@@ -2,12 +2,13 @@
 
 ======================================================  ===========================================================
 ``step/<generation>/sent/<channel>/<n>``                the n-th value of a name, from 1, whose hash is ``channel``
-``step/<generation>/sent/<channel>/id/<hash of an id>``  a number that the value with this id is not below
+``step/<generation>/sent/<channel>/id/<hash of an id>``  the lowest number that the value with this id can have
 ======================================================  ===========================================================
 
 A sender writes the first free number, on the condition that it is free, so the values of a name have one order and no
-gaps. They are never changed, and are deleted with the steps. A sender with an id first fixes where its search begins.
-Every repetition then passes the same numbers, and finds the value if an earlier one has written it.
+gaps. Values are never changed, and are deleted with the steps. A sender with an id first stores the number at which its
+search begins. Every repetition of the call then passes the same numbers, and finds the value if an earlier try has
+written it.
 """
 
 from hashlib import sha256
@@ -23,7 +24,7 @@ _FORMAT = 1
 
 
 class SentValue(NamedTuple):
-    """A value that was sent. ``id`` is the sender's, or else a random one."""
+    """A value that was sent to a job. ``id`` is the id that the sender has given, or else a random id."""
 
     name: str
     id: str
@@ -78,7 +79,10 @@ class Inbox:
         return False
 
     async def append(self, name: str, value: bytes, sent_id: str | None, slot: int, *, is_json: bool = False) -> bool:
-        """Add a value, given a result of `first_free`. Return False if its id has been used for that name."""
+        """Add a value at the first free number from ``slot`` on, which comes from `first_free`.
+
+        Return False if ``sent_id`` has been used for that name.
+        """
         if sent_id is not None:
             try:
                 await self._store.put(key := self._id_key(name, sent_id), slot, version="")

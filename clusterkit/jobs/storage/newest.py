@@ -20,7 +20,8 @@ Page = dict[str, Stored]
 class NewestFirst:
     """One listing of the jobs of one name or all, in some states. It raises the errors of the store.
 
-    ``ask_index`` is the queue's method, and ``page_by_id`` returns the same jobs after an id, and where to continue.
+    ``ask_index`` is the queue's method, and ``page_by_id`` returns a page of the matching jobs that follow an id, with
+    the id after which to continue.
     """
 
     def __init__(
@@ -37,7 +38,10 @@ class NewestFirst:
         self._page_by_id = page_by_id
 
     async def pages(self, after: str) -> AsyncIterator[Page | None]:
-        """Yield the jobs that are older than a cursor or a job, and None for each moment of building the index."""
+        """Yield pages of the jobs that are older than a cursor or a job id.
+
+        While the index is being built, it yields None after each try.
+        """
         before, limit, has_more = await self._place_of(after), _FIRST_SORT, True
         while has_more:
             answer = await self._ask_index("newest", self._name, self._states, [*before])
@@ -65,7 +69,7 @@ class NewestFirst:
         return time_place(after, stored.record)
 
     async def _sort(self, before: TimePlace, limit: int) -> list[TimePlace]:
-        """Read all matching records, and return the newest places before one."""
+        """Read all matching records, and return up to ``limit`` of the newest places that are older than ``before``."""
         newest: list[TimePlace] = []
         last: str | None = ""
         while last is not None:
@@ -76,7 +80,7 @@ class NewestFirst:
         return sorted(newest, reverse=True)
 
     async def _read(self, places: Sequence[TimePlace]) -> Page:
-        """Return the jobs that still match, and are still in their places. One that was retried is newer by now."""
+        """Return the jobs that still match, and are still in their places. A job that was retried has a newer place."""
         ids = {place.key[:-1]: place for place in places}
         jobs, wall = await Expiry(self._table).current(await self._table.read_many([*ids])), wall_time()
         return {

@@ -1,7 +1,8 @@
-"""The records of schedules: how far each one has come, and the definitions of the saved ones.
+"""The records of schedules: how far each schedule has come, and the definitions of the saved schedules.
 
-Every schedule has a `ScheduleRecord`. A saved one also has a `Declaration` under a prefix that release 0.3.0 does not read, so
-nothing that its members do can lose it. A change writes the definition first. If it gets no further, a dispatcher completes it.
+Every schedule has a `ScheduleRecord`. A saved schedule also has its definition, a `Declaration`, under a prefix that
+release 0.3.0 does not read. So members of that release cannot lose the definition. A change writes the definition
+first. If the caller dies then, a dispatcher updates the record.
 """
 
 from collections.abc import Callable
@@ -34,7 +35,8 @@ class ScheduleTable:
     async def define(self, name: str, declaration: Declaration, *, is_new: bool = False) -> ScheduleRecord:
         """Store a new or changed schedule without enqueueing anything, so that it is listed and its downtime counts.
 
-        A schedule that ``is_new`` starts now, even if an earlier one has left a record. Return the current record.
+        A schedule that ``is_new`` starts now, even if an earlier schedule of that name has left a record. Return the
+        current record.
         """
         while True:
             stored, version = await self.read(name)
@@ -47,7 +49,10 @@ class ScheduleTable:
                 return record
 
     async def save(self, name: str, decide: Callable[[Declaration | None], Declaration]) -> tuple[Declaration, bool]:
-        """Replace the definition of a saved schedule by what ``decide`` returns. Return that, and whether it is new."""
+        """Replace the definition of a saved schedule by what ``decide`` returns.
+
+        Return the definition, and whether the schedule is new.
+        """
         while True:
             former, version = await self.read_saved(name)
             with suppress(Conflict):
@@ -59,7 +64,7 @@ class ScheduleTable:
 async def settle_proposal(table: JobTable, job_id: str) -> Stored | None:
     """Return a job. If it is a proposal and its schedule has decided, enqueue or delete it first.
 
-    Any reader may do that. It must, because the schedule shows the id of an occurrence as soon as it has decided.
+    Every reader has to do this, because a schedule shows the id of an occurrence's job as soon as it has decided.
     """
     while (stored := await table.read(job_id)) is not None and (proposal := stored.record).state == PROPOSED:
         schedule, _ = await ScheduleTable(table.store).read(proposal.schedule)

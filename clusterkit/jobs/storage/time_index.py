@@ -1,8 +1,8 @@
 """The index of jobs by the time at which they were enqueued, for listing the newest first.
 
-The index of the queue cannot gain a column, because earlier releases write it too. So this one has tables of its own,
-and its own position in the change log, which makes it right whichever release has changed a job. It is filled only when
-there are many jobs, so other programs do not pay for its upkeep. It is in use once its summary has a value.
+The index of the queue cannot gain a column, because earlier releases write it too. So the index by time has its own
+tables and its own position in the change log. That keeps it right, whichever release has changed a job. It is filled
+only when there are many jobs, so other programs do not pay for its upkeep. It is in use once its summary has a value.
 """
 
 import asyncio
@@ -68,7 +68,7 @@ class TimeIndex:
         self._try_at = 0.0
 
     async def is_usable(self, *, creates: bool) -> bool:
-        """Return whether this role may write the index. Without ``creates``, it must also be in use already."""
+        """Return whether this database role may write the index. Without ``creates``, the index must also be in use."""
         if self._is_usable or now() < self._try_at:
             return self._is_usable
         if not (creates or await has_job_tables(self._database, TIME_TABLES)):

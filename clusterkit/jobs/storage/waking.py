@@ -4,12 +4,14 @@ A job's ``waits_for`` has one word for each group of children, and one for each 
 record is stored under ``step/<generation>/waits/<token>``. The word of a value ends with its type if that is one of
 `CHECKED_TYPES`, or else with the hash under which ``step/<generation>/waits/`` has the JSON that it accepts.
 
-A parent marks one unfinished child of a group and then reads it again. A child ends and then reads its mark. So at least
-one of them notices the other. Since that child is chosen at random, n children are listed about ln(n) times, however they
-finish. In the same way, a job begins to wait and is then checked for values, and a sender writes and then reads the job.
+A parent marks one unfinished child of a group and then reads it again. A child ends and then reads its mark. So at
+least one of the two notices the other. When the marked child ends, another unfinished child is marked, or else the
+parent is woken. Since that child is chosen at random, n children are listed about ln(n) times, however they finish. In
+the same way, a job begins to wait and is then checked for values, and a sender writes and then reads the job.
 
-One group that has ended is enough, because its branch may have won a race. But each run replays all branches, so a job
-with several groups *lingers*: it is woken after a time that grows with their number, or when the last has ended.
+A job must be woken when any one of its groups has ended, because its branch may have won a race. But each run replays
+all branches, so a job with several groups *lingers*: it is woken after a delay that grows with the number of groups, or
+when the last group has ended.
 """
 
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -44,14 +46,18 @@ def group_of(child_id: str) -> str:
 
 
 class Waking:
-    """All methods raise the errors of the store."""
+    """Wakes waiting jobs. All methods raise the errors of the store."""
 
     def __init__(self, table: JobTable) -> None:
         self._table = table
         self._store = table.store
 
     async def words_for(self, generation: str, token: str, waits: Iterable[Step]) -> str:
-        """Return the ``waits_for`` of an attempt that ends at these waits, which `Value.described` has returned."""
+        """Return the ``waits_for`` of an attempt that ends at these waits.
+
+        A wait for a value is given as `Value.described` returns it. This also stores the shapes, and a list that is too
+        long for the record.
+        """
         words, shapes = [], {}
         for step in waits:
             kind = step.annotation if step.annotation in CHECKED_TYPES else ""
@@ -98,7 +104,10 @@ class Waking:
     # -- the three occasions
 
     async def after_suspension(self, job_id: str, record: JobRecord) -> bool:
-        """Wake a job that has begun to wait or to linger, or else mark its children. Return whether it was changed."""
+        """Wake a job that has begun to wait or to linger, if its wait is over already. Otherwise mark its children.
+
+        Return whether the job's record was changed.
+        """
         words = await self._words(record)
         if await self._has_value(record, words):
             return await self._wake(job_id, record)
@@ -186,7 +195,7 @@ def _groups_in(words: list[str]) -> list[str]:
 
 
 def is_lingering(record: JobRecord) -> bool:
-    """Return whether some of the groups have ended, so that the job is due soon."""
+    """Return whether some of a job's groups of children have ended, so that the job is due soon."""
     return record.waits_for.endswith(_LINGERING)
 
 
@@ -199,5 +208,8 @@ def _list_key(generation: str, token: str) -> str:
 
 
 def _mark_key(child_id: str, *, is_last: bool = False) -> str:
-    """Return the key of a mark. A lingering job ignores the earlier marks of all its groups, so it sets a second one."""
+    """Return the key of the mark on a child.
+
+    A lingering job ignores the marks that it has set in each group. It sets a second kind, with ``is_last``.
+    """
     return f"{STEP}{child_id.partition('.')[0]}/{'last' if is_last else 'awaited'}/{child_id}"

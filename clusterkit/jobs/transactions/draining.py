@@ -3,15 +3,16 @@
 Storing a job and then deleting its row is not enough. If the drainer dies or is paused in between, the job may run and
 expire, and would then be stored again. So a row takes four steps:
 
-1. Its job is stored as a placeholder with a random mark. That neither runs nor expires.
-2. The row gets that mark, unless it has one. This succeeds once, and is the decision.
+1. Its job is stored as a placeholder with a random mark. A placeholder neither runs nor expires.
+2. The row gets that mark, unless it has a mark already. This succeeds once, and is the decision.
 3. The placeholder with the row's mark is replaced by the job. Any other placeholder of that row is deleted.
 4. The row is deleted.
 
-A row with a mark never gets a placeholder that counts again. So if it has none, step 3 was done, whatever became of the job.
+Once a row has a mark, no new placeholder can get that mark. So if a marked row has no placeholder, step 3 was done,
+whatever became of the job.
 
-Unique jobs wait before step 3 until the pass has read all rows, so that a job cannot start while its duplicates still arrive.
-Meanwhile the placeholders of those duplicates are replaced by cancelled jobs.
+Unique jobs wait before step 3 until the pass has read all rows, so that a job cannot start while its duplicates still
+arrive. Meanwhile the placeholders of those duplicates are replaced by cancelled jobs.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -51,13 +52,13 @@ class Outbox(Protocol):
         """Return the number of rows."""
 
     async def mark(self, ids: list[str], mark: str) -> dict[str, str]:
-        """Give those of some rows a mark that have none. Return the marks of all of them that exist."""
+        """Give ``mark`` to each of these rows that has no mark yet. Return the mark of each row that exists."""
 
     async def delete(self, ids: list[str]) -> None:
         """Delete rows."""
 
     def close(self) -> None:
-        """Release the connection, if it has its own."""
+        """Release the outbox's connection, if it has its own."""
 
 
 class _Decided(NamedTuple):
@@ -69,7 +70,10 @@ class _Decided(NamedTuple):
 
 
 class Drain:
-    """One pass over an outbox. It begins at the first row, because transactions do not commit in the order of their ids."""
+    """One pass over an outbox.
+
+    It begins at the first row, because transactions do not commit in the order of their ids.
+    """
 
     def __init__(self, table: JobTable, outbox: Outbox) -> None:
         self.moved = 0
@@ -82,7 +86,10 @@ class Drain:
         self._settled: set[str] = set()  # those of them for which step 3 is done
 
     async def run(self) -> int:
-        """Move all rows that can be moved, and return their number. Raises the errors of the store and of the outbox."""
+        """Move all rows that can be moved, and return their number.
+
+        Raises the errors of the store and of the outbox.
+        """
         after, pages = "", 0
         while rows := await self._outbox.read(after, PAGE):
             pages += 1
@@ -125,7 +132,10 @@ class Drain:
         self._decided |= {row.id: _Decided(row.job_id, jobs[row], marks[row.id]) for row in jobs if row.id in marks}
 
     async def _finish(self, *, keeps_unique: bool) -> set[str]:
-        """Take steps 3 and 4, and return the rows that are deleted. With ``keeps_unique``, one row of each key stays."""
+        """Take steps 3 and 4, and return the ids of the deleted rows.
+
+        With ``keeps_unique``, one row of each unique key stays for a later call.
+        """
         unique = [(row_id, row.record) for row_id, row in self._decided.items() if row.record.is_unique]
         groups = {group[0]: group for group in duplicates(unique, wall_time())}
         firsts = await self._each(groups, lambda first: self._collapse(groups[first]))
@@ -143,7 +153,10 @@ class Drain:
         return done
 
     async def _each(self, row_ids: Iterable[str], step: Callable[[str], Awaitable[T]]) -> list[T | None]:
-        """Take a step for some rows concurrently, so that their writes share commits. A row that is at fault stays."""
+        """Take a step for some rows concurrently, so that their writes share commits.
+
+        If a row itself causes an error, it is added to `refused`, and its result is None.
+        """
 
         async def guarded(row_id: str) -> T | None:
             try:
@@ -155,12 +168,17 @@ class Drain:
         return await gather_all(map(guarded, row_ids))
 
     async def _hold(self, row: Row, record: JobRecord, mark: str) -> str:
-        """Store a placeholder, or find one of another drainer. Return the mark for the row; empty if it has to wait."""
+        """Store a row's placeholder, or find the placeholder that another drainer has stored for it.
+
+        Return the mark that the row should get; empty if the row has to wait.
+        """
         held = hold(record, Placeholder(row.id, mark, self._outbox.name))
         while True:
             with suppress(Conflict):
                 self._stored[row.id] = Stored(held, await self._table.write(row.job_id, held, ""))
                 return mark
+
+            # The job's id is in use. If a job with the same name has it, the row is a duplicate.
             if (stored := await self._table.read(row.job_id)) is None:
                 continue
             if (found := placeholder_in(stored.record)) is None:
@@ -170,6 +188,8 @@ class Drain:
                     return DUPLICATE
                 self.refused[row.id] = f"the id {row.job_id!r} belongs to a job named {stored.record.name!r}"
                 return ""
+
+            # A placeholder has the id. If it is for another row, this row waits, unless that placeholder is abandoned.
             if found.row == row.id:
                 self._stored[row.id] = stored
                 return found.mark
@@ -185,7 +205,10 @@ class Drain:
         return (await self._outbox.mark([other.row], other.mark)).get(other.row) != other.mark
 
     async def _placeholder(self, row_id: str) -> Stored | None:
-        """Return the placeholder that has the mark of a row, or delete one that has another. It may be out of date."""
+        """Return a row's placeholder if it has the row's mark; the result may be out of date.
+
+        Otherwise step 3 counts as done for the row, and a placeholder of the row with another mark is deleted.
+        """
         row, seen = self._decided[row_id], self._stored.pop(row_id, None)
         while stored := seen or await self._table.read(row.job_id):
             if (found := placeholder_in(stored.record)) is None or found.row != row_id:
@@ -200,7 +223,10 @@ class Drain:
         return None
 
     async def _collapse(self, group: list[str]) -> str | None:
-        """Cancel the jobs of some `duplicates`, except the first that still has its placeholder. Return that row."""
+        """Cancel the jobs of one group of `duplicates`, except the first that still has its placeholder.
+
+        Return the id of that job's row, or None if no row is left.
+        """
         while len(group) > 1 and not await self._renew(group[0], group[1:]):
             found = zip(group[1:], await self._each(group[1:], self._placeholder), strict=True)
             self._stored |= (left := {row_id: stored for row_id, stored in found if stored})
@@ -211,10 +237,11 @@ class Drain:
         return group[0]
 
     async def _renew(self, row_id: str, others: list[str]) -> bool:
-        """Write the placeholder of a row again, with the deadline that its duplicates need. Return whether it has one.
+        """Write a row's placeholder again, with the deadline that its duplicates need. Return False if it is gone.
 
-        Another drainer may be about to cancel it for a job that it saw waiting before the other rows were committed. That
-        job may have started too early for them. The new version makes that drainer look again.
+        Another drainer may be about to cancel this placeholder, as a duplicate of a job that it saw waiting before the
+        other rows were committed. That job may have started too early to do the work of those rows. The new version
+        makes that drainer look again.
         """
         while stored := await self._placeholder(row_id):
             record = stored.record

@@ -1,4 +1,6 @@
-"""The application's connections of psycopg, asyncpg and SQLAlchemy. No library is imported unless the program has done so.
+"""The application's connections of psycopg, asyncpg and SQLAlchemy.
+
+None of these libraries is imported unless the program has done so.
 
 The methods for a blocking connection never suspend, so that the same code serves blocking callers.
 """
@@ -41,7 +43,10 @@ class Driver(ABC):
 
 
 class _Psycopg(Driver):
-    """It makes its own cursors, because the connection's own may have other placeholders and rows."""
+    """A connection of psycopg 3.
+
+    This creates its own cursors, because the application may have chosen another style of parameters or of rows.
+    """
 
     async def is_in_transaction(self) -> bool:
         idle = sys.modules["psycopg"].pq.TransactionStatus.IDLE
@@ -84,7 +89,10 @@ class _Asyncpg(Driver):
 
 class _SqlAlchemy(Driver):
     async def _use(self, work: Callable[[Any], T]) -> T:
-        """Call ``work`` with a blocking ``Connection``. That of a session belongs to the session's transaction."""
+        """Call ``work`` with a blocking ``Connection``.
+
+        For a session, it is the connection of the session's transaction.
+        """
 
         def use(blocking: Any) -> T:
             return work(blocking if is_one_of(blocking, "sqlalchemy.engine", "Connection") else _of_session(blocking))

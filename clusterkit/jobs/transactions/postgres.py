@@ -30,20 +30,20 @@ _REMEDY = "let an administrator run what `clusterkit store ddl --outbox --grant 
 
 
 class Address(NamedTuple):
-    """Where the table is. It is outdated after a restart of the server, and after a restore."""
+    """Where the outbox's table is. An address is outdated after a restart of the server, and after a restore."""
 
     database: str
     server: str
-    """When the server has started. Nothing else that any role may read tells it from a copy of its files."""
+    """When the server has started. Of all that any role may read, only this tells a server from a copy of its files."""
     schema: str
-    """Quoted, if it needs to be."""
+    """The name of the schema, quoted if it needs to be."""
     schema_oid: int
     table_oid: int
 
     def probe(self) -> str:
-        """Return the query for `problem_in`. It cannot fail, which would abort the application's transaction.
+        """Return the query for `problem_in`. It cannot fail, since a failure would abort the application's transaction.
 
-        These functions see the table even if it is newer than the snapshot of that transaction.
+        The functions that it calls see the table even if it is newer than the snapshot of that transaction.
         """
         return f"""
             SELECT CAST(current_database() AS text), {_SERVER}, CAST(current_user AS text),
@@ -70,7 +70,10 @@ class Address(NamedTuple):
 
 
 async def set_up(database: Database | None) -> Address:
-    """Find or create the table with the node's own connection, so that no transaction of the application holds a lock."""
+    """Find or create the table.
+
+    This uses the node's own connection, so that no transaction of the application holds a lock.
+    """
     if database is None or database.sqlite is not None:
         kept = "on the ring" if database is None else "in SQLite"
         raise ConfigError(
@@ -124,7 +127,7 @@ class PostgresOutbox:
         return int((await self._database.query(f"SELECT count(*) FROM {OUTBOX_TABLE_NAME}"))[0][0])
 
     async def mark(self, ids: list[str], mark: str) -> dict[str, str]:
-        """Give those of some rows a mark that have none. Return the marks of all of them that exist."""
+        """Give ``mark`` to each of these rows that has no mark yet. Return the mark of each row that exists."""
         return {row[0]: row[1] for row in await self._database.query(_MARK, ids, mark)}
 
     async def delete(self, ids: list[str]) -> None:
