@@ -3,8 +3,9 @@
 An exporter may be slow or unreachable, so it runs in a thread, and the child waits only for a limited time:
 
 - After a failure it waits for up to `_TIMEOUT`, unless an export has already outlasted that and has not ended since.
-- After any other attempt it waits likewise, but after the first `_ALLOWANCE` for no more than `_SHARE` of its time. Otherwise
-  the export follows within `_DELAY`, together with the spans of the next attempts.
+- After any other attempt it waits likewise. But once it has waited for `_ALLOWANCE` in all, it spends no more than
+  `_SHARE` of its time on waiting. If it does not wait, the export follows within `_DELAY`, together with the spans of
+  the next attempts.
 """
 
 import threading
@@ -20,7 +21,10 @@ _SHARE = 0.02
 
 
 class Exporting:
-    """The exports of one child. They are numbered, and one that has ended includes all that were wanted before it began."""
+    """The exports of one child.
+
+    Requests for an export are numbered. An export serves all requests that were made before it began.
+    """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()

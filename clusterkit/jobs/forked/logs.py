@@ -26,7 +26,7 @@ class Logged(NamedTuple):
     fields: dict[str, Any]
     """All attributes of the record. Those that are not plain values are text here."""
     objects: dict[str, bytes]
-    """Those other attributes, pickled."""
+    """The attributes that are not plain values, pickled."""
     message: str
     formatted: bytes | None
     """The result of the handler's formatter, pickled; None without one."""
@@ -77,7 +77,10 @@ class Loggers(NamedTuple):
         return cls(logging.root.manager.disable, by_name)
 
     def imitate(self) -> list[logging.Handler]:
-        """Configure these loggers here too, whatever imports have done to them. Return the handlers to `forward`."""
+        """Give this process the worker's loggers, whatever imports have done to them.
+
+        Return the handlers to `forward`.
+        """
         logging.disable(self.disabled_level)
         for name, (level, propagate, disabled, handlers) in self.by_name.items():
             logger = logging.getLogger(name)

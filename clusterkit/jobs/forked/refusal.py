@@ -1,7 +1,7 @@
 """Keeps the children of a nursery away from the SQLite files that were in use when it was forked.
 
-`clusterkit.jobs.forked.inheritance` finds those files. A child notices that its job is about to use one when it opens a
-connection with `sqlite3`, or prepares a statement on an inherited one, such as a pool keeps.
+`clusterkit.jobs.forked.inheritance` finds those files. A child notices that its job is about to use such a file when
+the job opens a connection with `sqlite3`, or prepares a statement on an inherited connection, such as a pool keeps.
 """
 
 import os
@@ -41,11 +41,11 @@ class Refusal:
         self._pid = 0
 
     def begin(self, files: dict[FileId, str], inherited: list[sqlite3.Connection]) -> None:
-        """In a nursery, make inherited connections to some files fail, and refuse new ones with an explanation.
+        """In a nursery, make inherited connections to some files fail, and refuse new connections with an explanation.
 
-        Their descriptors become read-only, and those of logs lead to a folder. Neither can be written or locked for
-        writing. A new connection would take its locks through the inherited descriptor of the log's index, so other
-        drivers fail too.
+        The descriptors of the files become read-only, and those of SQLite's write-ahead logs are pointed at a folder.
+        Neither can be written or locked for writing. A new connection would take its locks through the inherited
+        descriptor of the log's index, so other drivers fail too.
         """
         for descriptor, file in list(open_files()):
             if file in files or header_of(descriptor).startswith(_LOG_OR_INDEX):
@@ -64,8 +64,11 @@ class Refusal:
             self._unwatched = []
 
     def _watch_all(self, connections: list[sqlite3.Connection]) -> None:
-        """Watch the inherited connections. One that was in a call at the fork blocks any caller forever."""
-        bound: list[sqlite3.Connection] = []  # to one thread, which is not in a call if it is this one
+        """Watch the inherited connections, each from a thread of its own.
+
+        A connection that was in a call at the time of the fork blocks any caller forever.
+        """
+        bound: list[sqlite3.Connection] = []  # those that are closed, or that only their own thread may use
 
         def watch(db: sqlite3.Connection) -> None:
             if not self._watch(db):
@@ -77,6 +80,7 @@ class Refusal:
         deadline = machine_time() + _WATCH_TIMEOUT
         for thread in threads:
             thread.join(max(0.0, deadline - machine_time()))
+        # A connection that belongs to this thread is not in a call, and any other refuses without blocking.
         for db in bound:
             self._watch(db)
 

@@ -1,7 +1,7 @@
 """Takes the context of a job's function from its child process to the worker, which logs on its behalf.
 
-A `contextvars.Context` cannot be pickled. So each variable travels under the name that it has in a module, and each value
-is pickled alone: one that cannot travel does not affect the others.
+A `contextvars.Context` cannot be pickled. So each variable travels under the name that it has in a module, and each
+value is pickled alone: a value that cannot travel does not affect the others.
 """
 
 import io
@@ -24,7 +24,7 @@ class Surroundings(NamedTuple):
     """The context variables, the span and the Sentry scope of some code."""
 
     variables: dict[tuple[str, str], bytes]
-    """By module and name."""
+    """The pickled values, by the module and the global name of their variables."""
     tracked: bytes
 
     @classmethod
@@ -55,7 +55,10 @@ class Surroundings(NamedTuple):
 
 @lru_cache(maxsize=1_024)
 def _place_of(variable: ContextVar[Any]) -> tuple[str, str] | None:
-    """Find a global variable that holds it. Modules that were imported first are the likeliest to be in the worker too."""
+    """Return the module and the name of a global that holds a context variable.
+
+    The first match counts, because modules that were imported early are the likeliest to be in the worker too.
+    """
     for module_name, module in sys.modules.copy().items():
         if issubclass(type(module), ModuleType):
             for name, value in object.__getattribute__(module, "__dict__").copy().items():  # loads no lazy module

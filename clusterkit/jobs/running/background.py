@@ -30,7 +30,7 @@ class Background:
             self._errors.append(error)
 
     async def finish(self, *, raises: bool) -> None:
-        """Wait until all functions have returned, and raise the first of their exceptions if it ``raises``."""
+        """Wait until all functions have returned. With ``raises``, then raise the first of their exceptions."""
         await self._thread.run_outside(lambda: None)
         if raises and self._errors:
             raise self._errors[0]

@@ -1,8 +1,9 @@
 """Finds out which of the failures in one run belong to the exception with which the function has ended.
 
-One step name serves both the items of a loop and the tries of one payment. A retry must send the mail that has failed,
-although the next one has succeeded, and must not repeat the first try of a payment whose second has. So a failure that
-is followed by a success of its name stays, unless the run shows that this was other work:
+One step name serves both the items of a loop and the tries of one payment. In a loop, a retry must send the mail that
+has failed, although the next mail has succeeded. But it must not repeat the first try of a payment whose second try has
+succeeded. So a failure that is followed by a success of the same name stays stored, unless the run shows that the
+success was other work:
 
 - The function has raised the failure, and has not made the same call again.
 - The calls were concurrent, as in a ``gather``, and one of them has made the attempt fail.
@@ -24,7 +25,7 @@ class Failures:
 
     def __init__(self) -> None:
         self.repeated: set[str] = set()
-        """The failures whose call was made again, until that is stored."""
+        """The keys of the failures whose call was made again. A key is removed when that fact is stored."""
         self._errors: dict[str, BaseException] = {}
         self._calls: dict[str, int] = {}  # the number of calls of each name
         self._calls_before: dict[str, int] = {}  # for each failure, that number when the function got it
@@ -69,14 +70,17 @@ class Failures:
         return Blame(chained, raised | concurrent, calls)
 
     def incomplete(self, error: BaseException) -> set[str]:
-        """Return the failures that were stored without what the function has read, if nothing else is wrong."""
+        """Return the keys of the failures whose stored exceptions lack something that the function has tried to read.
+
+        The set is empty unless ``error`` consists only of such `AttributeError` exceptions.
+        """
         errors = self._errors.copy()
         owners = [{key for key in errors if was_lost_from(errors[key], leaf)} for leaf in _attribute_errors(error)]
         return set[str]().union(*owners) if all(owners) else set()
 
 
 def _attribute_errors(error: BaseException) -> list[AttributeError]:
-    """Return the parts of an exception if all of them are of that class."""
+    """Return the parts of an exception if each is an `AttributeError`; otherwise an empty list."""
     leaves = [*leaves_of(error)]
     found = [leaf for leaf in leaves if type(leaf) is AttributeError]
     return found if len(found) == len(leaves) else []

@@ -25,7 +25,7 @@ lent_connections: ContextVar[Callable[[], AbstractContextManager[None]] | None] 
 def like_a_request(*, keeps: bool = True) -> AbstractContextManager[None]:
     """Return a block in which a job's function treats Django's database connections as a request does.
 
-    Unless it ``keeps`` them, they are closed even if ``CONN_MAX_AGE`` has not passed.
+    Without ``keeps``, the connections are closed even if ``CONN_MAX_AGE`` has not passed.
     """
     lent = lent_connections.get()
     return with_own_connections(keeps=keeps) if lent is None else lent()
@@ -50,7 +50,10 @@ async def in_request_thread(work: Callable[[], T]) -> T:
 
 
 class _KeptConnections(list[Any]):
-    """Closes what ``CONN_MAX_AGE`` keeps open when its thread ends, which would else wait for the garbage collector."""
+    """A thread's connections that ``CONN_MAX_AGE`` keeps open.
+
+    They are closed when the thread ends, instead of waiting for the garbage collector.
+    """
 
     def __del__(self) -> None:
         for connection in self:
@@ -60,7 +63,10 @@ class _KeptConnections(list[Any]):
 
 @contextmanager
 def _in_thread(connections: Any, *, keeps: bool) -> Iterator[None]:
-    """Close broken and expired connections before and after. One that is in a transaction already belongs to a test."""
+    """Close broken and expired connections before and after the block.
+
+    A connection that is in a transaction already belongs to a test, and is left alone.
+    """
     foreign = [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
     kept = vars(_thread).setdefault("kept", _KeptConnections())
 
@@ -111,7 +117,8 @@ def close_sqlite_connections() -> None:
 def delaying_requests(seconds: float) -> Iterator[None]:
     """Let Django's new requests wait until the block ends, or ``seconds`` have passed since it began.
 
-    A site whose requests overlap always has a connection open. This gives the running ones time to close theirs.
+    A site whose requests overlap always has a connection open. The delay gives the running requests time to close their
+    connections.
     """
     ended, deadline = threading.Event(), machine_time() + seconds
 

@@ -41,7 +41,7 @@ class Outcome(NamedTuple):
     error: BaseException | None = None
     undecided_hooks: tuple[str, ...] = ()
     breaks_wait: bool = False
-    """Whether this counts although the job has begun to wait, because a hook has failed."""
+    """Whether this outcome counts although the job has begun to wait, because a hook has failed."""
 
 
 class Observer(Protocol):
@@ -120,7 +120,7 @@ class Invocation(NamedTuple):
         raise outcome.error
 
     def _left_hooks(self, outcome: Outcome | None, error: BaseException, waiting: hooks.Wait) -> Outcome:
-        """Return the outcome after an exception has come out of the hooks. It may be one of their own."""
+        """Return the outcome after an exception has come out of the hooks. A hook may have raised it itself."""
         if outcome is None or error is not outcome.error:
             outcome = self._raised(error)
         _drop_own_frames(error)
@@ -134,7 +134,7 @@ class Invocation(NamedTuple):
             args, kwargs = self.kind.unpack_arguments(self.record.args, self.record.kwargs)
         except BaseException as error:  # noqa: BLE001 - the classes of arguments may raise anything
             return Outcome(partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=_summary(error)), error)
-        if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # not without its limit
+        if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # its key is unknown
             refusal = partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=self.record.error)
             return Outcome(refusal, ClusterError(self.record.error))
         self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
@@ -200,7 +200,10 @@ class Invocation(NamedTuple):
         return Outcome(partial(transitions.give_up, **details), error)
 
     def _returned(self, result: Any) -> Outcome:
-        """Pack a result. One that cannot be stored is not retried, because that would only repeat the side effects."""
+        """Pack a result. If it cannot be stored, the job is not retried, since that would only repeat the side effects.
+
+        If it cannot be stored, the job fails for good, since a retry would only repeat the side effects.
+        """
         try:
             packed = self.kind.pack_result(result, self.max_payload)
         except BaseException as cause:  # noqa: BLE001 - the class of a result may raise anything
@@ -222,7 +225,7 @@ def soft_limit_of(job: RunningJob, seconds: float) -> SoftLimit:
 
 
 def failure(error: BaseException, chance: float) -> Outcome:
-    """Return the outcome of an attempt that has failed outside its function. It is retried whatever ``retry_on`` says."""
+    """Return the outcome of an attempt that has failed outside its function. ``retry_on`` does not apply to it."""
     return Outcome(partial(transitions.fail, error=_summary(error), traceback="", chance=chance), error)
 
 
@@ -247,7 +250,7 @@ def _retry_later(
 
 
 def _summary(error: BaseException) -> str:
-    """Describe an exception in a line. A `RetryJob` would hide the real failure, so it includes its cause."""
+    """Describe an exception in a line. The cause of a `RetryJob` is included, since that is the real failure."""
     text = f"{name_of(error)}: {text_of(error)}".removesuffix(": ")
     cause = cause_of(error) if issubclass(type(error), RetryJob) else None
     if cause is not None and not (text_of(cause) and text_of(cause) in text):

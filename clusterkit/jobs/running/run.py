@@ -1,11 +1,11 @@
 """One run of a job's function: it replays the stored steps, performs and stores the new ones, and suspends the job.
 
-The law is that a job does what one straight run would do, however often it waits. So whatever the function has learned
-from a call is stored before anything follows from it:
+However often a job waits, it must do what one straight run would do, in which the function is never left. So whatever
+the function has learned from a call is stored before anything follows from it:
 
 - The result or the exception of a step is stored before the function gets it.
-- The end of a wait and the cancellation of a step are stored before the next new step or wait begins, and before the job
-  is suspended. If the worker dies earlier, nothing has depended on them.
+- The end of a wait and the cancellation of a step are stored before the next new step or wait begins, and before the
+  job is suspended. If the worker dies earlier, nothing has depended on them.
 
 Each call is written once, as a coroutine. In a thread without an event loop that coroutine blocks wherever it would
 await, so it never yields: that is the blocking form.
@@ -90,7 +90,7 @@ class Run:
     def __init__(self, owner: Owner, link: Link, began: float) -> None:
         self.is_suspended = False
         self.warnings: set[str] = set()
-        """For the worker to log when the function has ended."""
+        """The warnings for the worker to log when the function has ended."""
         self._owner, self._link = owner, link
         self._began = self._returned_at = began
         self._branches = Branches(self._suspend)
@@ -121,7 +121,7 @@ class Run:
 
     @property
     def _is_reacting(self) -> bool:
-        """Whether a call has just returned, so that what the function does now follows from that and not from a timer."""
+        """Whether a call has just returned, so that the function now acts on that and not on a timer."""
         return wall_time() - self._returned_at <= _MOMENT
 
     # -- all calls
@@ -149,7 +149,10 @@ class Run:
                 self._branches.calls.__exit__()
 
     async def _open(self, call: Call) -> None:
-        """Read the stored steps. Branches wait for the first one, and then go on together, so their writes share a commit."""
+        """Read the stored steps.
+
+        Other branches wait for the branch that reads. They then continue together, so that their writes share a commit.
+        """
         with self._branches.looking:
             while call.takes_turns and self._opening is not None:
                 await self._opening.wait()
@@ -234,20 +237,24 @@ class Run:
             with self._branches.running:
                 stored, is_stopping = await self._find(call)
             is_new = stored is None
+            # An earlier run has cancelled this step, so this run will probably cancel it too.
             if stored is not None and stored.cancelled_after:
                 await self._await_cancellation(call, stored)
                 is_new = not (stored.result or stored.error)
+
             if stored is None or is_new:
                 if is_stopping and not call.is_nested:
                     await self._leave(call, None)
                 stored = await self._perform(call, results, invoke)
             await self._turn(call)
         except asyncio.CancelledError as error:
+            # Only a cancellation by the function itself, such as a timeout, is part of the job's history.
             if task is not None and task.cancelling() > earlier and not self._is_over:
                 self._failures.add(call.key, call.work, call.begun, error)
                 if is_new:
                     self._note_cancellation(call)
             raise
+
         if stored.error:
             raise self._failure(call, unpack_failure(stored.exception))
         return results.unpack(stored.result, stored)
@@ -274,11 +281,14 @@ class Run:
             self._branches.order.leave(call.key)
 
     async def _perform(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Step:
+        """Invoke the function of a new step, and store its result or its exception."""
         problem = f"the result of step {call.step.name!r} cannot be stored"
         with self._branches.running:
+            # What the function has learned so far must be stored before the step has any effect.
             await self._save()
             if self._is_over and not call.is_nested:
                 raise asyncio.CancelledError
+
             try:
                 result = await invoke()
                 with failing_job(problem):
@@ -286,6 +296,8 @@ class Run:
             except Exception as error:
                 if self._is_over and (self._owner.is_cancelled or not self.is_suspended):  # nobody can handle it
                     raise
+
+                # Store the exception before the function gets it. This run raises the original, and later runs a copy.
                 failed = self._with_failure(call.step._replace(annotation="", result=b""), error)
                 if (stored := await self._store(call, failed)).exception != failed.exception:
                     if isinstance(error, SoftTimeout):  # it came while the result was stored, and must not get lost
@@ -371,7 +383,10 @@ class Run:
     # -- ending the run
 
     async def _leave(self, call: Call, wait: Step | None) -> None:
-        """Leave the function, at a wait or before a step. This returns if the wait should look again while steps run."""
+        """Leave the function at a ``wait``, or with None before a step.
+
+        For a call that takes turns, this returns if the wait should look again while other branches continue.
+        """
         if not call.takes_turns:
             if wait is None:
                 self._branches.is_leaving = True
@@ -380,7 +395,10 @@ class Run:
         await (self._branches.hold_back(call.key) if wait is None else self._branches.park(call.key, wait))
 
     def _suspend(self, others: list[Step] | None = None) -> None:
-        """Begin to leave the function. ``others`` are given by a call that takes no turns, and raises `Suspended` itself."""
+        """Begin to leave the function.
+
+        A call that takes no turns gives its own waits as ``others``, and raises `Suspended` itself.
+        """
         if self.is_suspended:
             return
         self.is_suspended, task = True, self._owner._task  # noqa: SLF001 - see `Owner`
@@ -392,9 +410,12 @@ class Run:
 
     async def finish(self, error: BaseException | None) -> None:
         """Store what is left when the function has ended. Raises `Suspended` if the job waits."""
+        # End the calls that still wait, and undo the cancellation with which `_suspend` has left the function.
         self._branches.close(asyncio.CancelledError)
         if self._cancelled_task is not None:
             self._cancelled_task.uncancel()
+
+        # After a wait or a failure the function may run again, and must then find all that this run has learned.
         try:
             if self._owner.is_cancelled or not (self.is_suspended or isinstance(error, Exception | None)):
                 return
@@ -408,6 +429,8 @@ class Run:
             for task in list(self._tasks):
                 with suppress(RuntimeError):  # its loop is closed
                     task.get_loop().call_soon_threadsafe(task.cancel)
+
+        # `_blame` may itself suspend the job, to run a step again.
         if error is not None and self._failures and not self.is_suspended:
             await self._blame(error)
         if self.is_suspended:
@@ -419,8 +442,8 @@ class Run:
     async def _blame(self, error: BaseException) -> None:
         """Tell the worker which failures to forget.
 
-        If the function has only missed a part of a stored exception, which a straight run would have had, it gets the
-        real one in another run. That uses no attempt.
+        The function may have failed only because a stored exception lacks a part that the original had. Then the job
+        runs again without using an attempt, and repeats the step to get the original exception.
         """
         await self.ask("blame", self._failures.blame(error))
         incomplete = self._failures.incomplete(error)

@@ -1,11 +1,11 @@
 """``soft_timeout``: raises `SoftTimeout` inside a function that runs too long, once, so that it can clean up.
 
-An ``async`` function is cancelled, and gets a `SoftCancellation` in the stead of the `asyncio.CancelledError`. That is both, so
-the locks, task groups and drivers on its way unwind as after any cancellation.
+An ``async`` function is cancelled, and gets a `SoftCancellation` instead of the `asyncio.CancelledError`. That class
+derives from both exceptions, so the locks, task groups and drivers on its way unwind as after any cancellation.
 
-A plain function must be in the main thread, as it is in a job's process. It gets a signal, which also ends a blocking call.
-The signal is neither SIGALRM nor SIGUSR1, which jobs and servers use themselves, and a thread sends it, so no timer of the
-process is taken either.
+A plain function must be in the main thread, as it is in a job's process. It gets a signal, which also ends a blocking
+call. The signal is neither SIGALRM nor SIGUSR1, which jobs and servers use themselves, and a thread sends it, so no
+timer of the process is taken either.
 """
 
 import asyncio
@@ -60,7 +60,10 @@ class SoftLimit:
         self._on_reached()
 
     def call(self, function: Callable[[], T]) -> T:
-        """Call a plain function. It has no limit in another thread than the main one, as only tests arrange."""
+        """Call a plain function under the limit.
+
+        Outside the main thread no limit applies. Only tests call it there.
+        """
         if self._left is None or threading.current_thread() is not threading.main_thread() or is_simulated():
             return function()
         began, thread, has_ended = machine_time(), threading.get_ident(), threading.Event()
@@ -113,7 +116,7 @@ class SoftLimit:
 
     @coroutine
     def _drive(self, work: Awaitable[T], seconds: float) -> Generator[Any, Any, T]:
-        """Do what ``await`` does, but replace the exception of one cancellation."""
+        """Do what ``await`` does, but cancel the task after ``seconds``, and deliver that as a `SoftCancellation`."""
         task, steps, is_requested = asyncio.current_task(), _awaited(work), False
         assert task is not None
         earlier = task.cancelling()

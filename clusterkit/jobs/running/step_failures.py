@@ -1,7 +1,8 @@
 """Stores the exception of a step, and rebuilds it in later runs so that the same ``except`` clause catches it.
 
-Nothing is pickled or imported, and no ``__init__`` runs. The class is looked up among the loaded ones, including those
-that have moved or that a function defines. If it is not loaded, no clause can name it, and a class of its name with its loaded bases stands in.
+Nothing is pickled or imported, and no ``__init__`` runs. The exception's class is looked up among the loaded classes,
+including those that have moved or that a function defines. If the class is not loaded, no ``except`` clause can name
+it. A new class then stands in, with the same name and with the bases that are loaded.
 
 Arguments and attributes are kept if they are plain values, or of a class that a step could return. Of any other object,
 such as an HTTP response, only a part is kept: see `clusterkit.jobs.running.step_remains`.
@@ -40,7 +41,7 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
 
 
 def leaves_of(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception, or for a group all those in it that are no groups."""
+    """Yield an exception itself, or for a group all exceptions in it that are not groups."""
     pending = [error]
     while pending:
         error = pending.pop()
@@ -50,7 +51,7 @@ def leaves_of(error: BaseException) -> Iterator[BaseException]:
 
 
 def was_lost_from(rebuilt: BaseException, missing: AttributeError) -> bool:
-    """Return whether an `AttributeError` is about something that an exception was stored without."""
+    """Return whether an `AttributeError` is about a part that was left out when ``rebuilt`` was stored."""
     if not isinstance(missing.obj, Remains):
         return False
     values = [value for error in chain_of(rebuilt) for value in (*args_of(error), *state_of(error).values())]
@@ -174,7 +175,10 @@ def _unpack_value(packed: list[Any]) -> Any:
 
 
 def _class_for(names: list[str]) -> Any:
-    """Return the first of these classes, or one that is a subclass of all those that are loaded."""
+    """Return the class of a stored exception, given its name and then the names of its bases.
+
+    If that class is not loaded, return a stand-in that derives from the bases that are.
+    """
     if (kind := exception_at(names[0])) is not None:
         return kind
     lineage = [name.partition(":")[2] for name in names]

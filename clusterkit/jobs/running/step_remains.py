@@ -1,7 +1,8 @@
 """The part that a stored exception keeps of an object that cannot be stored, such as an HTTP response.
 
-That is its public numbers and flags, because its strings may hold secrets. A response also keeps its headers, which
-say when to ask again, except those whose names suggest a credential. The headers of a request are never kept.
+Only the object's public numbers and flags are kept, because its strings may hold secrets. A response also keeps its
+headers, which say when to ask again, except those whose names suggest a credential. The headers of a request are never
+kept.
 """
 
 import re
@@ -35,7 +36,7 @@ class Remains:
 
 
 class StoredHeaders(Remains, Mapping[str, Any]):
-    """The headers of a response, whose names ignore case. A value of None was not stored.
+    """The headers of a response, whose names ignore case. A value of None stands for a header that was not stored.
 
     Unless it ``is_mapping``, it returns None for a missing name, as the `email.message.Message` of urllib does.
     """

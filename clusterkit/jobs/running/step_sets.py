@@ -33,7 +33,7 @@ def _parts_of(value: Any) -> Any:
 
 
 def set_warning(job: str, source: str, verb: str) -> str:
-    """Return the warning for a set. ``verb`` says how it has got to the job."""
+    """Return the warning for a set. ``source`` says where it came from, and ``verb`` is "pass", "return" or "send"."""
     return (
         f"job {job} has steps and gets a set {source}. The order of a set differs between processes, so a loop over it"
         f" may repeat some items and skip others when the job is resumed: {verb} a list instead, as from sorted(items),"

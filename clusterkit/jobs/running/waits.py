@@ -1,6 +1,7 @@
 """The three things that a job can wait for: a time, its children, and a value that is sent to it.
 
-Each stores the step with which it begins, and says whether and when it has ended. `clusterkit.jobs.running.run` does the rest.
+Each stores the step with which it begins, and says whether and when it has ended. `clusterkit.jobs.running.run` does
+the rest.
 """
 
 import asyncio
@@ -27,7 +28,10 @@ Ask = Callable[..., Awaitable[Any]]
 
 
 class Sleep:
-    """A wait that ends after ``seconds``. The other waits add what may end them earlier; None then means no deadline."""
+    """A wait that ends after ``seconds``.
+
+    Its subclasses add what may end a wait earlier. For them ``seconds`` is a timeout, or None for no deadline.
+    """
 
     def __init__(self, ask: Ask, seconds: float | None) -> None:
         self._ask = ask
@@ -120,7 +124,7 @@ class Value(Sleep):
     ) -> None:
         super().__init__(ask, seconds)
         self._expected, self._job_id, self._lock = expected, job_id, lock
-        self._slot = 0  # the value that it has reserved, or else the next one to be sent
+        self._slot = 0  # the number of the value that it has reserved, or else of the next value to be sent
         self._reserved: set[int] = set()  # the overview's set, while that has this wait's reservation
         self._unfit: set[int] = set()
 
@@ -132,6 +136,9 @@ class Value(Sleep):
         """Reserve a value that was sent in time. Without one, return a `TimeoutError` once the time is over."""
         if step.ended:
             return End(step.ended, (step.result,))
+
+        # Go through the sent values in their order. The deadline is checked first, so that a value which is sent in
+        # time cannot slip in between the search and that check.
         is_over, taken = _is_over(step, overview), overview.taken.setdefault(step.channel, set())
         async with self._lock or nullcontext():
             self._slot = 0
@@ -144,10 +151,12 @@ class Value(Sleep):
                 if 0 < step.until < sent.at:
                     self._slot += 1  # so that this late value does not wake the job again and again
                     break
+                # Another wait may have reserved this value during the read.
                 if self._slot not in taken and (value := self._fitting(step, sent)) is not None:
                     self._reserved = taken
                     taken.add(self._slot)
                     return End(sent.at, (value,))
+
         text = f"nothing was sent for {step.channel!r} within {step.timeout:g} s"
         return End(step.until, error=TimeoutError(text)) if is_over else None
 
@@ -163,7 +172,7 @@ class Value(Sleep):
         return None if problem else packed
 
     def described(self, step: Step, end: End | None) -> Step:
-        """Return the step with the value that it has taken, or with the number and shape of the awaited one."""
+        """Return the step with the value that it has taken, or else with the number and shape of the awaited value."""
         if end is None:
             return step._replace(slot=self._slot, annotation=self._expected.annotation, result=self._expected.shape)
         return step if end.error else step._replace(slot=self._slot, result=end.results[0])

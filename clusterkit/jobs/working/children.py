@@ -1,7 +1,7 @@
 """The children of one ``call`` or ``map``: storing their plan, starting them, and collecting their results.
 
 Items and results may be large and the link to the store slow. So everything is read and written in batches that are
-limited in bytes, and after an error it continues behind the last batch that has succeeded.
+limited in bytes, and after an error the work continues behind the last batch that has succeeded.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class Parent(NamedTuple):
 
 
 def check_size(size: int, limit: int, what: str) -> None:
-    """Raise `MessageTooLarge`."""
+    """Raise `MessageTooLarge` if ``size`` is above ``limit``. ``what`` names the value in the message."""
     if size > limit:
         raise MessageTooLarge(f"{what} needs {size:,} bytes, and the maximum is {limit:,}")
 
@@ -82,8 +82,10 @@ def _plan_key(generation: str, group: str, index: int) -> str:
 async def store_plan(parent: Parent, key: str, group: str, values: list[list[Any]]) -> str:
     """Store the records of some children, so that every attempt starts the same ones. Return their group.
 
-    That is ``group``, unless an earlier attempt has begun to store the same items for this step.
+    The result is ``group``, unless an earlier attempt has begun to store the same items for this step. Then its group
+    is continued.
     """
+    # Check the children, and add their parent's headers if those fit. The digest identifies the items.
     store, children, digest = parent.table.store, [], sha256()
     for value in values:
         child = load(JobRecord, key, value)
@@ -93,11 +95,15 @@ async def store_plan(parent: Parent, key: str, group: str, values: list[list[Any
         )
         headers = {**parent.record.headers, **child.headers}
         children.append(child._replace(headers=child.headers if header_problem(headers) else headers))
+
+    # A plan of several batches keeps a note of its progress, so that a later attempt can continue it.
     note_key, written = f"{STEP}{parent.generation}/planning/{key}", 0
     if is_long := sum(map(_size_of, children)) > _BATCH_BYTES:
         match await parent.persist(partial(store.get, note_key)):
             case [bytes(items), str(begun), int(number)] if items == digest.digest():
                 group, written = begun, number
+
+    # Each batch is written in parts that fit into one value of the store.
     for batch in _batches(children[written:], _size_of):
         parts = {}
         for part in _batches(batch, lambda child: _size_of(child) + _RECORD_SIZE, parent.max_payload):
@@ -110,7 +116,10 @@ async def store_plan(parent: Parent, key: str, group: str, values: list[list[Any
 
 
 async def _put_missing(table: JobTable, parts: dict[str, Any], tries: list[None]) -> None:
-    """Write some keys. A write that has timed out has often arrived, so a repetition looks first."""
+    """Write some keys. A write that has timed out has often arrived, so a repetition skips the keys that exist.
+
+    ``tries`` is an empty list at the first call, and counts the calls.
+    """
     present = await table.store.get_many(parts) if tries else {}
     tries.append(None)
     await table.store.put_many({key: part for key, part in parts.items() if key not in present})
@@ -130,7 +139,9 @@ class Children:
         self._read_size = _FIRST_READ
 
     async def look(self, until: float, wall: float) -> End | None:
-        """Start the children that need it, and return how they have ended; None until all have, or ``until`` has passed.
+        """Start the children that need it, and return how they have ended.
+
+        The result is None while some are unfinished and ``until`` has not passed.
 
         The error is `JobFailed` or `JobCancelled` for the first child that has no result, or else `TimeoutError`.
         """
@@ -164,7 +175,10 @@ class Children:
     # -- reading
 
     async def _read(self, start: int) -> dict[str, JobRecord | None]:
-        """Read the next batch of children. Its length follows from the sizes in the last one."""
+        """Read the next batch of children.
+
+        The batch's length follows from the sizes of the records in the last batch.
+        """
         ids = self._ids[start : start + self._read_size]
         self._read_size = max(1, len(ids) // 2)  # in case this fails
         values = await self._table.store.get_many(map(job_key, ids))
@@ -178,7 +192,7 @@ class Children:
             self._ended[child] = record._replace(args=b"", kwargs=b"")
 
     async def _refresh(self) -> None:
-        """Read on from the first unfinished child, until there is another one."""
+        """Read on from the first child that was unfinished, and stop at a child that is still unfinished."""
         self._read_size = 1
         while self._first_open < len(self._ids):
             if self._ids[self._first_open] not in self._ended:
@@ -191,7 +205,7 @@ class Children:
     # -- starting and cancelling
 
     async def _start_all(self, *, is_over: bool) -> None:
-        """Go through all children once. Add those that are missing, and retry those that the parent's retry includes."""
+        """Go through all children once. Add the missing children, and retry those that the parent's retry includes."""
         plan, index = {}, 0
         while self._known < len(self._ids):
             found = await self._read(self._known)
@@ -234,7 +248,7 @@ class Children:
             await self._parent.persist(partial(add_missing, batch, []))
 
     async def _start(self, start: Callable[[str], Awaitable[object]], children: list[str]) -> None:
-        """Start children, and take that back if their parent was cancelled or deleted meanwhile."""
+        """Start children. If their parent was cancelled or deleted meanwhile, cancel or delete them again."""
         parent = self._parent
 
         @uninterrupted

@@ -1,4 +1,4 @@
-"""A worker's checks of a job's keys before it claims it."""
+"""The checks of a job's keys that a worker makes before it claims the job."""
 
 import logging
 from functools import partial
@@ -19,7 +19,8 @@ _MAX_ERROR = 500  # characters
 async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> JobRecord:
     """Return a job with the ``concurrency_key`` that this worker computes.
 
-    If that fails, the job keeps the key that it has. One without a key gets the error, and its attempt refuses to run it.
+    If that fails, the job keeps the key that it has. A job without a key gets the error, and its attempt then refuses
+    to call the function.
     """
     if not kind.options.key_limit:
         return transitions.with_key(record, "")
@@ -39,7 +40,7 @@ async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> Job
 
 
 def warn_of_missing_unique_key(kind: JobType, record: JobRecord) -> None:
-    """Warn once if a job of a unique function was enqueued by a producer that did not know that."""
+    """Warn once if a job's function is declared unique, but its producer has given the job no unique key."""
     if not (record.unique or record.schedule or record.parent):
         warn_once(
             logger,

@@ -8,7 +8,8 @@ Rules:
 - A token becomes a start when its function has been called, and counts for one more period from then.
 - A worker that cannot renew its lease gives up the attempts that hold a token and still wait for a child process.
 - A block is the same conditional write wherever it is made. So a worker that gets no answer writes the block itself.
-- The unanswered copy may still add its tokens, at any later time. The worker removes those without counting a start.
+- The unanswered copy may still add its tokens, at any later time. The worker removes such tokens without counting a
+  start.
 """
 
 import asyncio
@@ -44,7 +45,10 @@ class Rates:
         self._unanswered: dict[str, deque[str]] = {}  # by job name, the tokens that a late block may add
 
     def next_block(self, options: JobOptions) -> tuple[Block, Awaitable[list[str]]]:
-        """Return the block that is about to be written, and the result of that. Add to the block before any await."""
+        """Return the block that is about to be written, and an awaitable for the limit's tokens after that write.
+
+        Add to the block before any await.
+        """
         name, (limit, period) = options.name, options.rate
         if name not in self._open:
             self._open[name] = Block(name, limit, period, [], {}, []), self._tasks.spawn(self._write(name), name)

@@ -39,7 +39,7 @@ class Holder(Protocol):
 
     id: str
     is_stopping: bool
-    """Whether its worker wants the job back at the next step."""
+    """Whether the worker is stopping, so that the job should go back to the queue before its next step."""
 
     @property
     def record(self) -> JobRecord:
@@ -95,6 +95,7 @@ class StepStore:
             raise asyncio.CancelledError
 
     async def _mark(self) -> None:
+        """Add `HISTORY` to the job's needs, before a step is stored in format 2."""
         async with self._marking:
             if not self._needs_history:
                 await self._amend(partial(transitions.require, feature=HISTORY))
@@ -107,7 +108,11 @@ class StepStore:
     # -- reading
 
     async def open(self, is_ordered: bool) -> Overview:
-        """Read all stored steps. This is the first operation. If the first step ``is_ordered``, one write prepares for it."""
+        """Read all stored steps. This is the first operation.
+
+        ``is_ordered`` says that the first step will have a position. A new job then gets `HISTORY` in the same write as
+        its generation.
+        """
 
         def begin(record: JobRecord) -> JobRecord:
             record = record._replace(generation=record.generation or JobIds().next(wall_time()))
@@ -156,9 +161,9 @@ class StepStore:
     # -- writing
 
     async def store(self, key: str, step: Step, is_late: bool = False) -> Step:
-        """Store a step or the start of a wait unless another attempt has, and return the stored one.
+        """Store a step or the start of a wait, unless another attempt has done so. Return the step that is stored.
 
-        Raises `MessageTooLarge`.
+        A step ``is_late`` if it has ended after its attempt was cancelled. Raises `MessageTooLarge`.
         """
         check_size(len(step.result), self._job.max_payload, "its result")
         if step.needs_history and not is_late:
@@ -174,6 +179,7 @@ class StepStore:
         return stored
 
     async def _put_first(self, key: str, step: Step) -> Step:
+        """Write a step unless a result or a wait is stored under its key, and return the step that counts."""
         version = ""
         while True:
             with suppress(Conflict):
@@ -193,7 +199,7 @@ class StepStore:
         return await self.store(key, step._replace(group=group, children=len(children)))
 
     async def save(self, steps: Mapping[str, Step]) -> None:
-        """Add to stored waits how they have ended, and to steps that they were cancelled."""
+        """Store how some waits have ended, and that some steps were cancelled."""
         async with self._lock:
             new = [key for key, step in steps.items() if (key, step.ended, step.cancelled_after) not in self._saved]
             if new:
@@ -206,20 +212,23 @@ class StepStore:
         while True:
             item = await self._store.item(self._key(key))
             stored = Step.load(key, item.value) if item.exists else None
-            if not step.is_wait:
+
+            # Merge what the function has learned into the stored step.
+            if not step.is_wait:  # it was cancelled, perhaps after its result was stored
                 fits = len(step.result) <= self._job.max_payload
                 new = stored or step._replace(at=at, result=step.result * fits)
                 lasted = max(step.cancelled_after, new.cancelled_after)
                 new = new._replace(cancelled_after=lasted, position=step.position, pause=step.pause)
             elif stored is None:
                 raise asyncio.CancelledError  # the job was deleted
-            elif not step.ended:
+            elif not step.ended:  # the wait continues, and the function has got branches since it began
                 new = stored._replace(is_ordered=True)
             elif stored.ended not in (0.0, at, self._steps[key].ended):
                 self.ending = transitions.release  # another attempt was first, and the next run follows that
                 raise asyncio.CancelledError
             else:
                 new = step._replace(at=stored.at, until=stored.until, enqueued=stored.enqueued, ended=at)
+
             with suppress(Conflict):
                 await self._store.put(self._key(key), new.dump(), version=item.version)
                 self._remember(key, new)
@@ -227,7 +236,7 @@ class StepStore:
                 return
 
     async def note_repeated(self, keys: list[str]) -> None:
-        """Add to stored failures that the function has made their calls again."""
+        """Mark some stored failures as repeated: the function has made the same calls again."""
         async with self._lock:
             await each(self._note_repeated, [key for key in keys if key in self._steps])
 
@@ -270,7 +279,10 @@ class StepStore:
         self._blame = blame
 
     async def forget_incomplete(self, keys: set[str]) -> bool:
-        """Do what `forget` does, if that may include some failures that were stored incompletely. Say if it may."""
+        """Do what `forget` does, including the incompletely stored failures ``keys``, and return True.
+
+        If any of these failures has to stay, forget nothing and return False.
+        """
         blame = self._blame._replace(chained={*self._blame.chained, *keys})
         if not keys <= {*to_forget(self._steps, blame)}:
             return False
@@ -279,7 +291,10 @@ class StepStore:
         return True
 
     async def forget(self) -> None:
-        """Forget the failures that the next attempt has to try again. Call this before the attempt's failure is stored."""
+        """Forget the failures that the next attempt has to try again.
+
+        Call this before the attempt's failure is stored.
+        """
         if not (keys := to_forget(self._steps, self._blame)) or not await self._is_current():
             return
         async with self._lock:
