@@ -200,9 +200,9 @@ class Invocation(NamedTuple):
         return Outcome(partial(transitions.give_up, **details), error)
 
     def _returned(self, result: Any) -> Outcome:
-        """Pack a result. If it cannot be stored, the job is not retried, since that would only repeat the side effects.
+        """Pack a result.
 
-        If it cannot be stored, the job fails for good, since a retry would only repeat the side effects.
+        If the result cannot be stored, the job is not retried, since that would only repeat the side effects.
         """
         try:
             packed = self.kind.pack_result(result, self.max_payload)
