@@ -102,10 +102,10 @@ def missed(count: int | None) -> str:
 
 
 class Notices:
-    """The prompt's notices about members. A new member gets one for `MemberJoined`, but none for its `MemberUp`."""
+    """The prompt's notices about members. A new member is announced at `MemberJoined`, and not again at `MemberUp`."""
 
     def __init__(self) -> None:
-        self._came: set[str] = set()
+        self._came: set[str] = set()  # members that have just joined, and whose `MemberUp` is still to come
 
     def of(self, event: Event, me: str) -> str:
         """Return the notice for an event seen by the node ``me``, or an empty string if there is none."""

@@ -58,7 +58,7 @@ def read_members(words: Sequence[str]) -> list[NamedMember]:
 
 
 def read_address(words: Sequence[str]) -> str:
-    """Read the address of a node: as `read_node`, or ``HOST:PORT``; raises `Failure`."""
+    """Read the address of a node, written as for `read_node` or as ``HOST:PORT``; raises `Failure`."""
     if len(words) != 1 or "@" in words[0]:
         return read_node(words)
     with as_usage(f"{_FORMS}; or HOST:PORT"):
@@ -101,7 +101,7 @@ def _dialable(node: NodeId) -> str:
 
 
 def read_member(words: Sequence[str]) -> NamedMember:
-    """Read one member: its name, a triple, or ``NAME@HOST:PORT``; raises `Failure`."""
+    """Read one member, written as ``NAME``, ``NAME HOST PORT`` or ``NAME@HOST:PORT``; raises `Failure`."""
     if len(words) == 1 and "@" not in words[0]:
         with as_usage(_FORMS):
             return NamedMember(check_name(words[0]))

@@ -103,7 +103,7 @@ def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...
 
 
 def run_stream(settings: Settings, read: Callable[[ReconnectingSession], Coroutine[Any, Any, None]]) -> None:
-    """Run ``read`` on a connection to the selected node, until Ctrl-C, `Enough`, or the end of stdout's reader."""
+    """Run ``read`` on a connection to the selected node, until Ctrl-C, `Enough`, or stdout's pipe is closed."""
     connection = ReconnectingSession(client_of(settings), settings.timeout, settings.node)
     with suppress(Enough):
         run_following(closing(connection, while_read(read(connection))))
@@ -112,7 +112,7 @@ def run_stream(settings: Settings, read: Callable[[ReconnectingSession], Corouti
 def counting(
     settings: Settings, shown: Callable[[Event], str], count: int | None, counted: Sequence[str]
 ) -> Callable[[Event], None]:
-    """Return a function that prints an event, and raises `Enough` after ``count`` of the ``counted`` types."""
+    """Return a function that prints an event, and raises `Enough` after ``count`` events of ``counted`` types."""
 
     def show(event: Event) -> None:
         nonlocal count

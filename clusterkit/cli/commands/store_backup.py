@@ -107,7 +107,7 @@ async def _blocks(connection: ReconnectingSession) -> AsyncIterator[Block]:
 
 
 class _RemoteTarget:
-    """The `Target` in the node at the other end of a connection."""
+    """The `Target` of an import, which forwards each step to the node at the other end of a connection."""
 
     def __init__(self, connection: ReconnectingSession) -> None:
         self._connection = connection

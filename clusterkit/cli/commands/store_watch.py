@@ -20,7 +20,7 @@ _COUNTED = ("KeyPut", "KeyDeleted")
 
 
 def watch_store(settings: Settings, store: str, options: Mapping[str, Any], count: int | None) -> None:
-    """Print events until Ctrl-C, or ``count`` keys and changes."""
+    """Print events until Ctrl-C, or until ``count`` keys and changes have been printed."""
     settings.speaks_json = wants_json(settings.output)
     run_stream(
         settings, lambda connection: _follow(connection, store, options, counting(settings, as_line, count, _COUNTED))

@@ -95,7 +95,7 @@ async def _repeat(work: Callable[[], Awaitable[None]], interval: float) -> None:
 
 
 def _customer() -> str:
-    """Choose a customer. The first ones shop most."""
+    """Choose a customer. Customers at the start of the list are chosen most often."""
     return _CUSTOMERS[int(len(_CUSTOMERS) * rng("demo").random() ** 3)]
 
 

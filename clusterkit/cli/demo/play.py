@@ -239,7 +239,7 @@ class Play:
         return "" if is_complete else f"the carts are not fully replicated: {status}"
 
     async def _attempt_job(self) -> tuple[list[str], list[str]]:
-        """Have all nodes attempt this round's job. Return the nodes that say they ran it, and all its recorded runs."""
+        """Have all nodes attempt this round's job. Return the nodes that claim a run, and the runs on record."""
         name = f"daily-report-{self.rounds + 1}"
         file = self._cluster.folder / f"{name}.txt"
         file.touch()

@@ -34,7 +34,7 @@ class Names:
         self._kept: dict[tuple[str, ...], tuple[float, list[Found]]] = {}
 
     def forget(self) -> None:
-        """Clear the cache: another node is addressed now."""
+        """Clear the cache, because the prompt now addresses another node."""
         self._kept.clear()
 
     def nodes(self) -> list[Found]:

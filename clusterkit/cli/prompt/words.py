@@ -58,7 +58,7 @@ def split(line: str) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The end of a line: its command, if any, and the arguments typed so far."""
+    """The position of the next word in a line: the command, if any, and the arguments typed so far."""
 
     path: tuple[str, ...]
     command: click.Command
@@ -79,7 +79,7 @@ class Place:
 
 
 def find_place(tree: click.Command, words: Sequence[str]) -> Place | None:
-    """Find the place of the next word; None if the words name no command."""
+    """Find the `Place` of the word that follows ``words``; None if they name an unknown command."""
     path: list[str] = []
     arguments: list[str] = []
     command, waiting = tree, ""
@@ -126,7 +126,7 @@ def unfinished(text: str) -> tuple[list[str], str] | None:
 
 
 def keys_of(lines: Iterable[str], tree: click.Command) -> list[str]:
-    """List the cache and ring keys in lines, without duplicates, the latest first."""
+    """List the cache and ring keys that earlier command lines used, in the order of ``lines``, without duplicates."""
     found: dict[str, None] = {}
     for line in lines:
         if (parts := unfinished(f"{line} ")) is None or (place := find_place(tree, parts[0])) is None:

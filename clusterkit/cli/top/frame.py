@@ -46,13 +46,13 @@ class Frame:
 
     @property
     def shown_actors(self) -> list[Row]:
-        """The program's actors, including `keys`, and then those of the node itself."""
+        """The program's actors, including `keys`, followed by the node's internal actors."""
         rows = [*self.actors, *self.keys]
         return sorted(rows, key=lambda row: ((row["name"] or "").startswith(_INTERNAL), _actor_order(row, self.sort)))
 
     @property
     def data(self) -> dict[str, Any]:
-        """The frame for a program."""
+        """The frame as plain data, for the JSON output."""
         events = [as_json(event) for event in self.events]
         return {
             "node": dict(self.node),
@@ -161,7 +161,9 @@ def next_sort(sort: str) -> str:
 
 
 def allot(lines: int, wanted: Sequence[int]) -> list[int]:
-    """Divide lines among tables. Small tables get all they need, and the others share the rest, earlier ones first.
+    """Divide lines among tables. Small tables get all they need, and the others share the rest evenly.
+
+    Lines that cannot be shared evenly go to the earlier tables.
 
     >>> allot(10, [3, 2, 2]), allot(10, [20, 2, 20]), allot(5, [9, 9]), allot(0, [1])
     ([3, 2, 2], [4, 2, 4], [3, 2], [0])
