@@ -1,8 +1,13 @@
 """Decides whether a request is answered: its Host, the page that sent it, and the application's own check.
 
-Over plain HTTP, a browser sends no Sec-Fetch-Site, and a proxy usually changes Host, so that no Origin matches it. The
-page's own requests for data have no Origin. Those that have one are for its scripts, which hold no data, and for changes.
-A change then needs a token, which only the page can read. Ignoring the port instead would trust every server on that host.
+Plain HTTP behind a proxy is the hard case. The browser then sends no Sec-Fetch-Site, and the proxy usually changes
+Host, so that the page's own Origin does not match Host. The page makes three kinds of request:
+
+- Requests for data have no Origin, so they pass.
+- Requests for scripts have an Origin. They pass anyway, because the scripts hold no data.
+- Changes have an Origin too. They need a token, which only the page can read.
+
+Comparing Origin and Host without their ports would avoid the token, but would trust every server on that host.
 """
 
 import inspect

@@ -13,7 +13,10 @@ _MAX_POINTS = 400
 
 
 class Point(NamedTuple):
-    """The whole cluster since the previous point. Rates are per second, and durations are None without calls."""
+    """The figures of the whole cluster since the previous point.
+
+    Rates are per second. The durations are None if no call was timed.
+    """
 
     at: float
     calls: float
@@ -43,15 +46,20 @@ class History:
             before = self._pulses.get(name)
             if before is None or before["incarnation"] != pulse["incarnation"] or pulse["at"] <= before["at"]:
                 continue
+
+            # The pulses hold running totals, so a rate is the difference between two of them.
             calls, errors, cpu = (
                 max(0.0, pulse[total] - before[total]) / (pulse["at"] - before["at"])
                 for total in ("handled", "errors", "cpu")
             )
             members[name] |= {"calls": calls, "cpu": cpu}
             rates.append((calls, errors))
+
+            # Scale the member's sample to its rate of calls, so that it has its true weight in the cluster's histogram.
             timed = Counter(dict(pulse["durations"])) - Counter(dict(before["durations"]))
             for bucket, count in timed.items():  # a busy member times a smaller part of its calls
                 durations[bucket] = durations.get(bucket, 0.0) + count * max(calls, 1e-9) / timed.total()
+
         self._pulses = pulses
         if rates:
             calls, errors = map(sum, zip(*rates, strict=True))
@@ -63,7 +71,7 @@ class History:
         return [point for point in self.points if point.at > at]
 
     def pause(self) -> None:
-        """Forget the totals, so that the next point does not average over a time in which nobody asked."""
+        """Forget the totals, so that the next point does not average over a time in which no page was open."""
         self._pulses = {}
 
 
