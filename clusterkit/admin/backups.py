@@ -31,7 +31,7 @@ class _Export(NamedTuple):
 
 
 class BackupCommands:
-    """Has a method for each of `OPTIONS`."""
+    """Runs the backup commands. Each command in `OPTIONS` is a method of the same name."""
 
     def __init__(self, stores: Stores) -> None:
         self._stores = stores

@@ -1,7 +1,8 @@
 """The jobs in a database, for a command that uses no member.
 
-It joins no ring, leaves no record of itself, runs no job and creates no table. Each change is the conditional write
-that a member would make, so members may start and stop meanwhile. They notice it at their next poll of the change log.
+Such a command joins no ring, leaves no record of itself, runs no job and creates no table. Each change is the same
+conditional write that a member would make, so members may start and stop meanwhile. They notice the change at their
+next poll of the change log.
 """
 
 from collections.abc import AsyncIterator

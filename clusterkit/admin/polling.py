@@ -1,8 +1,8 @@
 """Streams that a node keeps open for clients, which poll them: the watches of stores and the subscriptions of topics.
 
-A `Stream` is the same for every client. Those of `clusterkit.connect` end with their connection (see
-`clusterkit.client.streams`). An admin client may ask through any member, so its `PolledStreams` instead stay open for
-ten seconds between two requests.
+Both kinds of client use `Stream`. The streams of a `clusterkit.connect` client end with its connection (see
+`clusterkit.client.streams`). An admin client may ask through any member, so `PolledStreams` instead keeps its streams
+open for ten seconds between two requests.
 """
 
 import asyncio
@@ -20,7 +20,10 @@ _IDLE = 10.0  # seconds between two requests
 
 
 class StreamItem(NamedTuple):
-    """One element of a reply to a poll, and about how many bytes it has. If it ``can_wait``, more will follow soon."""
+    """One element of a reply to a poll, and its approximate size in bytes.
+
+    ``can_wait`` means that more items will follow soon, so this item alone does not trigger a reply.
+    """
 
     fields: Any
     size: float
@@ -28,11 +31,14 @@ class StreamItem(NamedTuple):
 
 
 Items = AsyncGenerator[StreamItem | None, None]
-"""The source of a stream. It first yields None, when it has begun."""
+"""The source of a stream. Its first element is None, which says that the source has begun."""
 
 
 class Stream:
-    """Reads a source one batch ahead of the client, until ``task`` is cancelled. Several items fit into ``room`` bytes."""
+    """Reads a source one batch ahead of the client, until ``task`` is cancelled.
+
+    A batch has at most ``room`` bytes, unless it is a single larger item.
+    """
 
     def __init__(self, items: Items, room: int, tasks: Tasks) -> None:
         self._room = room
@@ -70,7 +76,7 @@ class Stream:
         self._progress.set()
 
     async def begun(self) -> None:
-        """Wait until the source has begun, and raise what it raises before that. The stream then ends."""
+        """Wait until the source has begun. If the source fails first, raise its error; the stream has then ended."""
         try:
             await self._progress.wait()
         except BaseException:
@@ -80,7 +86,7 @@ class Stream:
             raise self._error
 
     async def poll(self, wait: float) -> list[Any] | None:
-        """Return the next items, or none after ``wait`` seconds. Returns None when the stream has ended."""
+        """Return the next batch, which may be empty after ``wait`` seconds. Return None when the stream has ended."""
         if not self._is_due and not self.task.done():
             self._progress.clear()
             await wait_for_event(self._progress, wait)
@@ -94,7 +100,10 @@ class Stream:
 
 
 class PolledStreams:
-    """The open streams of one kind, by number. Errors call them by these nouns, and the limit raises ``too_many``."""
+    """The open streams of one kind, by number.
+
+    ``singular`` and ``plural`` name that kind in error messages. Opening a stream beyond the limit raises ``too_many``.
+    """
 
     def __init__(self, singular: str, plural: str, too_many: type[ClusterError], room: int) -> None:
         self._singular, self._plural, self._too_many = singular, plural, too_many

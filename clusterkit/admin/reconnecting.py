@@ -44,7 +44,7 @@ class ReconnectingClient:
                         return _Dialled(opened[-1], candidate)
                     except (OSError, ClusterError) as error:
                         self.failures.append((format_host_port(*address), error))
-            raise OSError  # `connect_first` goes on to the next address only after this class
+            raise OSError  # `connect_first` goes on to the next address only after an `OSError`
 
         try:
             with suppress(OSError):

@@ -57,7 +57,7 @@ class Others:
     # -- views
 
     async def check(self, timeout: float) -> RingViews:
-        """Collect the view of every member, even one that is down, or the reason why it gave none."""
+        """Ask every member for its view, even members that are down. ``silent`` says why some gave no view."""
         me = self._kernel.id.name
         others = [node for node in self._ring.nodes if node.name != me]
         answers = await asyncio.gather(*(self._view(node, timeout) for node in others))
@@ -131,7 +131,8 @@ def fold(views: list[RingView], *, whole: int | None = None) -> list[RingView]:
     """Shorten views by removing what can be inferred.
 
     ``reaches`` keeps only its False entries. If ``members`` repeats an earlier view, it becomes None and ``same`` names
-    that view. At most ``whole`` views keep their ``members``; in the remaining ones ``same`` is None too.
+    that view. At most ``whole`` views keep their ``members``; a further view that repeats none of them has
+    None for both fields.
 
     >>> views = [{"name": name, "members": {"a": 1}, "reaches": {"a": name == "a", "b": True}} for name in "ab"]
     >>> fold(views)[1]

@@ -2,10 +2,11 @@
 
 - ``schedules``, with the ``name`` of a job, ``prefix``, ``after`` and ``limit``, answers with ``schedules``, which has the
   fields of each `ScheduleInfo` without the arguments, and with ``more``.
-- ``schedule``, with a ``name`` and ``changes``, answers with that one in ``schedules``, and perhaps with a ``warning``.
-- ``unschedule``, with a ``name``, answers with ``changed``: 1, or 0 if a member declares it.
+- ``schedule``, with a ``name`` and ``changes``, answers with that schedule in ``schedules``, and perhaps a ``warning``.
+- ``unschedule``, with a ``name``, answers with ``changed``: 1, or 0 if a member's code declares the schedule.
 
-``changes`` are those of ``change_schedule``. With a ``job`` and a timing they also create a schedule.
+``changes`` are the keyword arguments of ``change_schedule``. If they include a ``job``, and an ``expression`` or
+``every``, a schedule that is not saved yet is created.
 """
 
 from dataclasses import asdict
@@ -26,17 +27,23 @@ _MAX_ROWS = 1_000
 
 
 async def answer_schedules(jobs: "JobQueue", command: str, options: dict[str, Any], room: int) -> JobsReply:
-    """Answer one request in at most ``room`` bytes. Raises `ConfigError`, `UsageError`, `UnknownSchedule` and `NoQuorum`."""
+    """Answer one request. A list of schedules takes at most ``room`` bytes.
+
+    Raises `ConfigError`, `UsageError`, `UnknownSchedule` and `NoQuorum`.
+    """
     if command == "schedules":
         return await _list(jobs, options, room)
+
     name, changes = checked_text(options.get("name"), "name"), options.get("changes", {})
     if not isinstance(changes, dict):
         raise ConfigError(f"changes is {show(changes)}: it must be a map")
     if command == "unschedule":
-        await jobs.schedule(name)
+        await jobs.schedule(name)  # raises `UnknownSchedule`
         return {"changed": int(await jobs._remove_stored_schedule(name))}  # noqa: SLF001 - the member's own code stays
     if not changes:
         return {"schedules": [_fields(await jobs.schedule(name))]}
+
+    # Change the saved schedule. If there is none, save a new one, provided that it has a job and a timing.
     changes = _with_json_arguments(changes)
     unfit = None
     try:
@@ -46,6 +53,8 @@ async def answer_schedules(jobs: "JobQueue", command: str, options: dict[str, An
             raise
         info = await jobs.save_schedule(name, **changes)
         unfit = _problem_with_arguments(jobs, changes)
+
+    # The reply has room for one warning. That a member's code overrides the saved schedule matters most.
     warning = unfit or (misleading_step(info.expression) if "expression" in changes else None)
     if "job" in changes and not any(info.job in worker.jobs for worker in (await jobs._workers()).values()):  # noqa: SLF001
         warning = warning or f"no running worker has a job named {info.job!r}"
@@ -55,7 +64,7 @@ async def answer_schedules(jobs: "JobQueue", command: str, options: dict[str, An
 
 
 def _with_json_arguments(changes: dict[str, Any]) -> dict[str, Any]:
-    """Mark the arguments among some changes, so that they are converted to their annotated types."""
+    """Mark ``args`` and ``kwargs`` in ``changes`` as JSON, so that they are converted to the job's annotated types."""
     from clusterkit.jobs.declaring.json_values import JsonDict, JsonList  # noqa: PLC0415 - jobs are loaded on demand
 
     if isinstance(changes.get("args"), list):
@@ -66,7 +75,10 @@ def _with_json_arguments(changes: dict[str, Any]) -> dict[str, Any]:
 
 
 def _problem_with_arguments(jobs: "JobQueue", changes: dict[str, Any]) -> str | None:
-    """Say why a new schedule does not fit this member's version of its job. Other workers may have another."""
+    """Say why the arguments of a new schedule do not fit this member's version of the job, or return None.
+
+    That is only a warning, because other workers may have another version.
+    """
     try:
         if (kind := jobs._known.get(changes["job"])) is not None:  # noqa: SLF001 - hidden from programs
             kind.pack_arguments(changes.get("args", []), changes.get("kwargs") or {})

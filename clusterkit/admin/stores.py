@@ -171,7 +171,7 @@ class StoreCommands:
 
 
 async def _events_of(changes: RingWatch) -> Items:
-    """Yield the events of a watch. Before `Synced` they fill a reply; afterwards, each is sent as soon as possible."""
+    """Yield the events of a watch. Before `Synced` they are batched; afterwards, each is sent at once."""
     async with changes:
         yield None
         is_synced = False

@@ -53,7 +53,7 @@ ENCRYPTION_REQUIRED = f"{ALL_ENCRYPTED}, and that is required"
 
 
 class Thresholds(NamedTuple):
-    """The seconds after which something that is slow is reported."""
+    """The seconds after which a slow handler, lock, subscriber or job is reported."""
 
     handler: float | None = None
     """None means the handler's own timeout or `Config.call_timeout`, whichever is longer."""
@@ -71,7 +71,7 @@ def checked_thresholds(given: Any) -> Thresholds:
 
 
 def positional(*values: str) -> tuple[str, ...]:
-    """Return the last arguments of a command, such that none of them is read as an option.
+    """Return the positional arguments of a command, after ``--`` if any of them looks like an option.
 
     >>> positional("room"), positional("-room")
     (('room',), ('--', '-room'))
