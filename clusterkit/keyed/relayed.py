@@ -1,4 +1,4 @@
-"""`Relayed`: a client's message to a key, which its member can take back when the client moves to another one."""
+"""`Relayed`: a client's message to a key, which a member can withdraw when the client moves to another member."""
 
 import asyncio
 from dataclasses import dataclass
@@ -14,14 +14,14 @@ class Relayed:
 
     client: str
     task: asyncio.Task[Any]
-    """The task that sends it: the request's task at first, and a background task once a cast has returned."""
+    """The task that sends the message: the request's task at first, and a background task once a cast has returned."""
     call: Call | None = None
-    """The latest attempt to deliver it."""
+    """The latest attempt to deliver the message."""
     cast: list[Any] | None = None
     """Once a cast has returned to the client: its class, key, handler, args, kwargs and headers."""
     is_withdrawn: bool = False
     is_final: bool = False
-    """Whether it fails if its attempt is refused. Another attempt would come after its client's later messages."""
+    """Whether a refusal is final, because another attempt would arrive after the client's later messages."""
 
     def attempted(self, call: Call) -> None:
         """Note an attempt."""

@@ -1,12 +1,12 @@
 """The clock that wakes this node's keys when an alarm is due, even if their actors are stopped.
 
-It keeps the times of the next minutes, and only a few later ones. A running actor sets its own after each save. Those
-of the other keys are found through their notices (`clusterkit.keyed.model.notices`), once a minute and whenever the
-holders change. A due key is woken again every second until a snapshot with a later time is saved.
+The clock keeps the wake-up times of the next minutes, and only a few later ones. A running actor sets its time after
+each save. The times of the other keys are found through their notices (`clusterkit.keyed.model.notices`), once a minute
+and whenever the holders change. A due key is woken again every second until a snapshot with a later time is saved.
 
-While the notices cannot be listed, because some partition has no quorum, it reads this member's own replicas instead.
+While the notices cannot be listed, because some partition has no quorum, the clock reads this member's replicas.
 
-A key is woken immediately if its alarm is on time. Overdue ones and repeated attempts go through
+A key is woken immediately if its alarm is on time. Overdue alarms and repeated attempts go through
 `clusterkit.keyed.model.backlog`. An alarm is overdue if it was due before this member read it, or rings over 5 s late.
 All overdue alarms are read before the oldest is started.
 """
@@ -96,7 +96,10 @@ class AlarmClock:
         self._check_backlog()
 
     def _note(self, key: str, alarms: Mapping[str, Alarm], time: float) -> float | None:
-        """Cancel a key's timer. Record and return its next time, unless it is left to its notice or another member."""
+        """Cancel a key's timer, and record and return its next wake-up time.
+
+        Return None, and forget the key, if it has no alarm, is left to its notice, or belongs to another member.
+        """
         if not (self._keeps(key, alarms, time) and self._owners.is_mine(key)):
             self._forget(key)
             return None
@@ -191,7 +194,7 @@ class AlarmClock:
     # -- reading the store
 
     def reload(self) -> None:
-        """Read the times from the store again, also those that are known."""
+        """Make `run` read the wake-up times from the store again, even for keys whose times are known."""
         self._outdated.set()
 
     async def run(self) -> None:
@@ -224,7 +227,7 @@ class AlarmClock:
         return True
 
     async def _scan_replicas(self) -> None:
-        """Take the times from the snapshots in this member's memory. An outdated one only wakes its key in vain."""
+        """Take the wake-up times from this member's replicas. An outdated snapshot only wakes its key in vain."""
         async for key, snapshot in self._store.own_snapshots():
             if snapshot.alarms:
                 self._note_if_earlier(key, snapshot.alarms)

@@ -35,7 +35,8 @@ def set_alarm(
 ) -> bool:
     """Set an alarm, and return whether it has been replaced.
 
-    Without ``restart``, one that already repeats with the same period keeps its time, unless ``when`` is a time out of step.
+    Without ``restart``, an alarm that already repeats with the same period keeps its time. It is replaced only if
+    ``when`` is a point in time that does not differ from the alarm's time by a whole number of periods.
     """
     former, at = alarms.get(tag), unix_time(when, wall_time())
     if period is not None and former is not None and former.period == period and not restart:
@@ -76,7 +77,7 @@ def end_alarm(alarms: dict[str, Alarm], tag: str, alarm: Alarm) -> None:
 
 
 def next_occurrence(alarm: Alarm) -> Alarm | None:
-    """Return what follows an alarm that has fired, if it repeats."""
+    """Return the next occurrence of an alarm that has fired, or None if it does not repeat."""
     following = alarm.after(wall_time())
     return following and following._replace(has_fired=True)
 

@@ -67,7 +67,10 @@ class Fingerprinter:
 
 
 def _columns(container: Any) -> Any:
-    """Replace the elements of a long list or dict by their contents if they have one class. This saves the callbacks."""
+    """Replace the elements of a long list or dict by their contents, if all are of the same class.
+
+    msgpack then need not call back for each element.
+    """
     if len(container) < _MANY:
         return container
     keys, parts = (list(container), container.values()) if type(container) is dict else (None, container)
@@ -137,25 +140,32 @@ def _contents_reader(kind: type, mark: int) -> Reader | None:  # noqa: PLR0911 -
         return lambda value: [mark, *value]
     if issubclass(kind, bytearray):
         return lambda value: [mark, bytes(value)]
+
     if is_simple_model(kind):
         return lambda value: [mark, value.__dict__, value.__pydantic_extra__, *value.__pydantic_fields_set__]
     if is_model(kind):
         return lambda value: [mark, value.__dict__, value.__pydantic_extra__, _private(value), *_SET_FIELDS(value)]
+
     if is_dataclass(kind):
         names = [field.name for field in fields(kind)]
         if _has_plain_attributes(kind):
             return lambda value: [mark, value.__dict__]
+        # `attrgetter` needs at least one name, and returns a tuple only for several.
         read: Reader = attrgetter(*names) if names else type
         if len(names) > 1:
             return lambda value: [mark, *read(value), getattr(value, "__dict__", None)]
         return lambda value: [mark, read(value), getattr(value, "__dict__", None)]
+
     if (clock := type_of_class(kind)) is not None:
         return lambda value: [mark, clock.read(value)]
     return None
 
 
 def _private(model: Any) -> list[Any]:
-    """Outline a model's private attributes, so that a change gets its warning. They are not saved, and may hold anything."""
+    """Summarize a model's private attributes, so that a change to one is noticed and warned of.
+
+    They are not saved, and may hold anything.
+    """
     parts = (model.__pydantic_private__ or {}).values()
     return [
         hash(part) if type(part) in SCALARS else [id(part), isinstance(part, _CONTAINERS) and len(part)]

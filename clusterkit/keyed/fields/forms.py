@@ -1,6 +1,6 @@
-"""Records the types that loading would lose, and gives them back. This module is pure.
+"""Records the types that loading a field would lose, and restores them. This module is pure.
 
-A payload has no tuples, no `Counter` and no `IntEnum`, and the annotation does not always say that a value was one.
+A payload has no tuples, no `Counter` and no `IntEnum`, and the annotation does not always name those types.
 So a field is loaded on trial and compared with the original. The differences are its *form*, which is saved next to the
 payload. A difference that a form cannot express is a *loss*, of which the author is warned.
 
@@ -8,6 +8,9 @@ A form is ``[class, parts]``, or ``["defaultdict", parts, factory]``. ``class`` 
 already. For an object, ``parts`` has forms by field name. For a container it is a list of ``[start, stop, form]``, so
 that a run of equal forms is saved once. The parts of a dict are its values followed by its keys. The elements of a set
 are in the order of their `repr`. For a datetime or a time, the form is ``["timezone", name]`` or ``["ZoneInfo", key]``.
+
+For example, ``[(1, 2), (3, 4), [5]]`` in a field without an annotation has the form ``["", [[0, 2, ["tuple", []]]]]``:
+the outer list has the right class, and its elements 0 and 1 are tuples.
 """
 
 from collections import Counter, OrderedDict, defaultdict
@@ -44,7 +47,7 @@ class Comparison:
 
     def __init__(self, classes: FieldClasses, initial: Any) -> None:
         self.losses: dict[str, str] = {}
-        """What is lost, each with the path of the first part that loses it."""
+        """A description of each loss, with the path of the first part of the field that it affects."""
         self._classes = classes
         self._initial = initial
         self._path: list[Any] = []
@@ -82,7 +85,7 @@ class Comparison:
             self._lose(f"is of type {kind}, and will be loaded as {other}: use register_type, and annotate it")
 
     def _class(self, value: Any, loaded: Any) -> str:
-        """Return the class for a form, which is "" if the loaded one is right or cannot be changed."""
+        """Return the class name for a form, or "" if the loaded value has the right class or cannot be given it."""
         kind = type(value)
         if kind is type(loaded):
             return ""
@@ -191,7 +194,7 @@ class Comparison:
 
 
 def zone_name(moment: Any) -> str:
-    """Return the name of a fixed offset, such as the "CET" of `datetime.astimezone`, or "" if it has none of its own."""
+    """Return the name of a fixed offset, such as the "CET" of `datetime.astimezone`, or "" if it has no own name."""
     name: str = moment.tzname()
     return "" if name == timezone(moment.utcoffset()).tzname(None) else name
 
@@ -239,7 +242,7 @@ def _runs_of(forms: Iterable[Form]) -> list[Any]:
 
 
 def _is_rebuilt(value: Any, loaded: Any) -> bool:
-    """Return whether ``__post_init__`` has made an attribute again. Objects that have no ``==`` count as equal."""
+    """Return whether loading has recreated an unsaved attribute. Objects that have no ``==`` count as equal."""
     kind: Any = type(value)
     with suppress(Exception):  # `==` is the user's code
         return kind is type(loaded) and (kind.__eq__ is vars(object)["__eq__"] or bool(value == loaded))
@@ -247,7 +250,7 @@ def _is_rebuilt(value: Any, loaded: Any) -> bool:
 
 
 def _is_same_factory(one: Any, other: Any) -> bool:
-    """Return whether two factories make the same, such as the lambdas that two runs of ``__init__`` have made."""
+    """Return whether two factories are equivalent, like the same lambda from two runs of ``__init__``."""
     if one is other or type(one) is not type(other):
         return one is other
     if type(one) is partial:

@@ -1,8 +1,8 @@
 """Saves a field that has no annotation in its class by the types of its values. This module is pure.
 
-Whatever can be sent without an annotation is packed as it is, so that every release reads it. Other values are tagged
-as an annotation with their own class would tag them. A tag selects a class among those that are loaded. Release 0.3.0
-refuses to save such tags, and raises `StateUnreadable` for them.
+Whatever can be sent without an annotation is packed as it is, so that every release reads it. Any other value gets
+the tag that it would have if it were annotated with its own class. A tag selects among the classes that are already
+imported. Release 0.3.0 refuses to save such tags, and raises `StateUnreadable` for them.
 """
 
 import sys
@@ -26,8 +26,8 @@ from clusterkit.values.records import is_record
 class FieldClasses:
     """The classes that one field's values have, and that its annotation does not name.
 
-    ``imported`` are the modules that were loaded when the actor's class was registered, as they will be after a restart.
-    ``on_late`` is called for a class that may not be loaded by then.
+    ``imported`` are the modules that were loaded when the actor's class was registered, as they will be after a
+    restart. ``on_late`` is called for a class that may not be loaded by then.
     """
 
     def __init__(self, owner: type, imported: Collection[str], on_late: Callable[[type], None]) -> None:
@@ -108,11 +108,11 @@ class InferredCodec(Codec):
         return own
 
     def pack(self, value: Any) -> Any:
-        """Pack a value as its own class says."""
+        """Pack a value with the codec of its class."""
         return value if type(value) in SCALARS else self.for_class(type(value)).pack(value)
 
     def unpack(self, value: Any) -> Any:
-        """Unpack a value as its tag says."""
+        """Unpack a value with the codec that its tag selects."""
         if type(value) in SCALARS:
             return value
         [codec] = self.choices(value)

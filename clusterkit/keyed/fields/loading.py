@@ -40,7 +40,7 @@ class FieldLoader:
         self, unknown: UnknownFields, former_modules: Callable[[], Collection[str]] = tuple, *, checks_all: bool = False
     ) -> None:
         self.replaced = 0
-        """How often a saved class has not only moved: its fields differ, or it is still there next to the new one."""
+        """How often a saved class was found elsewhere, but has other fields or still exists under its old name too."""
         self.former_modules = former_modules
         self._shapes: dict[tuple[str, type], Mapping[str, int] | None] = {}
         self.invalid_defaults: dict[str, str] = {}
@@ -69,7 +69,7 @@ class FieldLoader:
         return self.load(tree, codec, is_strict=is_strict)
 
     def _saved_shape(self, tag: str, cls: type) -> Mapping[str, int] | None:
-        """Return the saved checksums of a class's fields, with the present ones where their types have only moved."""
+        """Return the saved checksums of a class's fields. A field whose types have only moved gets its present one."""
         if (tag, cls) not in self._shapes:
             saved, shape = self.unknown.shapes.get(tag), shape_of(cls)
             for name in [name for name in saved if saved[name] != shape.get(name, saved[name])] if saved else ():
@@ -113,6 +113,8 @@ class FieldLoader:
 
     def _build(self, node: Tagged, cls: type, codecs: Mapping[str, Codec], build: Build, *, checks_types: bool) -> Any:
         shape, saved = shape_of(cls), self._saved_shape(node.tag, cls)
+
+        # Load the saved fields. Those that the class no longer has stay trees, in `extras`.
         values, extras = {}, {}
         is_unchanged = saved in (None, shape) and not self._checks_all
         for name, tree in node.value.items():
@@ -130,6 +132,9 @@ class FieldLoader:
             except Mismatch as error:
                 error.put_under(f".{name}")
                 raise
+
+        # Building runs the validators and `__post_init__`. If all fields of the class are as they were saved, undo
+        # what that code has changed. Otherwise its changes stay, and are reported.
         made = build({name: copy(value) if type(value) in _COPIED else value for name, value in values.items()})
         if not (is_complete := shape.keys() <= values.keys()):
             self.unknown.is_exact = False
@@ -141,6 +146,7 @@ class FieldLoader:
             else:
                 same = [name for name in shape if name in values and shape[name] == saved.get(name)]
                 self.overwritten.update(f"{cls.__name__}.{name}" for name in _changed(made, same, values, codecs))
+
         if extras and self._checks_all:  # they went through plain values, and may have lost their types
             self.unknown.shapes = {**self.unknown.shapes, node.tag: shape}
             self._shapes.clear()
@@ -149,7 +155,7 @@ class FieldLoader:
         return made
 
     def _model(self, codec: ModelCodec, node: Tagged, values: dict[str, Any]) -> Any:
-        """Validate a model. Pydantic does not validate defaults, so a model may hold one that it would refuse."""
+        """Build a validated model. Pydantic does not validate defaults, so a saved model may hold an invalid one."""
         fields = codec.kind.__pydantic_fields__
         if not fields.keys() <= values.keys() and codec.kind.model_config.get("extra") in (None, "ignore"):
             values = plain(node.value) | values  # its own validator may convert a former field
@@ -167,7 +173,7 @@ def _is_model_extra(cls: type, name: str, saved: Mapping[str, int] | None) -> bo
 
 
 def _changed(made: Any, names: Iterable[str], values: Mapping[str, Any], codecs: Mapping[str, Codec]) -> list[str]:
-    """Return the fields whose saved values a validator has changed. A conversion, such as list to tuple, is no change."""
+    """Return the fields whose saved values a validator has changed. A conversion, as to a tuple, is no change."""
     changed = []
     for name in names:
         if getattr(made, name, None) is (saved := values[name]):

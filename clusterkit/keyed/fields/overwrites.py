@@ -1,7 +1,7 @@
 """Finds the saved values that an actor's ``init`` has overwritten. This module is pure.
 
-``init`` runs after each load, so ``self.items = []`` in it erases the state whenever the actor has been idle. Adding to a
-value loses nothing: filling in a None, a new key or element, or counting one more start.
+``init`` runs after each load, so ``self.items = []`` in it erases the state whenever the actor has been idle. Adding to
+a value loses nothing: filling in a None, a new key or element, or counting one more start.
 """
 
 from contextlib import suppress

@@ -9,10 +9,10 @@ These rules apply to the fields of the actor, and to the fields of the dataclass
   read what it has saved. A class that has moved to another module is no change.
 - If the actor has a ``migrate`` method, it is called for unknown fields and for values that do not fit.
 
-A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``, because
-earlier releases loaded it too. The checksum of its definitions is then not saved, so that it is checked again. Release
-0.3.0 recorded nothing about the keys of a `TypedDict`, so its states are checked once. If ``migrate`` raises for such a
-state, it is loaded with a warning.
+A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``,
+because earlier releases loaded it too. The checksum of its definitions is then not saved, so that it is checked again.
+Release 0.3.0 recorded nothing about the keys of a `TypedDict`, so its states are checked once. If ``migrate`` raises
+for such a state, it is loaded with a warning.
 """
 
 from collections.abc import Callable, Mapping
@@ -66,10 +66,16 @@ class StateRestorer:
         self._warn = warn
 
     def restore(self, actor: Any, packed: bytes, types: Mapping[str, int], failure: str = "") -> UnknownFields:
-        """Set an actor's saved fields. ``failure`` says why ``migrate`` must not be called, if it has been tried."""
+        """Set an actor's saved fields, and return those that its classes lack.
+
+        ``failure`` is the error of an earlier attempt to ``migrate``, which is then not called again.
+        """
         trees, unknown = parse(packed), UnknownFields(shapes_of(packed))
         loader = FieldLoader(unknown, lambda: self._former_modules(types, unknown))
         migrate = None if failure else getattr(actor, "migrate", None)
+
+        # A field is *outdated* if the class lacks it, if it does not fit its annotation, or if it holds objects that
+        # have unknown fields or whose class was replaced.
         values: dict[str, Any] = {}
         outdated: list[str] = []
         errors: dict[str, Mismatch] = {}
@@ -85,6 +91,8 @@ class StateRestorer:
             if name not in values or (unknown.objects, loader.replaced) != changes:
                 outdated.append(name)
         self._warn_of_overwritten(loader)
+
+        # A field is *unfit* if it was loaded, but does not fit a changed `TypedDict` or `NewType`.
         unfit = [name for name in values if self._has_unfit_definitions(name, trees[name], types)]
         if migrate is not None and (outdated or unfit):
             try:
@@ -96,11 +104,14 @@ class StateRestorer:
                 return self.restore(actor, packed, types, f"{name_of(error)}: {text_of(error)}")  # nothing has changed
         for name in unfit if migrate is None else ():
             self._keep_unfit(name, trees[name], unknown, failure)
+
+        # The fields that the class lacks will be saved again, unless `migrate` has left them out.
         unknown.update(
             (name, trees[name]) for name in outdated if name not in self._fields and (name in values or not migrate)
         )
         unknown.types = {key: types[key] for name in unknown for key in (name, _DEFINITIONS + name) if key in types}
         unknown.forms = {name: form for name, form in forms_of(packed).items() if name.removeprefix(ORDER) in unknown}
+
         for name in self._fields:
             if name in values:
                 setattr(actor, name, values[name])
@@ -121,7 +132,10 @@ class StateRestorer:
         return {key: value for key, value in {**unknown.types, **self._types}.items() if key not in unchecked}
 
     def _former_modules(self, types: Mapping[str, int], unknown: UnknownFields) -> set[str]:
-        """Return the modules in which the types may have been. Earlier releases have only recorded the tags."""
+        """Return the modules in which the types may have been when the state was saved.
+
+        Earlier releases have not recorded the modules, so every prefix of a saved tag counts as one.
+        """
         modules = {key.removeprefix(_MODULE) for key in (*types, *self._types) if key.startswith(_MODULE)}
         for tag in unknown.shapes:
             while tag := tag.rpartition(".")[0]:
@@ -186,6 +200,9 @@ class StateRestorer:
             raise ValueError(f"migrate returned {values!r:.80}: it must return the fields as a dict")  # noqa: TRY004
         if invented := [name for name in values if name not in self._fields and name not in outdated]:
             raise ValueError(f"migrate returned {invented[0]!r}, but the class has no such field")
+
+        # Check the fields that were outdated or are new. `migrate` got the outdated ones as plain values, and may have
+        # returned them untouched.
         unknown.is_exact = False
         values = dict(values)
         for name in [name for name in self._fields if name in values and (name in outdated or name not in loaded)]:

@@ -32,7 +32,11 @@ from clusterkit.values.records import is_record, record_of
 
 
 class Loaded(NamedTuple):
-    """The packed fields that count as saved, the ``unknown`` ones for `Schema.pack`, and the checksums to save."""
+    """The result of `Schema.load`.
+
+    ``fields`` is the payload that counts as saved, ``unknown`` is the argument for `Schema.pack`, and ``types`` are the
+    checksums to save.
+    """
 
     fields: bytes
     unknown: Mapping[str, Any]
@@ -98,7 +102,7 @@ class Schema:
         self.chooses_values = any(self._may_be_chosen(name) for name in self._names if name in given)
         """Whether the next new actor may get other values, so that a key is saved even if no handler changes it.
 
-        Whoever finds that a new actor differs from `pack_defaults` sets this too.
+        `ActorState.load` sets this too, when it finds that a new actor differs from `pack_defaults`.
         """
 
     def _may_be_chosen(self, name: str) -> bool:
@@ -153,7 +157,7 @@ class Schema:
         return strays
 
     def advice_for_stray(self, name: str) -> str:
-        """Say what to do about one of the `new_strays`."""
+        """Return the advice for an attribute that `new_strays` has reported."""
         is_cache = isinstance(getattr_static(self.cls, name, None), cached_property)
         return CACHE_ADVICE if is_cache else "annotate it in the class, or begin its name with _"
 

@@ -1,8 +1,8 @@
 """Refuses a state with far too much text before it is packed, since a copy may not fit in memory. This module is pure.
 
 This runs after each message. Walking a large state would take several times as long as packing it, so it looks at
-every field, but only into small containers and objects. Whatever it misses is refused after packing. So may be a value
-that a handler sets while a task or an alarm of the same actor is running.
+every field, but only into small containers and objects. Whatever it misses is refused after packing. A value that a
+handler sets while a task or an alarm of the same actor is running may also be packed before it is refused.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -28,6 +28,7 @@ def refuse_far_too_large(values: Mapping[str, Any], last: bytes, maximum: int) -
     Traceback (most recent call last):
     clusterkit.errors.MessageTooLarge: state: at least 2,000,000 bytes when packed; the maximum is 1,000
     """
+    # Add up the text and bytes, breadth first: `waiting` grows during the loop. `room` limits the parts it takes.
     size, room, waiting = 0, MAX_PARTS, [*values.values()]
     for value in waiting:
         kind: Any = type(value)
@@ -46,6 +47,7 @@ def refuse_far_too_large(values: Mapping[str, Any], last: bytes, maximum: int) -
                 continue
             room -= len(parts)
             waiting += parts
+
     if size > maximum + SLACK and size > len(last):  # a state that was saved under a higher limit can still be read
         raise MessageTooLarge(f"state: at least {size:,} bytes when packed; the maximum is {maximum:,}")
 

@@ -1,7 +1,7 @@
 """Loads named tuples whose fields have been reordered since they were saved. This module is pure.
 
-A payload has a named tuple as a list, so the names of its fields are saved next to it, among the forms. As long as no name
-has moved to another position, the list is loaded as it is: a field may be renamed, or added at the end.
+A payload has a named tuple as a list, so the names of its fields are saved next to it, among the forms. As long as no
+name has moved to another position, the list is loaded as it is: a field may be renamed, or added at the end.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,7 +14,7 @@ from clusterkit.values.loaded_classes import home_of
 from clusterkit.values.stored import untyped_parts
 
 ORDER = "_order:"
-"""Followed by the name of a field, this is the key of its `names_of` among the forms."""
+"""The forms of a state keep the result of `names_of` for a field under this prefix and the field's name."""
 Changes = list[tuple[list[Any], list[Any]]]
 """Lists in a tree, each with its parts in the new order."""
 
@@ -50,7 +50,7 @@ class TupleOrder:
         return [*(parts[kind._fields.index(name)] for name in saved), *parts[len(saved) :]]
 
     def _former_names(self, kind: Any) -> list[str]:
-        """Return the saved names of a class if any has moved, and otherwise nothing."""
+        """Return the saved field names of a named tuple class if any of them has moved, and otherwise an empty list."""
         if not (self._saved and hasattr(kind, "_fields")):
             return []
         namesakes = (names for home, names in self._saved.items() if home.endswith(f".{kind.__qualname__}"))
@@ -69,7 +69,10 @@ class TupleOrder:
             parts[:] = ordered
 
     def _changes(self, tree: Any, codec: Codec, known: dict[tuple[int, Codec], Changes]) -> Changes:
-        """Return what `reorder` does. Without ``known``, each level of a recursive union would double the work."""
+        """Return the lists that `reorder` has to change.
+
+        ``known`` caches the results. Without it, each level of a recursive union would double the work.
+        """
         if type(tree) in SCALARS:
             return []
         if (id(tree), codec) not in known:

@@ -3,8 +3,8 @@
 The unknown fields of a nested object belong to that object, wherever a handler moves it. They are not stored in the
 object itself, which may have slots, be frozen, or be compared with others.
 
-Immutable objects are changed by replacing them. A new object therefore inherits the unknown fields of an object that has
-left the state, if both have the same class and either
+Immutable objects are changed by replacing them. A new object therefore inherits the unknown fields of an object that
+has left the state, if both have the same class and either
 
 - the same *place*: the same path of attributes and dict keys, or
 - a value in common that is the very object which was loaded, as after `dataclasses.replace` or ``model_copy``.
@@ -30,7 +30,7 @@ class KeptObject(NamedTuple):
     owner: Any
     extras: Mapping[str, Any]
     marks: Mapping[str, Any]
-    """The loaded values by which a copy of it is recognized."""
+    """The loaded values by which a copy of the object is recognized."""
 
 
 class UnknownFields(dict[str, Any]):
@@ -44,7 +44,7 @@ class UnknownFields(dict[str, Any]):
         self.types: Mapping[str, int] = {}
         """The checksums with which the actor's own unknown fields were saved."""
         self.forms: Mapping[str, Any] = {}
-        """The forms of those fields (`clusterkit.keyed.fields.forms`)."""
+        """The forms of the actor's own unknown fields (`clusterkit.keyed.fields.forms`)."""
         self.unfit: list[str] = []
         """The fields that were loaded although they do not fit their typed dicts or new types."""
         self.is_exact = True

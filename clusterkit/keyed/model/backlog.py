@@ -61,6 +61,9 @@ class Backlog:
             self._order.remove((since, key))
 
     def note_running(self, key: str, now: float) -> None:
-        """Note that a key's actor is working on its alarms. It keeps its slot for a while, and need not wait for one."""
+        """Note that a key's actor is working on its alarms.
+
+        A key with a slot keeps it for up to `LONGEST_SLOT`. A key that waits for a slot leaves the queue.
+        """
         if key not in self._slots or now >= self._slots[key] + LONGEST_SLOT:
             self.remove(key)

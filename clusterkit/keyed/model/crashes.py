@@ -12,14 +12,14 @@ _FORGET_AFTER = 120.0  # seconds
 
 
 class LastCrash(NamedTuple):
-    """The last crash of a key, and how many there were."""
+    """The last crash of a key, with the number of its recent crashes and the seconds for which it is blocked."""
 
     at: float
     times: int
     pause: float
     reason: str
     is_unreadable: bool
-    """Whether its saved state was the cause."""
+    """Whether the key crashed because its saved state could not be read."""
 
 
 class CrashHistory:

@@ -7,11 +7,11 @@ Rules:
 
 - A snapshot with alarms has a notice that is not later than its `notice_time`. The notice is written first.
 - So postponing an alarm usually writes no notice. Once a notice is within `HORIZON` and its alarms are not, the next
-  write or the key's owner moves it. The notice of a distant alarm is therefore at its time, or at the `RECORDED` one.
+  write or the key's owner moves it. A distant alarm therefore has its notice at its own time or at the `RECORDED` time.
 - A notice is deleted only after its replacement has been written, and only in the version that was read before the
   snapshot. While the snapshot that it announces may still be on its way, it stays (`Notice.is_pending`).
 
-Releases up to 0.4.0 write snapshots without notices. `Coverage` records where that has been made up for.
+Releases up to 0.4.0 write snapshots without notices. `Coverage` records where the missing notices have been added.
 
 Format 1 has ``[1, key, base, written]`` under ``at/<time in 12 digits>/<digest of the key>``, and
 ``[1, era, round, places, fired, cursor]`` under ``coverage``. These are the fields of `Notice` and `Coverage`.
@@ -34,7 +34,7 @@ LONGEST_WRITE = 300.0
 
 
 def notice_time(alarms: Mapping[str, Alarm]) -> int | None:
-    """Return the second from which some alarms need attention. One that is failing has needed it since it was due.
+    """Return the second in which the earliest alarm is due. For a failing alarm, that is when it was first due.
 
     >>> notice_time({"late": Alarm(900.5), "failing": Alarm(500.0, failures=1, due=200.5)}), notice_time({})
     (200, None)
@@ -62,17 +62,20 @@ class Notice(NamedTuple):
     key: str
     time: int
     base: str | None
-    """The version that the announced snapshot replaces. None if it may have overwritten the notice of any version."""
+    """The version that the announced snapshot replaces.
+
+    None if the notice was written apart from a save. It may then have overwritten the notice of a save of any version.
+    """
     written: float
-    """In Unix time."""
+    """The Unix time at which the notice was written."""
 
     @property
     def name(self) -> str:
-        """Its key in the store."""
+        """The notice's key in the store."""
         return notice_name(self.key, self.time)
 
     def pack(self) -> list[Any]:
-        """Return its value in the store."""
+        """Return the notice as a value for the store."""
         return [FORMAT, self.key, self.base, self.written]
 
     @staticmethod
@@ -84,7 +87,7 @@ class Notice(NamedTuple):
         return None
 
     def is_pending(self, version: str, now: float) -> bool:
-        """Return whether the snapshot that it announces may yet replace the one that has this version."""
+        """Return whether the snapshot that this notice announces may still replace the stored ``version``."""
         return self.base in (None, version) and abs(now - self.written) < LONGEST_WRITE
 
 
@@ -92,9 +95,9 @@ class NoticePlan(NamedTuple):
     """The changes to a key's notices that go with one write of its snapshot."""
 
     add: int | None
-    """Written before the snapshot."""
+    """The time of a notice to write before the snapshot."""
     remove: frozenset[int]
-    """Deleted after it. One that is missed here is deleted when its time comes."""
+    """The times of notices to delete after the snapshot is written. Any leftover is deleted when its time comes."""
     recorded: int | None
     """The snapshot's entry `RECORDED`."""
 
@@ -105,7 +108,10 @@ NO_NOTICES = NoticePlan(None, frozenset(), None)
 def plan_notices(
     former: Mapping[str, Alarm], recorded: int | None, alarms: Mapping[str, Alarm], now: float
 ) -> NoticePlan:
-    """Plan a write that replaces the ``former`` alarms. ``recorded`` is None if an earlier release has saved those."""
+    """Plan the notices for a write that replaces the ``former`` alarms with ``alarms``.
+
+    ``recorded`` is the former snapshot's entry `RECORDED`. It is None if an earlier release has saved that snapshot.
+    """
     before, after = notice_time(former), notice_time(alarms)
     if before is not None and after is not None and recorded is not None and after >= before:
         must_move = recorded <= now + HORIZON < after
@@ -129,7 +135,7 @@ class Coverage(NamedTuple):
     """The key after which the slow check of all alarms continues."""
 
     def pack(self) -> list[Any]:
-        """Return its value in the store."""
+        """Return the coverage as a value for the store."""
         return [FORMAT, self.era, self.round, sorted(self.places), self.fired, self.cursor]
 
     @staticmethod
@@ -141,7 +147,7 @@ class Coverage(NamedTuple):
         return None
 
     def merged(self, other: "Coverage") -> "Coverage":
-        """Add what a member has found out, unless that belongs to another round."""
+        """Add the results of a member's check, unless they belong to another round."""
         if other.round != self.round:
             return self
         return other._replace(places=self.places | other.places, fired=max(self.fired, other.fired))

@@ -28,7 +28,7 @@ class Phase(IntEnum):
     RUNNING = auto()
     """The only phase in which the state is captured for tasks."""
     ENDING = auto()
-    """Its tasks are being cancelled, perhaps in the middle of a change. Nothing is packed in the background."""
+    """The actor's tasks are being cancelled, perhaps in the middle of a change. Nothing is packed in the background."""
     CRASHED = auto()
     """A task or a concurrent handler has failed. The actor stops when the present turn has ended."""
     SPOILED = auto()
@@ -39,13 +39,13 @@ class Postponed(Enum):
     """The condition of the changes of finished handlers, with ``save="after"``."""
 
     CAPTURED = auto()
-    """They are captured or written."""
+    """All changes are captured or written."""
     UNCAPTURED = auto()
-    """Some exist only in the actor's fields, because `CAPTURE_BUDGET` is used up."""
+    """Some changes exist only in the actor's fields, because `CAPTURE_BUDGET` is used up."""
     OVERDUE = auto()
     """Like `UNCAPTURED`, and the timer has found a turn running. The next handler that finishes saves them."""
     OVERDUE_CAPTURED = auto()
-    """They were `OVERDUE`, and have since been captured for a task."""
+    """The changes were `OVERDUE`, and have since been captured for a task."""
 
 
 class Unsaved(Enum):
@@ -70,7 +70,7 @@ class Effect(Enum):
     START_TIMER = auto()
     """Call `SavingMachine.timer_fired` after the delay of ``save="after"``."""
     START_POLLING = auto()
-    """Call `SavingMachine.polled` periodically, for as long as `SavingMachine.needs_polling` said before."""
+    """Call `SavingMachine.polled` periodically. Stop after a call before which `needs_polling` returned False."""
     RELEASE_HELD = auto()
     """Send the held replies once the write that has been started is done."""
     REFUSE_HELD = auto()
@@ -83,11 +83,11 @@ class Reply(Enum):
     SEND = auto()
     REFUSE = auto()
     HOLD = auto()
-    """It waits for `Effect.RELEASE_HELD` or `Effect.REFUSE_HELD`."""
+    """The reply waits for `Effect.RELEASE_HELD` or `Effect.REFUSE_HELD`."""
     AFTER_WRITE = auto()
-    """It waits until the last capture is written."""
+    """The reply waits until the last capture is written."""
     AFTER_SAVE = auto()
-    """It waits until the whole state is saved, with the changes that the alarm has made so far."""
+    """The reply waits until the whole state is saved, with the changes that the alarm has made so far."""
 
 
 Effects = tuple[Effect, ...]
@@ -113,9 +113,9 @@ class SavingMachine:
     phase: Phase = Phase.STARTING
     postponed: Postponed = Postponed.CAPTURED
     captured_bytes: int = 0
-    """Since the last write, with ``save="after"``."""
+    """The bytes that have been captured since the last write, with ``save="after"``."""
     has_timer: bool = False
-    """Whether the timer has been started and has not fired. It always has while changes are `Postponed.UNCAPTURED`."""
+    """Whether the timer of ``save="after"`` is running. That is always so while changes are `Postponed.UNCAPTURED`."""
     in_alarm: bool = False
     """Whether the handler of an alarm is running. Only then are replies held."""
     is_guarded: bool = False
@@ -154,7 +154,7 @@ class SavingMachine:
             self.phase, self.is_guarded = Phase.SPOILED, True
 
     def killing(self, *, in_turn: bool) -> Effects:
-        """The actor is about to be `spoiled` by a kill. Uncaptured changes can only be saved with all others."""
+        """The actor is about to be `spoiled` by a kill. If it has uncaptured changes, the whole state is saved."""
         if self.has_uncaptured or self.save == "never":
             return self.save_needed()
         effects = self._capture_for_tasks() if self.tasks and not in_turn else ()
@@ -182,7 +182,7 @@ class SavingMachine:
         return ONLY_CAPTURE if self.has_timer else self._start_timer() + ONLY_CAPTURE
 
     def captured(self, size: int) -> None:
-        """`Effect.CAPTURE` has packed so many bytes."""
+        """`Effect.CAPTURE` has packed ``size`` bytes."""
         self.captured_bytes += size
 
     def save_needed(self) -> Effects:
@@ -216,7 +216,7 @@ class SavingMachine:
         self.in_alarm = self.is_guarded = True
 
     def alarm_ended(self) -> Effects:
-        """That handler has ended, and its changes have been saved, undone or `spoiled`."""
+        """The handler of an alarm has ended, and its changes have been saved, undone or `spoiled`."""
         effects = self._end_holding()
         self.in_alarm, self.is_guarded = False, self.is_spoiled
         return effects
@@ -232,8 +232,9 @@ class SavingMachine:
 
     @staticmethod
     def reply_during_alarm(unsaved: Unsaved, *, is_from_alarm: bool, is_awaited: bool, has_changed: bool) -> Reply:
-        """Decide about a reply that the alarm sends itself, that it waits for, or neither.
+        """Decide what a reply has to wait for while the handler of an alarm is running.
 
+        ``is_from_alarm`` says that the alarm sends the reply itself, and ``is_awaited`` that the alarm waits for it.
         ``has_changed`` is False if the state is known to be the same as when an awaited call began.
         """
         if is_awaited:  # so it cannot wait for the alarm
@@ -257,7 +258,7 @@ class SavingMachine:
         return (Effect.START_POLLING,)
 
     def task_ended(self, *, in_turn: bool) -> Effects:
-        """One of those tasks has ended."""
+        """A task of the actor has ended."""
         if self.save == "never":
             return ()
         self.tasks -= 1
@@ -272,7 +273,7 @@ class SavingMachine:
         return self._capture_for_tasks()
 
     def needs_polling(self, *, in_turn: bool, has_new_alarms: bool) -> bool:
-        """Return whether another `polled` has to follow the one that comes next with these arguments."""
+        """Return whether polling must continue after the next `polled`. Call it first, with the same arguments."""
         if self.phase >= Phase.ENDING:
             return False
         return self.tasks > 0 or (in_turn and (self.has_ended_task or has_new_alarms))

@@ -4,8 +4,9 @@ A *view* is a digest of the holders that a member knows. Members with the same v
 entries have one view, the holders *agree*, and each is the only process that changes its keys. Members that cannot
 reach each other have different views, whatever their names and rings.
 
-The start of the generation is the *era*. This release keeps it, also while there are no entries, whereas an earlier
-one replaces the whole generation when it joins. So the same era proves that no earlier release has joined since.
+The register has a *generation*, which changes with its entries, and whose first bytes are the *era*. This release keeps
+the era, also while there are no entries, whereas an earlier release replaces the whole generation when it joins. So the
+same era proves that no earlier release has joined since.
 
 Format 1 is ``[1, generation, barrier, entries]`` in msgpack. `clusterkit.keyed.state.cache_lease` has the timing.
 """
@@ -32,7 +33,7 @@ def view_of(holders: Iterable[tuple[NodeId, int]]) -> str:
 
 
 class ViewEntry(NamedTuple):
-    """One holder. ``writer`` is the start of the ids of its writes."""
+    """The entry of one holder. ``writer`` is the prefix of the ids of its writes to the database."""
 
     view: str
     writer: bytes
@@ -76,7 +77,10 @@ class Views(NamedTuple):
         return len(views) == 1 and UNSETTLED not in views
 
     def changed(self, me: str, entry: ViewEntry | None, gone: Collection[str], fresh: bytes) -> Self:
-        """Set or remove one holder's own entry, and remove those that are gone. ``fresh`` has never been used before."""
+        """Set the entry of the holder ``me``, or remove it if ``entry`` is None, and remove the holders that are gone.
+
+        ``fresh`` is a value that has never been used before, for a new generation and a new barrier.
+        """
         entries = {label: other for label, other in self.entries.items() if label != me and label not in gone}
         must_wait = bool(gone) or (self.is_agreed and bool(entries))
         if entry is not None:

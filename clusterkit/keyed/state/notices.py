@@ -11,7 +11,7 @@ from clusterkit.store.store import Store
 
 
 class Needed(NamedTuple):
-    """A key that needs a notice by ``time``, with the time of the one that its snapshot has recorded."""
+    """A key that needs a notice at ``time`` or earlier. ``recorded`` is the notice time that its snapshot has."""
 
     key: str
     time: int
@@ -37,7 +37,7 @@ class NoticeStore:
         await self._store.put(notice.name, notice.pack())
 
     async def add_missing(self, needed: Sequence[Needed]) -> None:
-        """Write a notice for each of these keys, unless it has one at either of its times."""
+        """Write a notice for each of these keys, unless it has one at its ``time`` or an earlier ``recorded``."""
         names = {need: {notice_name(need.key, time) for time in _times_of(need)} for need in needed}
         found = await self._store.get_many([name for either in names.values() for name in either])
         missing = [Notice(need.key, need.time, None, wall_time()) for need in needed if names[need].isdisjoint(found)]
