@@ -21,14 +21,17 @@ _MAX_REGISTERS = 100_000  # that are searched for lost releases
 
 
 def compare(known: Sequence[tuple[Ticket, Versioned]], answer: Versioned) -> None:
-    """Correct the requests that knew a state, before the backend was asked, which its answer does not continue."""
+    """Move requests back to the backend's ``answer`` if a failover has undone the state that they knew.
+
+    ``known`` has each request with the state that it had seen before the backend was asked.
+    """
     for ticket, seen in known:
         if ticket.seen is seen and answer.version <= seen.version and answer != seen:
             ticket.go_back(answer)
 
 
 class Audit:
-    """The checks of one `clusterkit.locks.client.LockClient`, which passes its requests and its access to registers."""
+    """Checks the locks of one `clusterkit.locks.client.LockClient`, using its requests and its access to registers."""
 
     def __init__(
         self,
@@ -50,7 +53,7 @@ class Audit:
         return self._epoch is not None
 
     def known(self, key: str) -> list[tuple[Ticket, Versioned]]:
-        """Return what the requests for a lock know now, for `compare`."""
+        """Return each request for a lock with the register state that it has last seen, for `compare`."""
         return [(ticket, ticket.seen) for ticket in self._tickets.get(key, {}).values()] if self._epoch else []
 
     async def run(self, session: LockSession, interval: float) -> None:
@@ -67,7 +70,10 @@ class Audit:
                     self._epoch = epoch
 
     async def _check_holders(self, key: str) -> None:
-        """Revoke the requests that the record lacks. One that is back in the queue is behind only lost releases."""
+        """Revoke a lock from those of this node's holders that its record no longer has.
+
+        A holder that is back in the queue keeps the lock: the requests before it were released, and only that was lost.
+        """
         if holders := [ticket for ticket in self._tickets.get(key, {}).values() if not ticket.is_waiting]:
             record = LockRecord.unpack((await self._read(key)).value)
             for ticket in holders:

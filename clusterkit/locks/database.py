@@ -7,8 +7,8 @@ A *label* identifies a node's process in a database, so that others on its machi
 ``<name>/<number>``. From its lowest bit, the number has the node's incarnation (64 bits), the process id (32), the
 `clusterkit.store.sql.records.Record.system` to which that id belongs (64), and one bit that is always set.
 
-Earlier releases read the number in a worker's label as an incarnation, and declare the worker dead if they know a higher
-one under that name. The top bit makes the number higher than any incarnation.
+Earlier releases read the number in a worker's label as an incarnation, and declare the worker dead if they know a
+higher incarnation under that name. The top bit makes the number higher than any incarnation.
 """
 
 from collections.abc import Callable
@@ -55,7 +55,7 @@ def incarnation_in(label: str) -> int:
 
 
 def process_in(label: str) -> Record:
-    """Return the process in a label, which more text may follow after a slash. Other ids give an unknown process.
+    """Return the process in a label, or in a session id that begins with one. Any other id gives pid 0 (unknown).
 
     >>> process = process_in(label_of(NodeId("a", "", 0, 7), Record("", "a", system="0f" * 8, pid=9)) + "/5f3a")
     >>> process.system, process.pid, process_in("a/5f3a").pid
@@ -78,7 +78,10 @@ class DatabaseRegisters:
         self._process = Record.of_this_process("", "", "")
 
     def label(self, node: NodeId) -> str:
-        """Return the label of a node of this process. `has_ended` needs no file for a session that begins with it."""
+        """Return the label of a node of this process.
+
+        For a session whose id begins with the label, `has_ended` can see the exit of the process without a file.
+        """
         return label_of(node, self._process)
 
     async def read(self, key: str) -> Versioned:

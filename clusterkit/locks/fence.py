@@ -30,9 +30,10 @@ KIND = FileKind(
 class Fence:
     """Guards a resource, and admits only the latest holder of a lock.
 
-    ``with fence(lock): write()`` raises `StaleToken` if a later holder has already passed the fence, and keeps all other
-    writers out while the block runs. Without a ``path``, the fence protects the writes of one process. With a ``path``, it
-    keeps the highest tokens in a SQLite file, which covers all processes of a machine and survives a restart.
+    ``with fence(lock): write()`` raises `StaleToken` if a later holder has already passed the fence, and keeps all
+    other writers out while the block runs. Without a ``path``, the fence protects the writes of one process. With a
+    ``path``, it keeps the highest tokens in a SQLite file, which covers all processes of a machine and survives a
+    restart.
 
     The block must be short and must not ``await``, because other writers wait for it. Protection begins with the first
     write of the later holder. A resource on another machine needs its own check: send it the `Lock.token` with each

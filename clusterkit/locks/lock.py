@@ -104,6 +104,8 @@ class Lock:
             )
         if self._ticket is not None:
             raise UsageError(f"this {self!r} is in use: call node.lock({self.name!r}) for each block")
+
+        # Waiting counts as entered too. The entry is removed again if this task does not get the lock.
         self._place = me, self.name
         self._locks.entered[self._place] = self
         ticket = None
@@ -121,6 +123,9 @@ class Lock:
                 del self._locks.entered[self._place]
         if ticket is None:
             return False
+
+        # The lock is held, and losing it now cancels this task. `_cancelling` lets `__aexit__` tell that cancellation
+        # from any other.
         self._locks.counters["entered"] += 1
         self._ticket, self._task, self._is_cancelled = ticket, me, False
         self._cancelling = me.cancelling() if me is not None else 0

@@ -6,9 +6,9 @@ All locking rules are built on this interface, so they are the same for every ba
 from typing import NamedTuple, Protocol
 
 EPOCH = "epoch"
-"""A register that is only read, and only from a backend with a true attribute ``may_go_back``.
+"""The key of a read-only register that reveals failovers. Only a backend with a true ``may_go_back`` is asked for it.
 
-It has a value if a failover can undo changes that have returned, and another value after each failover.
+The register has a value if a failover can undo changes that have returned, and a new value after each failover.
 """
 
 

@@ -21,7 +21,7 @@ _KEPT = 86_400.0  # seconds
 
 
 class SessionFiles:
-    """The files of all sessions, in an existing folder. The users who may write a ``database`` share them."""
+    """The files of all sessions, in an existing folder. They are shared with all users who may write ``database``."""
 
     def __init__(self, folder: Path, database: Path | None = None) -> None:
         self._database = database
@@ -71,14 +71,14 @@ class SessionFiles:
         self._path(session).unlink(missing_ok=True)
 
     def remember(self, session: str) -> None:
-        """Take a session out of `ended`, and keep it known to `has_ended`."""
+        """Rename the file of an ended session, so that `ended` no longer lists it but `has_ended` still knows it."""
         path = self._path(session)
         with suppress(FileNotFoundError):  # another process was faster
             os.utime(path)
             path.rename(path.with_name(f"{path.name}{_ENDED}"))
 
     def forget_old(self, time: float) -> None:
-        """Remove what `remember` has kept for long enough at a Unix time."""
+        """Remove the files that `remember` renamed more than a day before this Unix time."""
         for path in self.folder.glob(f"*{_ENDED}"):
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime < time - _KEPT:

@@ -5,11 +5,12 @@ sweep runs one proposal for a batch of registers, and needs every voter instead 
 
 1. All voters promise a new ballot.
 2. All voters accept the newest state of each register under that ballot. No older state is left anywhere.
-3. Each voter deletes the registers that are still free under that ballot, and raises its `clusterkit.locks.voting.Floor`.
+3. Each voter deletes the registers that are still free under that ballot, and raises its floor
+   (`clusterkit.locks.voting.Floor`).
 
 A name takes about 200 bytes on each voter, and a sweep begins once 500 names are free.
-A sweep may stop at any point, and several may run concurrently. While a voter is down, or runs a release without sweeps,
-nothing is deleted.
+A sweep may stop at any point, and several may run concurrently. While a voter is down, or runs a release without
+sweeps, nothing is deleted.
 
 Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), section 3.1.
 """

@@ -5,11 +5,12 @@ Rules:
 - Every change is on disk before its method returns.
 - The file has an id, and records the ids of all voters' files. The others therefore recognise a voter that has lost its
   file; see `clusterkit.locks.voter`.
-- It numbers the commits that others rely on, and keeps their marks; see `clusterkit.locks.voter_marks`. Earlier releases
-  ignore those two tables. Their votes are then not counted, which never makes a file look older than a mark.
+- The file numbers the commits that others rely on, and keeps the other voters' marks (`clusterkit.locks.voter_marks`).
+  Earlier releases ignore those two tables. Votes under such a release are not numbered, which never makes a file look
+  older than a mark.
 
-Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row, because an earlier release
-would ignore it and give out fencing tokens again.
+Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row, because an earlier
+release would ignore the row and give out fencing tokens again.
 
 All functions block. Any thread may call them, one at a time.
 """
@@ -58,6 +59,7 @@ class VoterFile:
         self.path = file.path
         self._file = file
         db = file.db
+
         self.id: str
         self.opened: int
         """How many times the file has been opened."""
@@ -67,6 +69,8 @@ class VoterFile:
         """The ids of all voters' files, by voter name. Empty until all voters have met."""
         self.id, self.opened, self.epoch, files = db.execute("SELECT id, opened, epoch, files FROM voter").fetchone()
         self.files = json.loads(files)
+
+        # Each opening begins a new run of the lineage. Earlier runs without a commit are left out.
         with transaction(db):
             for statement in _LINEAGE:
                 db.execute(statement)
@@ -74,9 +78,9 @@ class VoterFile:
             runs = [*(Run(*run) for run in json.loads(runs) if run[0] < commits), Run(commits, token)][-_RUNS:]
             db.execute("UPDATE lineage SET runs = ?", (json.dumps(runs),))
         self.lineage = Lineage(tuple(runs), commits)
-        """Its commits that are on disk."""
+        """The history of this file's commits that are on disk."""
         self.marks = unpack_marks(json.loads(marks))
-        """How far the other files have come, and any state of this file that it lacks."""
+        """The latest known commits of the other voters' files, and any mark of this file that it does not contain."""
 
     @property
     def _db(self) -> sqlite3.Connection:
@@ -196,7 +200,8 @@ class VoterFile:
         """Enter an epoch in which these files vote, refuse earlier epochs, and merge in the slots of other voters.
 
         Does nothing if the file is already in this epoch or a later one, because another voter may have been admitted
-        concurrently. With ``new_id`` it begins as a new file: its own slots may be of registers that were deleted since.
+        concurrently. With ``new_id`` the file starts over and drops its own slots, because they may belong to registers
+        that were deleted since.
         """
         if epoch <= self.epoch:
             return

@@ -28,7 +28,7 @@ class Vote(NamedTuple):
 
 
 AskForVote = Callable[[str, str, str, Ballot, Versioned], Awaitable[Vote]]
-"""``ask(voter, kind, key, ballot, seen)`` sends "peek", "promise" or "accept". It raises one of `FAILURES` on failure."""
+"""``ask(voter, kind, key, ballot, seen)`` sends "peek", "promise" or "accept". It may raise one of `FAILURES`."""
 
 
 class VoterRegisters(LeasesOnly):
@@ -46,7 +46,7 @@ class VoterRegisters(LeasesOnly):
         self._numbers = count(1)
         self._tasks = Tasks(f"voters/{node}")
         self._chance = rng(f"voters:{node}")
-        # ballots promised to this node, and the state
+        # by key: the ballot that a majority has promised to this node, and the register's state at that time
         self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()
         self._highest = Ballot()  # the highest that a voter has promised for any register; a lower one might be refused
         self._reasons: dict[str, str] = {}  # by voter: why it refused to vote in its last answer
@@ -116,6 +116,8 @@ class VoterRegisters(LeasesOnly):
             is_complete = len(asked) == len(self._voters)
             if not waiting and is_complete:
                 raise self._no_quorum([voter for voter, task in asked.items() if not _has_answered(task)])
+
+            # Wait for the next answers. A single refusal ends the request.
             done: set[asyncio.Task[Vote | None]] = set()
             if waiting:
                 limit = None if is_complete else _ASK_ALL_AFTER
@@ -124,6 +126,8 @@ class VoterRegisters(LeasesOnly):
             if refusing := [answer.slot for answer in answers if not answer.agrees]:
                 return False, refusing
             agreeing += [answer.slot for answer in answers]
+
+            # A voter has failed or is slow, so ask all the remaining voters.
             if not is_complete and len(answers) < max(1, len(done)):
                 self._order.sort(key=lambda voter: voter in asked and not _has_answered(asked[voter]))  # slow ones last
                 for voter in self._voters:
@@ -148,7 +152,7 @@ class VoterRegisters(LeasesOnly):
         return None
 
     def _no_quorum(self, missing: Sequence[str]) -> NoQuorum:
-        """Return the error that says why some voters do not vote."""
+        """Return the error that says why the ``missing`` voters do not vote."""
         silent = tuple(sorted(voter for voter in missing if voter not in self._reasons))
         reasons = sorted({self._reasons[voter] for voter in missing if voter in self._reasons})
         if silent:

@@ -68,7 +68,7 @@ class Floor(NamedTuple):
         """Return the state of a register, which may be missing or have only a promise.
 
         Voters have different floors. Each therefore claims to have accepted its floor under a ballot of its own, below
-        all real ones, so that a reader has to get one version chosen before it returns it.
+        all real ones, so that a reader must first get a majority to accept one version.
 
         >>> slots = [Floor(Ballot(1, 9, "a"), 3).fill(None, voter) for voter in "xy"]
         >>> slots[0].seen, is_chosen(slots), Floor().fill(None, "x") == Slot()
