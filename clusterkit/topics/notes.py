@@ -2,7 +2,8 @@
 
 A publisher has no outbox for a member that is down when it first sees it, was removed, or is not heard of yet. So each
 node keeps a *note* of when it last published on each topic, and sends its notes to each new peer. A node that closes or
-leaves hands them to the members that it reaches, which keep them as their own and send each peer those it is `owed`.
+leaves hands its notes to the members that it reaches. Those keep the notes as their own, and send each of their peers
+the notes that it is `owed`.
 
 Nothing is concluded from the disappearance of a member, so a kill causes no `Lagged`. Times travel as ages, so no
 clocks are compared. A delay on the way makes a note seem later, which can add a `Lagged` but never hides a gap.
@@ -45,16 +46,22 @@ class Notes:
 
 
 def overlaps(prefix: str, topic: str) -> bool:
-    """Return whether a topic, or one that matches it as a pattern, can begin with ``prefix``."""
+    """Return whether ``topic`` begins with ``prefix``, or is a pattern that can match a name which does."""
     head, star, _ = topic.partition(ALL)
     return head.startswith(prefix) or (bool(star) and prefix.startswith(head))
 
 
 def owed(ages: Mapping[str, float], served: float, time: float) -> list[tuple[str, float]]:
-    """Return the notes for a node that has all messages older than ``served`` seconds. Both are ages at ``time``."""
+    """Return the notes, as topics and times, for a node that has every message older than ``served`` seconds.
+
+    ``ages`` and ``served`` are both counted back from ``time``.
+    """
     return [(topic, time - age) for topic, age in ages.items() if age <= served]
 
 
 def is_missed(time: float, subscribed_at: float, met_at: float) -> bool:
-    """Return whether a note gives a `Lagged` to a subscriber, whose node met its first member at ``met_at``."""
+    """Return whether a subscriber gets a `Lagged` for a note of a publication at ``time``.
+
+    ``met_at`` is when the subscriber's node got its first peer.
+    """
     return time >= subscribed_at and time > met_at + _INTRODUCTION

@@ -61,7 +61,7 @@ def check_meta(packed: bytes) -> bytes:
 
 
 def unpack_meta(packed: bytes | None, kernel: Kernel) -> Any:
-    """Unpack a ``meta``. One that does not fit this process's classes becomes plain data, or else None."""
+    """Unpack a ``meta``. If it does not fit this process's classes, return plain data, or None if that fails too."""
     if packed is not None:
         with suppress(PayloadError):
             return decode(packed, "meta", UNTYPED.result, kernel)
@@ -78,7 +78,7 @@ class PresenceFeed:
         self.queue = PresenceQueue(limit)
         self.has_ended = False
         self.error: Exception | None = None
-        """Why it has ended, unless that is because its reader, node or client was closed."""
+        """The error that has ended the feed. It stays None if the reader, the node or the client was closed."""
         self.on_end: Callable[[], object] = lambda: None
         self._waiter: Callable[[], object] | None = None
 
@@ -189,7 +189,7 @@ class Presence:
         raise StopAsyncIteration
 
     def unread(self) -> Iterator[Joined | Left | Lagged]:
-        """Take the events that need no waiting. Not part of the public interface."""
+        """Take the events that are already queued. Not part of the public interface."""
         return map(self._event_of, iter(self.feed.queue.take, None))
 
     def _event_of(self, change: PresenceChange | Lagged) -> Joined | Left | Lagged:
