@@ -19,7 +19,7 @@ _ENVELOPE = 16  # bytes of an entry in a reply besides its key and value
 
 
 class RemoteTable(Table):
-    """``room`` is the number of bytes that a reply may have."""
+    """The table of a disposable store, as a client reaches it. ``room`` is the maximum size of a reply, in bytes."""
 
     def __init__(self, connector: Connector, name: str, size: int, room: int) -> None:
         self._connector, self._name, self._size, self._room = connector, name, size, room
@@ -114,7 +114,7 @@ def _is_value(value: Any) -> bool:
 
 
 def _first(entries: Iterable[tuple[str, Value]], room: int) -> list[Any]:
-    """Return as many entries as fit into ``room`` bytes, but at least one, and whether those are all."""
+    """Return as many entries as fit into ``room`` bytes, but at least one, and whether none was left out."""
     taken: list[Any] = []
     for key, value in entries:
         room -= _ENVELOPE + len(key.encode()) + (len(value) if isinstance(value, bytes) else 0)

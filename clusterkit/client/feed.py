@@ -1,4 +1,4 @@
-"""The client's end of a stream: it polls one member, and opens the stream on another when that one is lost."""
+"""The client's end of a stream: it polls one member, and opens the stream on another if that member is lost."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ _POLL_TIMEOUT = POLL + 30.0  # seconds; a silent member is noticed long before, 
 
 
 class Reader(Protocol):
-    """A subscription or a watch."""
+    """The receiver of a stream's items: a subscription, a watch or a presence feed."""
 
     def arguments(self) -> Sequence[Any]:
         """Return the arguments with which the stream is opened."""
@@ -35,7 +35,7 @@ class Reader(Protocol):
 
 
 class StreamPoller:
-    """Fills a reader from `open` to `close`."""
+    """Polls a stream between `open` and `close`, and delivers its items to a reader."""
 
     def __init__(self, connector: Connector, operation: str, reader: Reader) -> None:
         self.number = connector.kernel.new_number()
@@ -46,7 +46,7 @@ class StreamPoller:
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Begin. Raises the member's error, or a `CallError` if no member answers."""
+        """Open the stream and begin to poll it. Raises the member's error, or a `CallError` if no member answers."""
         try:
             await self._open(now() + self._connector.kernel.config.call_timeout)
         except BaseException:
@@ -101,7 +101,7 @@ class StreamPoller:
                 await asyncio.sleep(PAUSE)
 
     def close(self) -> None:
-        """Stop, and let the member know."""
+        """Stop polling, and tell the member to close the stream."""
         if self._task is not None:
             self._task.cancel()
         connection, self._connection = self._connection, None

@@ -1,7 +1,7 @@
 """The messages that a member is sending to actors by key for its clients, and their recall when a client moves.
 
 A cast to a key waits on the member until an actor has handled it, and follows that actor to other members. It could
-therefore arrive long after its client has sent later ones through another member. So the client takes back the casts
+therefore arrive long after its client has sent later casts through another member. So the client takes back the casts
 that no handler can have begun, and sends them again. Its requests that still wait behind those casts are refused, or
 they would overtake them.
 """
@@ -71,7 +71,10 @@ class KeyRelay:
         return self._withdraw(names)
 
     async def recall_rest(self, names: Container[str]) -> list[Any]:
-        """Settle the casts that `recall` has found in flight, after the detours. Return those that have come back."""
+        """Deal with the casts that were in flight during `recall`, and return those that can be withdrawn now.
+
+        The client asks for this after it has carried the parcels for all other receivers.
+        """
         calls = {relayed.task: relayed.call for relayed in self._of(names) if relayed.cast and relayed.call}
         if answerable := [task for task, call in calls.items() if call.link is not None and call.link.open]:
             await asyncio.wait(answerable, timeout=PING)

@@ -34,7 +34,7 @@ class RemotePresence:
         return (self._feed.topic,)
 
     async def deliver(self, items: list[Any]) -> None:
-        """Take changes, numbers of merged changes, and the None that follows the member's list."""
+        """Take items: each is a change, a count of merged changes, or the None that ends the list of subscribers."""
         for fields in items:
             if fields is None:
                 self._catch_up()
@@ -52,7 +52,7 @@ class RemotePresence:
         listed, self._listed = self._listed or {}, None
         joined = [change for change in listed.values() if change.id not in self._present]
         left = [change.left() for change in self._present.values() if change.id not in listed]
-        for change in joined + left:  # in this order, a name that has moved never has no connection
+        for change in joined + left:  # joins first, so that a name that has moved never seems to be absent
             self._tell(change)
 
     def _tell(self, change: PresenceChange) -> None:
@@ -63,7 +63,7 @@ class RemotePresence:
         self._feed.put(change)
 
     def restarted(self) -> None:
-        """Expect the list of the next member."""
+        """Expect the next member to list all subscribers again."""
         self._listed = {}
 
     def ended(self, error: Exception | None) -> None:

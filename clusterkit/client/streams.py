@@ -64,7 +64,7 @@ class BudgetedQueue(MessageQueue[TopicMessage]):
         return item
 
     def release(self) -> None:
-        """Return what is still queued to the budget."""
+        """Give the bytes of the messages that are still queued back to the budget."""
         self._budget.used -= sum(self._sizes)
         self._sizes.clear()
 
@@ -150,7 +150,7 @@ class Streams:
             raise
 
     async def poll(self, number: int) -> list[Any] | None:
-        """Return the next items, or none after `POLL` seconds. Returns None when the stream has ended."""
+        """Return the next items, or an empty list after `POLL` seconds. Returns None when the stream has ended."""
         return await self._streams[number][0].poll(POLL) if number in self._streams else None
 
     def subscription(self, number: int | None) -> Subscription | None:
