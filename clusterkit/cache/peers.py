@@ -5,8 +5,8 @@ that serves the group and is up and ready. So every node computes the owners its
 changes.
 
 After a change, the former owner of a key may still hold its value. Former owners are computed from the rings of the
-last ten minutes. While this node is new in the group, they are the next nodes in the key's order, which owned it
-before.
+last ten minutes. While this node is new in the group, the next nodes in the key's order count as former owners, because
+they owned the key before this node joined.
 """
 
 from collections import deque
@@ -35,7 +35,7 @@ class PeerPicker(Protocol):
 
 
 class CachePeers:
-    """The nodes of one group, as the node ``me`` sees them. ``instance`` numbers the `CacheGroup` there."""
+    """The nodes of one group, as the node ``me`` sees them. ``instance`` numbers this node's `CacheGroup` object."""
 
     def __init__(self, ring: GossipRing, me: str, group: str, instance: int) -> None:
         self._ring = ring
@@ -54,7 +54,7 @@ class CachePeers:
         self._unsubscribe: Callable[[], None] = lambda: None
 
     def follow(self, callback: Callable[[str], None]) -> None:
-        """Call ``callback`` with the name of each node of the ring, and again whenever one joins, leaves or changes."""
+        """Call ``callback`` with the name of each node of the ring, and again when a node joins, leaves or changes."""
         self._callback = callback
         self._unsubscribe = self._ring.own_metadata.follow(self._update_member)
         for member in self._ring.members:

@@ -1,4 +1,4 @@
-"""The values that one node holds: its own entries and copies of hot ones, and when they may be stored and served.
+"""The values that one node holds: its own entries and copies of hot keys, and when they may be stored and served.
 
 - An entry is *fresh* until its time to live has passed. After that it is *stale*, and served only if the source fails
   or does not answer in time.
@@ -216,7 +216,7 @@ class CacheStore:
         return self.own.put(key, entry, len(entry.body))
 
     def keep_stale(self, key: str, entry: CacheEntry, began: int, now: float) -> bool:
-        """Store a former owner's stale entry, unless it is invalidated or superseded; return whether stored."""
+        """Store a former owner's stale entry, unless it is invalidated or superseded. Return whether it was stored."""
         if entry.until + self.limits.stale_if_error <= now or self.log.is_stale(key, began):
             return False
         if any(held is not None and held.until >= entry.until for held in (self.own.peek(key), self.copies.peek(key))):
@@ -224,7 +224,7 @@ class CacheStore:
         return self.own.put(key, entry, len(entry.body))
 
     def keep_copy(self, key: str, entry: CacheEntry, began: int, now: float) -> bool:
-        """Store a copy of a key that another node owns; return whether stored."""
+        """Store a copy of a key that another node owns. Return whether it was stored."""
         entry.until = min(entry.until, now + self.limits.hot_ttl)
         if entry.is_missing or entry.until <= now or self.log.is_stale(key, began):
             return False
@@ -241,7 +241,7 @@ class CacheStore:
         return served
 
     def is_hot(self, entry: CacheEntry, times: int, now: float) -> bool:
-        """Count ``times`` more uses by other nodes; return whether they should keep a copy."""
+        """Count ``times`` more uses of an entry by other nodes, and return whether those nodes should keep a copy."""
         entry.asked += times
         passed = now - entry.asked_since
         if passed >= _WINDOW:
