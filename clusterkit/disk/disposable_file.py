@@ -3,7 +3,7 @@
 Rules:
 
 - Nothing is synced. So the file names its *owner*, a string that changes when the machine restarts, and a file of
-  another owner is thrown away. So is one with another header: a later format has to take another file name.
+  another owner is thrown away. So is a file with another header: a later format has to take another file name.
 - Before each statement, a connection checks that the path still leads to the file that it has open. That is how all
   processes agree on a new file. A writer checks the log too, and a new connection also the index of the log.
 - Connecting, throwing away and checkpoints happen under the lock of `clusterkit.disk.writers`. Other statements are
@@ -79,7 +79,8 @@ class _Connection(NamedTuple):
 class DisposableFile:
     """The file at ``path``, which takes at most about ``size`` bytes with its log.
 
-    ``schema`` has the statements that create its tables. Those who may write the file ``database`` may write this one.
+    ``schema`` has the statements that create its tables. The users who may write the file ``database`` may also write
+    this file.
     """
 
     def __init__(self, path: Path, size: int, schema: tuple[str, ...], owner: str, database: Path) -> None:
@@ -97,14 +98,14 @@ class DisposableFile:
 
     @property
     def is_half_full(self) -> bool:
-        """Whether the file, with what may be in its log, takes half of its share."""
+        """Whether the file plus a full log would take more than half of the pages that the file may have."""
         return self._size // PAGE + self.log_pages > self._pages // 2
 
     def run(self, work: Work[T], make_room: Work[bool] | None = None) -> T:
-        """Run work that changes nothing if it fails, and repeat it after a failure that can be overcome.
+        """Run ``work`` on a connection, and repeat it if the file was busy or had to be thrown away.
 
-        Work that writes comes with ``make_room``, which removes some rows, or returns False if there are none.
-        Raises `StoreError`.
+        So ``work`` must change nothing if it fails. Work that writes comes with ``make_room``, which removes some rows,
+        or returns False if there are none. Raises `StoreError`.
         """
         began, renewals = 0.0, 0
         while True:
@@ -124,10 +125,13 @@ class DisposableFile:
                     raise self._explain(error) from error
 
     def _try(self, work: Work[T], make_room: Work[bool] | None) -> T:
+        """Run ``work`` once, on an idle connection or a new one."""
         try:
             connection = self._idle.pop()
         except IndexError:
             connection = self._connect()
+
+        # Another process may have thrown the file away, while this connection still has it open.
         try:
             inode, self._size = _look(self._name)
             if inode != connection.inode:
@@ -143,6 +147,7 @@ class DisposableFile:
             self._idle.append(connection)
             return result
         finally:
+            # `close` may have run while this connection was in use.
             if self._is_closed:
                 self._close_idle()
 
@@ -211,6 +216,7 @@ class DisposableFile:
         return connection
 
     def _open(self) -> _Connection:
+        """Open the file, or create it if it is missing. The caller holds the writers' lock."""
         if is_new := not self.path.exists():
             self._remove("")  # the log of a deleted file
             descriptor = os.open(self.path, os.O_CREAT | os.O_EXCL, 0o600)
@@ -220,6 +226,7 @@ class DisposableFile:
                 os.close(descriptor)
         elif not all(map(os.path.exists, (self._log, self._index))):
             self._check_unused()
+
         inode, _ = _look(self._name)
         db = connect(self.path, "mode=rw", timeout=_WAIT_MS / 1_000, cached_statements=256)
         try:
@@ -230,7 +237,7 @@ class DisposableFile:
             if is_new:
                 self._create(db)
             self._check(db)
-            db.execute("PRAGMA busy_timeout = 0")
+            db.execute("PRAGMA busy_timeout = 0")  # `run` repeats a busy statement, with shorter pauses than SQLite's
             share_log(self.path)
             return _Connection(db, WalPin(self.path), inode, _look(self._log)[0])
         except BaseException:
@@ -238,7 +245,11 @@ class DisposableFile:
             raise
 
     def _check_unused(self) -> None:
-        """Raise `Unfit` if a file without a log is open somewhere. Closing it would have emptied the log into it."""
+        """Raise `Unfit` if the file has no log although a connection has it open.
+
+        SQLite removes the log only when the last connection closes, after copying the log into the file. So something
+        else has removed this log, and writes may be missing.
+        """
         with closing(connect(self.path, "mode=rw", timeout=_CLOSER_TIMEOUT)) as db:
             try:
                 db.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA synchronous = OFF; PRAGMA user_version")
@@ -277,7 +288,7 @@ class DisposableFile:
             raise self._explain(error) from error
 
     def _give_up_file(self, connection: _Connection, reason: str) -> None:
-        """Close the connections to a file, and remove that. Raises `_Replaced` if it has gone already."""
+        """Remove the file and close the connections to it. Raises `_Replaced` if the file has gone already."""
         try:
             with self._locked():
                 if _look(self._name)[0] != connection.inode:
@@ -313,7 +324,7 @@ class DisposableFile:
     # -- closing
 
     def close(self) -> None:
-        """Close the idle connections now, and each other one when its statement has ended."""
+        """Close the idle connections now, and each busy connection when its statement has ended."""
         self._is_closed = True
         with no_fork:
             self._close_idle()
@@ -324,14 +335,14 @@ class DisposableFile:
                 self._idle.pop().close()
 
     def close_for_fork(self) -> None:
-        """Close the connections. The next statement opens one."""
+        """Close the connections. The next statement opens a new connection."""
         self._close_idle()
 
     def reopen(self) -> None:
         """Do nothing: see `close_for_fork`."""
 
     def give_up(self) -> None:
-        """In a forked child, forget a connection that is left, without closing it."""
+        """In a forked child, forget the connections that are still open, without closing them."""
         while self._idle:
             connection = self._idle.pop()
             never_close(connection.db)

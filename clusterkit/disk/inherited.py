@@ -5,8 +5,8 @@ child gets a copy of the tables but none of the locks. Even a new connection in 
 and other processes may delete the log that it writes to. Closing the inherited connection is not safe either. See sections
 2.2 and 2.7 of https://sqlite.org/howtocorrupt.html.
 
-Our own shared files are therefore closed for each fork (`clusterkit.system.forks.close_for_forks`). This module covers what is
-left: a connection that was in use, or one that the program itself has opened.
+Our own shared files are therefore closed for each fork (`clusterkit.system.forks.close_for_forks`). This module covers
+the rest: a connection that was in use, or a connection that the program itself has opened.
 """
 
 import os
@@ -22,8 +22,8 @@ FileId: TypeAlias = tuple[int, int]
 """The device and the inode, by which SQLite also recognises a file."""
 
 _descriptors: dict[int, FileId] = {}  # of the regular files that were open when this process was forked
-_connected: set[FileId] = set()  # to which it has inherited one of our connections, whether or not a descriptor is left
-_without_locks: set[FileId] = set()  # those for which the inherited connection has no entry in SQLite's tables
+_connected: set[FileId] = set()  # files with an inherited connection of ours, whether or not a descriptor is left
+_without_locks: set[FileId] = set()  # files whose inherited connection has no entry in SQLite's tables
 
 
 class InheritedFileError(Exception):
@@ -44,7 +44,10 @@ def open_files() -> Iterator[tuple[int, FileId]]:
 
 
 def note_connection(file: FileId | None, *, has_locks: bool = True) -> None:
-    """In a forked child, record a connection that stays open. ``has_locks`` is False if SQLite takes none for it."""
+    """In a forked child, record a connection that stays open.
+
+    ``has_locks`` is False if SQLite takes no locks for that connection.
+    """
     if file is not None:
         (_connected if has_locks else _without_locks).add(file)
 

@@ -19,7 +19,10 @@ _ESCAPE = re.compile(rb"\\([0-7]{3})")  # of a space, tab, newline or backslash
 
 
 def check_mount(database: Path) -> bytes | None:
-    """Warn if the log of a database is not next to the real file, and return where it is then. The path is resolved."""
+    """Warn if the log of a database is not next to the real file. ``database`` must be a resolved path.
+
+    Returns bytes that identify where such a log is, or None if the log is in its proper place.
+    """
     sources = {}  # the device and the path on it, by mount point; the root is the empty path
     with suppress(OSError):
         for line in _MOUNTS.read_bytes().split(b"\n")[:-1]:

@@ -13,7 +13,7 @@ _ACL = "system.posix_acl_access"
 
 
 def writers_mode(database: os.stat_result, group: int) -> int:
-    """Return the permissions that open a file of a group to the writers of a database, and to nobody else."""
+    """Return the mode that gives only the writers of a database access to a file whose group id is ``group``."""
     if database.st_mode & stat.S_IWOTH:
         return 0o666
     return 0o660 if database.st_mode & stat.S_IWGRP and group == database.st_gid else 0o600
@@ -43,7 +43,10 @@ def share_with_writers(descriptor: int, path: Path, database: Path) -> None:
 
 
 def share_log(database: Path) -> None:
-    """Give the write-ahead log of an open database its group. SQLite copies the mode, but only root copies the group."""
+    """Give the write-ahead log of an open database the database's group.
+
+    SQLite copies the database's mode to the log, but copies the group only when it runs as root.
+    """
     wanted = database.stat()
     if os.name == "posix" and os.geteuid() and wanted.st_mode & stat.S_IWGRP:
         for suffix in ("-wal", "-shm"):

@@ -1,7 +1,8 @@
-"""Which state directories the nodes of a group on one machine use, and whether another one belongs with them.
+"""Which state directories the nodes of a group on one machine use, and whether a new directory belongs with them.
 
-A group has only its name, so a test, a second checkout or a staging site finds the real one. Each node with a state directory
-therefore keeps a locked file ``site-...`` in the group's folder. Its last complete line is a `Site` in JSON.
+A group is identified only by its name, so a test, a second checkout or a staging site finds the real group. Each node
+with a state directory therefore keeps a locked file ``site-...`` in the group's folder. Its last complete line is a
+`Site` in JSON.
 
 `SiteFile.enter` and `SiteFile.restore` block while another process has the folder's lock.
 """
@@ -26,10 +27,13 @@ class Program(NamedTuple):
     pid: int
     parent: int
     is_test: bool = False
-    """Whether pytest runs it, or has started it."""
+    """Whether the process is a run of pytest, or was started by one."""
     script: str = ""
     digest: str = ""
-    """Of the script's file name and text. Empty if it has no file, or is an installed tool that many programs use."""
+    """A digest of the script's file name and text.
+
+    Empty if there is no script file, or if the script is an installed tool that many programs use.
+    """
 
     def is_foreign_to(self, other: "Program") -> str:
         """Return the evidence that two programs are separate sites, or an empty string."""
@@ -61,11 +65,14 @@ class Site(NamedTuple):
     path: str
     program: Program
     stores: Sequence[str] = ()
-    """The identity of its store, and of those that were merged into it. Empty while it has none."""
+    """The ids of the directory's store and of the stores that were merged into it. Empty while there is no store."""
 
 
 class Verdict(NamedTuple):
-    """Whether a directory may join the running ones. ``other`` is one of them, if they are not known to belong together."""
+    """Whether a state directory may join the directories of the running nodes.
+
+    ``other`` is a running site that the directory is not known to belong with, if there is such a site.
+    """
 
     is_admitted: bool
     other: Site | None = None
@@ -75,7 +82,8 @@ def judge(own: Site, running: Sequence[Site]) -> Verdict:
     """Decide whether a node may join, given the sites of the group's running nodes.
 
     Two stores are never merged. A directory without a store may be a new member, or a site that would read the real data and
-    take it along. Members may be any programs in any folders, so it is refused only on evidence, and never in the same folder.
+    take it along. Members may be any programs in any folders, so such a directory is refused only on evidence, and
+    never if it has the same parent folder as a running site.
 
     >>> real = Site("1", "/srv/shop/state", Program(10, 1), ["x"])
     >>> worker, test = Program(20, 1), Program(20, 1, is_test=True)
@@ -106,7 +114,8 @@ class SiteFile:
     def enter(self, own: Site, *, knows_stores: bool) -> Verdict | None:
         """Judge a site, and publish it if it is admitted. Raises `StateError`.
 
-        Without ``knows_stores``, another worker has the directory open. Returns None if the verdict depends on its stores.
+        ``knows_stores`` is False if another worker has the directory open. The result is then None if the verdict
+        depends on the directory's stores.
         """
         try:
             with no_fork, closing(wait_for_lock(self._path.with_name("lock"))):

@@ -169,7 +169,7 @@ class StateFile:
         return True
 
     def close(self) -> None:
-        """Release the lock. Nothing is written, because `save` already has. May be called twice."""
+        """Release the lock. Nothing is written, because `save` writes immediately. May be called twice."""
         if self._file.closed:
             return
         with suppress(OSError):
