@@ -43,7 +43,7 @@ class Backoff:
         self._cap = self._first
 
     def next(self) -> float:
-        """Draw the delay before the next try and multiply the cap of the one after by the factor."""
+        """Draw the delay before the next try, and multiply the cap for the following delay by ``factor``."""
         delay = self._cap if self._rng is None else self._rng.uniform(0.0, self._cap)
         self._cap = min(self._limit, self._cap * self._factor)
         return delay

@@ -79,13 +79,13 @@ def check_retry(retry: int, name: str = "retry") -> int:
 
 
 def check_type(name: str, value: object, kind: Any, wanted: str) -> None:
-    """Check that an argument is an instance of ``kind``. Otherwise it would fail later, with an error that does not name it."""
+    """Check that an argument is an instance of ``kind``, so that a mistake fails early and with the argument's name."""
     if not isinstance(value, kind):
         raise ConfigError(f"{name} is of type {type(value).__name__}: it must be {wanted}")  # it may hold a secret
 
 
 def check_token(token: str) -> str:
-    """Return a bearer token that can protect requests over HTTP. Raises `ConfigError`, which never quotes it."""
+    """Return a bearer token that can protect requests over HTTP. Raises `ConfigError`, without quoting the token."""
     if not isinstance(token, str) or not 16 <= len(token) <= 1_024 or not all("!" <= char <= "~" for char in token):
         raise ConfigError("a token must have 16 to 1,024 printable ASCII characters, without spaces")
     return token

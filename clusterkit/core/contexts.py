@@ -1,7 +1,7 @@
-"""`contextmanager` and `asynccontextmanager` for blocks that any exception must pass unchanged.
+"""`contextmanager` and `asynccontextmanager` that let any exception pass through unchanged.
 
-Those of `contextlib` end by assigning to the exception's ``__traceback__``. A frozen dataclass refuses that, and the
-program then gets a ``FrozenInstanceError`` instead of its own exception. These differ in nothing else.
+The versions in `contextlib` end by assigning to the exception's ``__traceback__``. A frozen dataclass refuses that, and
+the program then gets a ``FrozenInstanceError`` instead of its own exception. The versions here differ in nothing else.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator

@@ -1,4 +1,4 @@
-"""Parses etcd addresses. They may contain a password, so errors never quote one verbatim."""
+"""Parses etcd addresses. They may contain a password, so errors never quote an address verbatim."""
 
 import re
 from typing import NamedTuple

@@ -42,7 +42,7 @@ def state_of(error: BaseException) -> dict[str, Any]:
 
 
 def dict_of(error: BaseException) -> dict[str, Any]:
-    """Return the dictionary of an exception itself, not a copy."""
+    """Return the ``__dict__`` of an exception. It is the dictionary itself, not a copy."""
     own: dict[str, Any] = _BASE["__dict__"].__get__(error)
     return own
 

@@ -80,6 +80,8 @@ def is_same_start(one: int, other: int) -> bool:
 def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
     """Read ``host:port``, with an IPv6 host in brackets.
 
+    If ``text`` is part of a longer address, errors quote that address, ``whole``.
+
     >>> parse_host_port("127.0.0.1:7022")
     ('127.0.0.1', 7022)
     >>> parse_host_port("[::1]:7022")
@@ -87,6 +89,7 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
     """
     shown = text if whole is None else whole
     _check_single(text, shown)
+
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket:
@@ -103,6 +106,7 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
         if is_ipv6(host) or is_ipv6(text):
             raise AddressError(f"address {shown!r}: an IPv6 host goes in brackets, as [::1]:7022")
         _check_host(host, shown)
+
     if not re.fullmatch("[0-9]{1,5}", port_text) or int(port_text) > 65535:
         raise AddressError(f"address {shown!r}: port {port_text!r} is not a number from 0 to 65535")
     return host, int(port_text)

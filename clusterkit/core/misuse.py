@@ -15,10 +15,11 @@ class NeedsAsyncWithError(TypeError, AttributeError):
 
 
 class AsyncOnly:
-    """The ``__enter__`` of an asynchronous context manager. ``blocking`` shows the form for synchronous code.
+    """The ``__enter__`` of an asynchronous context manager. Its error suggests ``blocking`` for synchronous code.
 
-    It is no method, because libraries that accept both kinds of context manager choose by `hasattr`. For them an
-    object still lacks the attribute, and `contextlib.AbstractContextManager` also asks for ``__exit__``.
+    This is a descriptor and not a method, because libraries that accept both kinds of context manager choose by
+    `hasattr`. For those libraries, an object still lacks ``__enter__``. And `contextlib.AbstractContextManager` also
+    asks for ``__exit__``.
     """
 
     def __init__(self, blocking: str) -> None:
@@ -40,7 +41,10 @@ class AsyncOnly:
 
 
 def suggests_keywords(settings: Collection[str] = ()) -> Callable[[F], F]:
-    """Answer an unknown keyword with the nearest name. ``settings`` are the fields that belong into a ``Config``."""
+    """Make a function's error for an unknown keyword suggest the nearest name.
+
+    ``settings`` are the names that belong in a ``Config`` instead.
+    """
 
     def decorate(function: F) -> F:
         code = function.__code__  # `inspect.signature` would evaluate the lazy annotations of Python 3.14

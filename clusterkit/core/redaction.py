@@ -63,7 +63,10 @@ class SecretText(str):
 
 
 def hides_variables(function: F) -> F:
-    """Make the exceptions of a plain function keep their tracebacks, but not the variables of its frames and those below."""
+    """Clear the local variables from the traceback of any exception that a plain function raises.
+
+    This covers the function's own frame, and the frames of the functions that it has called.
+    """
 
     @wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:

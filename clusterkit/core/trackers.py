@@ -23,7 +23,7 @@ _NOTHING = nullcontext()
 _BASE: ContextVar[tuple[Any, Any] | None] = ContextVar("clusterkit.sentry", default=None)
 """The isolation scope and the current scope with which each piece of a node's work begins."""
 _IS_RELAYED = ContextVar("clusterkit.sentry.relayed", default=False)
-"""Whether another process reports this one's failures, so that the scopes matter even without a client."""
+"""Whether another process reports this process's failures, so that the scopes matter even without a Sentry client."""
 
 EXPORTERS: Final[set[Callable[[], object]]] = set()
 """Functions that export the spans which have ended, and block meanwhile. A job's process calls them between attempts."""
@@ -41,8 +41,8 @@ def active_sentry() -> Any:
 def detach() -> None:
     """Give the current context, which is a node's, scopes that belong to no request.
 
-    They keep what the program has set at start-up, such as tags. But a node may also open during the first request that
-    needs it.
+    The scopes keep what the program has set at start-up, such as tags. But a node may also open during the first
+    request that needs it, and then its scopes start empty.
     """
     if (sentry := active_sentry()) is None:
         return
@@ -128,7 +128,7 @@ class Tracked(NamedTuple):
         return cls(span, event)
 
     def restore(self) -> None:
-        """Apply it to the current context, which gets new scopes."""
+        """Apply this span and Sentry scope to the current context, which gets new scopes."""
         if self.span is not None and (trace := sys.modules.get("opentelemetry.trace")) is not None:
             trace_id, span_id, flags = self.span
             span = trace.NonRecordingSpan(trace.SpanContext(trace_id, span_id, False, trace.TraceFlags(flags)))
@@ -151,7 +151,7 @@ def starting_tags() -> dict[str, str] | None:
 
 
 def adopt(tags: dict[str, str] | None) -> None:
-    """In a fresh interpreter, let work begin with a worker's `starting_tags`, and with those that the imports have set."""
+    """In a fresh interpreter, let work begin with a worker's `starting_tags`, plus the tags that imports have set."""
     _IS_RELAYED.set(tags is not None)
     if (sentry := active_sentry()) is not None:
         sentry.get_isolation_scope().update_from_kwargs(tags=tags)

@@ -1,4 +1,4 @@
-"""The names of a group's nodes: ``chat-2`` on one machine, and ``chat-web7-2`` if there may be several."""
+"""The names of a group's nodes: ``chat-2`` on one machine, and ``chat-web7-2`` if there may be several machines."""
 
 import re
 from hashlib import sha256
@@ -35,7 +35,7 @@ def whole_prefix(group: str, machine: str) -> str:
 
 
 def is_worker_name(name: str, group: str, machine: str) -> bool:
-    """Return whether a node of a group on that machine may have a name.
+    """Return whether ``name`` is a possible name for a node of ``group`` on ``machine``.
 
     >>> [is_worker_name(name, "chat", "web.example") for name in ("chat-web-2", "chat-web.0a1b2c-2", "chat-web-2-1")]
     [True, True, False]
