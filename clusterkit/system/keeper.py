@@ -7,7 +7,7 @@ Rules:
   killed immediately on `KILL_TREE`, when the lease expires, or when the worker's main process exits by itself.
 - On Linux the keeper adopts orphaned descendants, so a daemon cannot leave the tree. If the keeper itself is killed,
   the kernel kills the tree; see `arm`.
-- The exit code is written to a file, where the next agent finds it if this one is gone.
+- The exit code is written to a file, where the next agent finds it if the current agent is gone.
 
 The agent sends one dictionary in `marshal` format to the keeper's standard input, and reads the worker's pid from its
 standard output. The command starts after one more byte, and never if the input is closed first. Standard error is the
@@ -114,20 +114,26 @@ def adopt_orphans() -> None:
 def _fork(command: list[bytes], environment: dict[bytes, bytes], lease: int) -> int:
     """Create the worker's process, and return its pid once it leads a session."""
     ready, report_ready = os.pipe()
+
+    # The parent waits until the child closes its end of the pipe, which the child does after `setsid`.
     if pid := os.fork():
         os.close(report_ready)
         os.read(ready, 1)
         os.close(ready)
         return pid
+
+    # The child never returns. As in a shell, 126 means "cannot be executed" and 127 "not found".
     code = 126
     try:
         os.setsid()
-        os.dup2(2, 1)
+        os.dup2(2, 1)  # the command's output goes to the log, and not to the agent
         os.close(lease)
         os.close(report_ready)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+        # Wait for the agent's byte. If the agent has closed the pipe instead, the command never starts.
         if os.read(0, 1):
             os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
             error = _execute(command, environment)
@@ -183,7 +189,7 @@ class _Tree:
         return code
 
     def scan(self) -> None:
-        """Forget the groups that have ended, and find new ones where that is cheap."""
+        """Forget the groups that have ended, and find new groups if /proc makes that cheap."""
         for group in [group for group in self._groups if not _send(group, 0)]:
             for descriptor in self._groups.pop(group):
                 os.close(descriptor)

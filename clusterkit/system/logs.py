@@ -37,7 +37,7 @@ LOGGERS = (
 """The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
 
 TIME_FORMAT = "%H:%M:%S"
-"""Of the lines that a worker prints."""
+"""The format of the time in the lines that a worker prints."""
 MULTILINE = {"clusterkit_multiline": True}
 _FIELDS = ("job", "job_id", "task", "step", "actor", "alarm", "cache", "key")  # in ``extra``, with users' text
 _CONVERSION = re.compile(r"%[-+#.\d]*([a-zA-Z])")
@@ -51,7 +51,7 @@ def warn_once(
     key: Hashable = None,
     extra: Mapping[str, object] | None = None,
 ) -> None:
-    """Log a warning, unless this process has logged that message with the same ``key``, or else the same arguments."""
+    """Log a warning, unless this process has logged the message with the same ``key``, which defaults to ``args``."""
     if PROCESS_WARNINGS.allows((message, args if key is None else key)):
         logger.warning(message, *args, extra=extra, stacklevel=2)
 
