@@ -59,7 +59,7 @@ class Registration:
 
     @property
     def healthy(self) -> bool:
-        """The last result of the health check; True without one."""
+        """The last result of the health check; True if the service has no check."""
         return self._own.offer.healthy
 
     async def deregister(self) -> None:
@@ -161,7 +161,7 @@ class OwnServices:
             raise
 
     def _announce(self, own: dict[Service, OwnService]) -> None:
-        """Replace the services of this node, and announce them. If it raises, nothing is changed."""
+        """Replace the services of this node, and announce them. If this raises, nothing is changed."""
         before, self._services = self._services, own
         try:
             self._metadata.put(
