@@ -14,7 +14,10 @@ VARIABLE = "CLUSTERKIT_ENCRYPTION"
 
 
 def find_encryption(environ: Mapping[str, str]) -> str:
-    """Return the value of the variable, or else of the CLUSTERKIT_CONFIG file. Raises `ConfigError` for a wrong one."""
+    """Return CLUSTERKIT_ENCRYPTION, or else the entry in the CLUSTERKIT_CONFIG file.
+
+    Raises `ConfigError` for an invalid value.
+    """
     value, path = environ.get(VARIABLE, "").strip(), environ.get("CLUSTERKIT_CONFIG", "")
     if not value and not path.strip():
         return ""

@@ -25,7 +25,7 @@ _NONE = ("none", "never", "off")
 
 
 class SettingsFile(NamedTuple):
-    """The fields of `Config` that a file sets, by the names that it uses."""
+    """The fields of `Config` that a file sets, under the names that the file uses."""
 
     origin: str
     """The option or variable that names the file, and its path."""
@@ -70,7 +70,7 @@ VARIABLES = {name: f"CLUSTERKIT_{name.replace('.', '_').upper()}" for name in (*
 
 
 def variables_of(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return those of `VARIABLES` that are set."""
+    """Return the entries of `VARIABLES` whose variable is set."""
     return {name: variable for name, variable in VARIABLES.items() if environ.get(variable, "").strip()}
 
 
@@ -86,6 +86,7 @@ def read_config(
 
     The fields that are set in ``base`` win, followed by ``options``, the variables, the file and ``defaults``.
     """
+    # Collect the values. A later source replaces an earlier one.
     given: dict[str, tuple[Any, str]] = {}  # the value and its origin, by the name of the field
     if file is not None:
         for name, value in _flattened(file.values).items():
@@ -93,6 +94,8 @@ def read_config(
     given |= {name: (environ[variable].strip(), variable) for name, variable in variables_of(environ).items()}
     given |= {name: (value, f"--{name.replace('_', '-')}") for name, value in options.items()}
     given = {name: found for name, found in given.items() if not _is_overridden(name.partition(".")[0], base)}
+
+    # Convert each value to the type of its field. The inner fields of a table, such as `timers`, are kept together.
     values: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {}
     for name, (value, origin) in given.items():
@@ -104,6 +107,8 @@ def read_config(
                 values[name] = _read(value, FIELDS[name])
         except ValueError as error:
             raise ConfigError(f"{origin}: {error}") from error
+
+    # Let `Config` check the result. Its error names fields, so add where the values of those fields came from.
     try:
         values |= {name: _filled(name, values.get(name), table) for name, table in tables.items()}
         return base.with_values(values, defaults) if values or defaults else base

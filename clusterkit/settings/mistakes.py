@@ -1,10 +1,10 @@
 """Finds settings that are valid, but probably not what their author meant. Nodes log them, and commands print them.
 
-None is refused or corrected: a cluster may depend on the value as it is, and have its data at that path. Only the text
-is judged, and no secret is quoted.
+No such setting is refused or corrected: a cluster may depend on the value as it is, and have its data at that path.
+Only the text is judged, and no secret is quoted.
 
-Most of them come from environment files. Docker's ``--env-file`` keeps quotes, systemd keeps a comment after a value,
-and neither expands ``$(...)``.
+Most of these mistakes come from environment files. Docker's ``--env-file`` keeps quotes, systemd keeps a comment after
+a value, and neither expands ``$(...)``.
 """
 
 import re
