@@ -4,7 +4,7 @@ This is the one guess that `once` makes, and only for calls without ``thread=``,
 
 The search follows the names in the code to the program's other plain functions and methods. It skips async functions,
 whose bodies do not run when they are called, and installed libraries, which often have a branch for asyncio that a
-synchronous caller never takes. It also skips code that runs a loop of its own, or is prepared to find none.
+synchronous caller never takes. It also skips code that runs a loop of its own, or that expects to find no loop.
 When in doubt the answer is no.
 """
 
@@ -40,6 +40,7 @@ def starts_tasks(job: object) -> bool:
     >>> starts_tasks(lambda: asyncio.gather()), starts_tasks(lambda: asyncio.run(asyncio.sleep(0)))
     (True, False)
     """
+    # A breadth-first search: the loop appends each function's helpers to `queue`.
     queue = [_unbound(job)]
     seen: set[FunctionType] = set()
     package = _package_of(queue[0][0])
@@ -47,11 +48,15 @@ def starts_tasks(job: object) -> bool:
         if type(function) is not FunctionType or function in seen or len(seen) == _MAX_FUNCTIONS:
             continue
         seen.add(function)
+
+        # Find what the function refers to. If it copes without a running loop, skip it and its helpers.
         names = set(_names_in(function.__code__, function.__globals__))
         values = _reachable(function, given, names)
         helpers = [_unbound(value) for value in values if _is_helper(_unbound(value)[0], package)]
         if names & _OWN_LOOP or _works_without_loop(function.__code__, names):
             continue
+
+        # If the job itself is only a lambda or a wrapper, weaker signs are enough.
         is_adapter = len(seen) == 1 and _is_adapter(function)
         if is_adapter and "publish_nowait" in names:
             return True
@@ -64,12 +69,12 @@ def starts_tasks(job: object) -> bool:
 
 
 def _is_adapter(function: FunctionType) -> bool:
-    """Return whether a function is a lambda or wraps an async one. Those rarely do work of their own."""
+    """Return whether a function is a lambda or wraps an async function. Both rarely do work of their own."""
     return function.__name__ == "<lambda>" or inspect.iscoroutinefunction(inspect.unwrap(function))
 
 
 def _works_without_loop(code: CodeType, names: set[str]) -> bool:
-    """Return whether code asks if a loop is running, or catches the error that it gets if none is."""
+    """Return whether code asks if a loop is running, or catches the error that it gets without a loop."""
     if "_get_running_loop" in names or {"get_event_loop", "is_running"} <= names:
         return True
     if {"suppress", "RuntimeError"} <= names and names & (_GETS_LOOP | _STARTS):

@@ -13,7 +13,8 @@ _PYTEST = ("_pytest.config._prepareconfig", "_pytest.main.wrap_session")
 def runs_django_tests() -> bool:
     """Return whether Django's test environment is set up, or ``manage.py test`` or pytest-django is on its way there.
 
-    Both load the applications first, which may already use a cache. Only the main thread's stack shows them then.
+    Both runners load the applications before that set-up, and an application may already use a cache. At that time,
+    only the main thread's stack shows the runner.
     """
     if hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
         return True
@@ -28,6 +29,6 @@ def runs_django_tests() -> bool:
 
 
 def django_test_worker() -> str:
-    """Return a name for this process among those of ``test --parallel`` or pytest-xdist; empty if it is not one."""
+    """Return this process's name as a worker of ``test --parallel`` or pytest-xdist; empty in any other process."""
     number = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
     return f"worker-{number}" if number else os.environ.get("PYTEST_XDIST_WORKER", "")

@@ -29,7 +29,8 @@ _KEPT: list[object] = []  # so that no finalizer touches what the parent uses
 def fork() -> int:
     """Fork, and let thread pools ignore the lock that Python holds meanwhile.
 
-    OpenTelemetry's SDK uses a pool in its fork hook. If that runs before the hook that frees the lock, the child hangs.
+    OpenTelemetry's SDK uses a pool in its fork hook. If that hook runs before the hook that frees the lock, the child
+    hangs.
     """
     pools = vars(concurrent.futures.thread)
     lock, pools["_global_shutdown_lock"] = pools.get("_global_shutdown_lock"), nullcontext()
@@ -50,7 +51,7 @@ def forget_event_loop() -> None:
 
 
 def renew_thread_pools() -> None:
-    """Let each ``ThreadPoolExecutor`` start new threads. It would give its work to those that only the parent has."""
+    """Let each ``ThreadPoolExecutor`` start new threads. It would otherwise count on the parent's threads."""
     if (module := sys.modules.get("concurrent.futures.thread")) is not None:
         kind = vars(module)["ThreadPoolExecutor"]
         for pool in instances(kind):
@@ -64,7 +65,11 @@ def renew_thread_pools() -> None:
 
 
 def release_locks() -> Iterator[str]:
-    """Release the locks that a job could reach. Those that threads wait on in a condition have no such owner."""
+    """Release the held locks that a job could reach, and yield a description of each.
+
+    A lock counts if a module, class, function or object of the program owns it. The internal locks on which threads
+    wait inside a `threading.Condition` have no such owner.
+    """
     kinds = (_LOCK, _RLOCK, asyncio.Lock, threading.Semaphore, threading.BoundedSemaphore)
     alive = {id(getattr(thread, "_tstate_lock", None)) for thread in threading.enumerate()}  # held while they run
     found = gc.get_referrers(*kinds)  # objects refer to their class
@@ -117,7 +122,7 @@ def _is_container(value: object) -> bool:
 
 
 def _describe(holder: Any, parts: Collection[int]) -> str | None:
-    """Return the dotted name of something that owns locks, given their ids.
+    """Return the dotted name of an owner of locks. ``parts`` are the ids of the locks, or of their containers.
 
     Return None for a container, or for part of a running call.
     """

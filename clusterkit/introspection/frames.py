@@ -54,7 +54,7 @@ def frame_of_thread(ident: int) -> FrameType | None:
 
 
 def stack_of(frame: FrameType | None, *, inside: CodeType | None = None) -> list[Place]:
-    """Return the calls that have led to a frame, innermost first. With ``inside``, only those inside that code.
+    """Return the calls that have led to a frame, innermost first. With ``inside``, stop before that code's frame.
 
     It reads no file, and therefore does not release the GIL.
     """
@@ -66,7 +66,7 @@ def stack_of(frame: FrameType | None, *, inside: CodeType | None = None) -> list
 
 
 def is_inside(frame: FrameType | None, codes: Collection[CodeType]) -> bool:
-    """Return whether a frame or one of its callers executes one of some functions."""
+    """Return whether a frame or one of its callers executes any of the code objects ``codes``."""
     while frame is not None and frame.f_code not in codes:
         frame = frame.f_back
     return frame is not None
@@ -81,7 +81,7 @@ def running_modules() -> set[str]:
 
 
 def suspended_frames(coroutine: Any) -> Iterator[tuple[Any, FrameType]]:
-    """Yield a coroutine and those that it awaits, each with its frame, outermost first."""
+    """Yield a coroutine and the coroutines that it awaits, each with its frame, outermost first."""
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
         yield coroutine, frame
         coroutine = awaited_in(coroutine)
@@ -93,7 +93,7 @@ def awaited_in(coroutine: Any) -> Any:
 
 
 def waiting_places(coroutine: Any) -> list[Place]:
-    """Return the lines at which a coroutine and those that it awaits are suspended, outermost first."""
+    """Return the lines at which a coroutine and the coroutines that it awaits are suspended, outermost first."""
     return [place_of(frame) for _, frame in suspended_frames(coroutine)]
 
 
@@ -111,7 +111,7 @@ def places_of(error: BaseException) -> list[Place]:
 
 
 def without_modules(trace: TracebackType | None, *modules: str) -> TracebackType | None:
-    """Return the rest of a traceback after the outermost calls that belong to some modules."""
+    """Return the rest of a traceback after the outermost calls that belong to ``modules``."""
     while trace is not None and trace.tb_frame.f_globals.get("__name__") in modules:
         trace = trace.tb_next
     return trace

@@ -17,7 +17,7 @@ task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
 
 enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
 leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)
-"""Given a loop and a task, these record that it begins or ends to be the current one. They may be None."""
+"""Given a loop and a task, these record that the task becomes, or stops being, the current task. They may be None."""
 
 run_callback: Callable[[asyncio.Handle], None] = asyncio.Handle._run
 """Runs the callback of a handle, as a loop does. The frames outside this function belong to the loop."""
@@ -35,7 +35,7 @@ def context_of(handle: Any) -> Context:
 
 
 def mark_scheduled(timer: Any, *, is_scheduled: bool) -> None:
-    """Record whether a timer is in its loop's queue. The loop counts the cancelled ones that are."""
+    """Record whether a timer is in its loop's queue. The loop counts the cancelled timers in its queue."""
     timer._scheduled = is_scheduled
 
 

@@ -26,7 +26,7 @@ class SuspendedCall:
         return self._frame.f_locals.get(name)
 
     def mentions(self, names: Iterable[str]) -> bool:
-        """Return whether the code uses one of some names, as a global or as an attribute."""
+        """Return whether the code uses any of ``names``, as a global or as an attribute."""
         return any(name in self._frame.f_code.co_names for name in names)
 
     def held_objects(self) -> Iterator[Any]:
@@ -39,7 +39,7 @@ class SuspendedCall:
 
     @property
     def awaits_a_future(self) -> bool:
-        """Whether it awaits a future, and not something that hides its frame, as an async generator does."""
+        """Whether the coroutine awaits a future, and not something that hides its frame, such as an async generator."""
         return type(awaited_in(self._coroutine)).__name__ in _PLAIN_ENDS
 
     # -- for calls of asyncio's own functions
@@ -71,7 +71,7 @@ def waiter_of(task: asyncio.Task[Any]) -> Any:
 
 
 def parts_of(future: Any, *, with_shielded: bool = True) -> list[Any]:
-    """Return the futures behind the result of `asyncio.gather`, or the task behind that of `asyncio.shield`."""
+    """Return the futures behind the result of `asyncio.gather`, or the task behind an `asyncio.shield`."""
     return list(getattr(future, "_children", None) or (_shielded_by(future) if with_shielded else ()))
 
 
@@ -89,7 +89,8 @@ def is_running(block: asyncio.Timeout) -> bool:
 def awaited_by(future: Any, depth: int = MAX_DEPTH, *, owns: bool = False) -> Iterator[Any]:
     """Yield a task or future, and everything that it is waiting for, directly or through asyncio's functions.
 
-    With ``owns``, a wait counts only if cancelling it cancels the other too, which `shield` and `wait` do not.
+    With ``owns``, a wait counts only if cancelling the waiter also cancels the awaited future. That excludes `shield`
+    and `wait`.
     """
     yield future
     if not isinstance(future, asyncio.Task):
