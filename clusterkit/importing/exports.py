@@ -12,7 +12,8 @@ lazy-loader package does with stub files. This keeps ``import clusterkit`` cheap
 does not load asyncio.
 
 The rule is that every name of a ``from clusterkit... import`` in such a file is exported under its own name, except the
-helpers that make the exports. So the file must not rename a name, or import one for its own use. A static test checks both.
+helpers that make the exports. So the file must not rename a name, or import a name for its own use. A static test
+checks both.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Lets a layer use something that only a higher layer can build, without knowing which one does.
+"""Lets a layer use something that only a higher layer can build, without knowing which layer that is.
 
 The lower layer declares a protocol, and asks for its provider. The package's ``__init__``, which is above all layers,
 names the module that implements it. That module is imported on first use.
