@@ -5,9 +5,9 @@ entered in the order of their registration, and left in reverse.
 
 Rules:
 
-- An exception from a hook counts as one from the code that it surrounds: the message is not sent, or the handler or
-  attempt fails. A hook sees that code's exception, but cannot suppress it.
-- A job that waits leaves its hooks with a `BaseException`, except those that have asked for an ordinary exit.
+- An exception from a hook counts as an exception from the code that the hook surrounds: the message is not sent, or the
+  handler or attempt fails. A hook sees that code's exception, but cannot suppress it.
+- When a job begins to wait, its hooks see a `BaseException`. A hook with ``on_wait="return"`` sees an ordinary exit.
 - clusterkit's own messages get no hooks.
 """
 
@@ -80,9 +80,10 @@ _TRACING: Final = {"traceparent", "tracestate", "baggage", "sentry-trace"}
 def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
     """Call ``hook(work)`` in the sender's context for each call, cast and job, so that it can fill ``work.headers``.
 
-    If it returns a context manager, that surrounds the sending, and for a call also the wait for the reply.
+    If the hook returns a context manager, that context manager surrounds the sending, and for a call also the wait for
+    the reply.
 
-    If it raises, nothing is sent, and the sender gets the exception.
+    If the hook raises, nothing is sent, and the sender gets the exception.
     """
     _register(SENDING, Registered(hook), kinds, _SENT)
     return hook
@@ -91,11 +92,12 @@ def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
 def around(hook: H, *, kinds: Collection[str] = _HANDLED, on_wait: OnWait | None = None) -> H:
     """Enter the context manager ``hook(work)`` around each handler and each attempt of a job.
 
-    It runs in the task, thread or process of the function, and context variables that it sets end with the function.
-    ``kinds`` selects the work; steps are included only if it names them.
+    The hook runs in the task, thread or process of the handler or job, and context variables that it sets end with that
+    function. ``kinds`` selects the work; steps are included only if ``kinds`` has "step".
 
     ``on_wait`` says how a job that begins to wait leaves the hook: with a `BaseException` ("raise"), or as if its function
-    had returned ("return"), so that a transaction commits. Without it a wait raises, and the worker logs one warning.
+    had returned ("return"), so that a transaction commits. Without ``on_wait``, the hook sees the exception, and the
+    worker logs one warning.
 
     The work that a handler passes to ``defer`` gets the hooks again, with the same headers. ``init``, ``terminate`` and
     the tasks of ``create_task`` get none.
@@ -121,7 +123,7 @@ def remove(hook: Hook) -> None:
 
 
 def mark_tracing(*names: str) -> None:
-    """Say that some headers only trace where work came from, as a request id does, and do not change what it does.
+    """Mark headers that only trace where work came from, such as a request id, and do not change what the work does.
 
     Calls of a unique job that differ only in such headers become one job without a warning.
     """
@@ -151,13 +153,13 @@ def _register(
 
 @dataclass(slots=True)
 class Wait:
-    """Tells the hooks of an attempt whether its job has begun to wait, and notes what happens when they are left then."""
+    """Tells the hooks of an attempt whether its job has begun to wait, and records how the hooks have ended then."""
 
     has_begun: Callable[[], bool]
     undecided: tuple[str, ...] = ()
-    """The names of the hooks that have seen the wait as an exception without having chosen that."""
+    """The names of the hooks that have seen the wait as an exception because they have no ``on_wait``."""
     has_failed: bool = False
-    """Whether a hook that takes it for an ordinary exit has raised, as when a commit fails."""
+    """Whether a hook that sees the wait as an ordinary exit has raised, as when a commit fails."""
 
 
 def is_tracing(name: str) -> bool:
@@ -166,7 +168,7 @@ def is_tracing(name: str) -> bool:
 
 
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:
-    """Run the `on_send` hooks around a block, which gets the headers to send. Raises `UsageError` for invalid ones."""
+    """Run the `on_send` hooks around a block, which gets the headers to send. Invalid headers raise `UsageError`."""
     hooks = SENDING.get(work.kind)
     return _Entered((*hooks, Registered(_check)), work) if hooks else nullcontext(work.headers)
 
@@ -247,7 +249,7 @@ class _Entered:
 
 
 def _leave_with(manager: Any, error: BaseException, trace: TracebackType | None) -> None:
-    """Show a hook an exception, and ignore its result, which could suppress that."""
+    """Call a hook's ``__exit__`` with an exception, and ignore the result, so that the hook cannot suppress it."""
     try:
         manager.__exit__(type(error), error, trace)
     except BaseException as raised:
@@ -257,7 +259,7 @@ def _leave_with(manager: Any, error: BaseException, trace: TracebackType | None)
 
 
 def _is_refusal(raised: BaseException, error: BaseException) -> bool:
-    """Return whether ``raised`` is how a frozen exception answers `contextlib`, which assigns to its ``__traceback__``."""
+    """Return whether ``raised`` only means that ``error`` is frozen, and `contextlib` could not set its traceback."""
     try:
         error.__traceback__ = error.__traceback__
     except Exception as refusal:  # noqa: BLE001 - its class may raise anything
