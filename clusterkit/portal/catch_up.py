@@ -37,7 +37,7 @@ class CatchUp:
         match event:
             case KeyPut(key, value, version):
                 self._unconfirmed.discard(key)
-                # with the value, because a Portal whose file was replaced reuses versions
+                # The hash includes the value, because a Portal whose file was replaced reuses versions.
                 mark = hash((value, version))
                 if self._known.get(key) == mark:
                     return []

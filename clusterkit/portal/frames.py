@@ -23,7 +23,7 @@ def frame(number: int, message: bytes) -> bytes:
 
 
 class Frames:
-    r"""Cuts bytes into frames, in whatever pieces they come.
+    r"""Splits a stream of bytes into frames. The bytes may arrive in pieces of any size.
 
     >>> frames = Frames()
     >>> frames.feed(frame(2, b"ada") + b"\0\0")
@@ -36,14 +36,17 @@ class Frames:
     def __init__(self, maximum: int = MAX_LENGTH) -> None:
         self._maximum = maximum
         self._data: bytes | bytearray = b""
-        self._at = 0  # the bytes of `_data` before it are taken
+        self._at = 0  # the offset in `_data` of the first byte that has not been taken
 
     def __len__(self) -> int:
-        """Count the bytes that wait."""
+        """Return the number of bytes that were fed and not yet taken."""
         return len(self._data) - self._at
 
     def whole(self, data: bytes) -> int:
-        """Return the type if the bytes are exactly one frame, and no others wait; else -1. Such bytes need not be fed."""
+        """Return the frame's type if ``data`` is exactly one frame and nothing is buffered, and otherwise -1.
+
+        The caller may handle such a frame directly, without `feed` and `take`.
+        """
         if self._at != len(self._data) or len(data) < HEADER.size:
             return -1
         number, length = HEADER.unpack_from(data)

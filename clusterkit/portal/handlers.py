@@ -60,7 +60,11 @@ async def _delete(store: AnyStore, request: Any) -> PortalMessage:
 
 
 async def _ask_about(store: Store, kind: str, request: Any, version: str | None) -> PortalMessage:
-    """Answer as for a write if it was applied. Otherwise say for how long the store has forgotten none."""
+    """Answer a client that asks whether its earlier write was applied.
+
+    If so, the answer is the write's usual response. Otherwise it is the error `UNKNOWN_WRITE`, whose ``memory`` says
+    for how many seconds back the store remembers all writes.
+    """
     if _once(request) is None:
         raise ConfigError("the step ASK needs the field once")
     answer = await store._ask_about(kind, request.key, version, request.once)  # noqa: SLF001 - not for programs
@@ -83,7 +87,7 @@ def _once(request: Any) -> WriteId | None:
 
 
 def quick_requests(store: AnyStore) -> Mapping[int, Callable[[Any, bytes], bytes]]:
-    """Return what answers requests of the first clients, by type, where nothing has to be waited for."""
+    """Return the functions that answer Get and Set without waiting, by frame type. Each returns a whole frame."""
     if not isinstance(store, LocalStore):
         return {}
     return {_GET: _get_now, _SET: _set_now} if store.is_in_memory else {_GET: _get_now}

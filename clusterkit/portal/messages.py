@@ -63,7 +63,9 @@ def unpack(number: int, data: bytes) -> Any:
 
 
 def text_field(number: int, text: str) -> bytes:
-    r"""Return a field of a message: a sixth of the time of a whole message, for the first clients, which poll.
+    r"""Encode a string field of a protobuf message by hand.
+
+    This takes a sixth of the time of building a whole message, which matters for clients that poll with Get and Set.
 
     >>> text_field(1, "ada") == proto.GetRequest(key="ada").SerializeToString()
     True

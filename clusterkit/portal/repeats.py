@@ -1,6 +1,7 @@
 """How a client repeats a write through a Portal, by the rules of `clusterkit.store.client.repeats`.
 
-The query is the write itself, with the step ``ASK``. A Portal of release 0.9 ignores the step, and simply writes.
+Before it repeats a write, the client asks whether the write was applied. That query is the write's own message, with
+the step ``ASK``. A Portal of release 0.9 ignores the step, and simply writes.
 """
 
 import asyncio
@@ -20,10 +21,16 @@ class Repeater:
         self._last_held: dict[str, asyncio.Event] = {}  # by key; set when that request is sent
 
     async def ask(self, calls: Calls, request: Any, in_doubt_since: float | None) -> Any:
-        """Return the response to a request. The reason `UNKNOWN_WRITE` means that the store may have forgotten it."""
+        """Send a request, and return its response.
+
+        For a write that may already have been applied, ``in_doubt_since`` is the time at which it was first sent.
+        A response with the reason `UNKNOWN_WRITE` means that the store can no longer tell whether it was applied.
+        """
         earlier = self._last_held.get(request.key)
         if in_doubt_since is None and earlier is None:
             return await calls.ask(request)
+
+        # Take a place in this key's queue, so that later requests do not overtake this one while it is held back.
         forgotten = None
         own = self._last_held[request.key] = asyncio.Event()
         try:
@@ -32,6 +39,9 @@ class Repeater:
                 answer = await calls.ask(request)
                 if _reason(answer) != UNKNOWN_WRITE:
                     return answer
+
+                # The store does not know the write. That proves that it was not applied only if the store's memory
+                # reaches back to the first attempt.
                 if now() - in_doubt_since >= answer.memory:
                     if not expects_value(request.version):  # a version that still matches would prove that it is new
                         return answer
@@ -43,14 +53,19 @@ class Repeater:
             own.set()
             if self._last_held.get(request.key) is own:
                 del self._last_held[request.key]
+
         answer = await calls.ask(request)
         if forgotten is not None and _reason(answer) == "conflict":
-            return forgotten
+            return forgotten  # the forgotten first attempt may itself have changed the version
         return answer
 
 
 def renew_claim(request: Any, answer: Any) -> bool:
-    """Prepare a put to be sent again, and return True, if only its ticket has kept it from creating a missing key."""
+    """Return whether a put that expects a missing key should be sent again, and update its version for that.
+
+    Such a put gets a conflict although the key is missing if it names an outdated ticket; see
+    `clusterkit.store.protocol.tickets`. The response then has the version with which the put can create the key.
+    """
     if _reason(answer) != "conflict" or answer.HasField("item") or expects_value(request.version):
         return False
     former, request.version = request.version, answer.missing_version

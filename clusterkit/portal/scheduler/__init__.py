@@ -1,6 +1,6 @@
 """A scheduler for worker processes on many hosts, on top of a Portal.
 
-An `Agent` on each host runs the workers that are for it, and a `Transfer` creates them and gives them hosts.
+A `Transfer` creates workers and assigns them to hosts. An `Agent` on each host runs the workers assigned to that host.
 docs/guides/scheduler.md shows how to use them.
 """
 

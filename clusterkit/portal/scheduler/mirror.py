@@ -43,6 +43,7 @@ class Mirror(Generic[T]):
             await asyncio.sleep(_RETRY)
 
     async def _follow(self) -> None:
+        # Each watch begins with the whole state. Collect it aside, so that readers never see a partial copy.
         values: dict[str, T] = {}
         versions: dict[str, str] = {}
         async with self._keys.watch(self._prefix) as changes:
@@ -61,7 +62,8 @@ class Mirror(Generic[T]):
                     case Synced():  # the previous values are kept until this point
                         self.values, self.versions, self.is_complete = values, versions, True
                         self.failure = ""
-                if self.values is values:
+
+                if self.values is values:  # `Synced` has arrived
                     self._changed()
 
 

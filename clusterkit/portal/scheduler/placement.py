@@ -54,7 +54,9 @@ def _needs_host(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> bo
 
 
 def stopped_for_restart(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[str]:
-    """Return the restarting workers that their hosts no longer report, and are not about to give up.
+    """Return the restarting workers that no host reports any more, and which may therefore start again.
+
+    A worker with ``spread`` is left out until its agent has taken the host out of its record.
 
     >>> workers = {name: Worker("resize", "one", done=True, restart=True) for name in ("resize-1", "resize-2")}
     >>> stopped_for_restart(workers, {"one": AgentHost("a", workers={"resize-1": {"state": "stopping"}})})

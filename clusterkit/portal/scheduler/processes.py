@@ -74,10 +74,10 @@ class WorkerProcesses:
         self.agent = ""
         """The id of the agent that has written the file."""
         self.failure = ""
-        """Why the last write of the file failed, for example a full disk. No worker can start until one succeeds."""
+        """Why the last write of the file failed, for example a full disk. No worker starts until a write succeeds."""
         self.ended_before: dict[str, int | None] = {}
         """The exit codes of the workers that had exited before `open`. A lost code is None."""
-        self._lease: int | None = None  # the descriptor of the file
+        self._lease: int | None = None  # the descriptor of the file `lease`
         self._file = folder / "workers.json"
         self._children: dict[str, subprocess.Popen[bytes]] = {}  # keepers
         self._guard: subprocess.Popen[bytes] | None = None
@@ -102,11 +102,15 @@ class WorkerProcesses:
         except OSError as error:
             self.close()
             raise StateError(f"cannot use the folder {self.folder}: {error.strerror or error}") from error
+
+        # Read what the previous agent has left.
         state = read_state(str(self._file))
         self.agent = state.get("agent", "")
         self._former_guard = tuple(state["guard"]) if state.get("guard") else None
         keepers = {name: (pid, started) for name, (pid, started) in state.get("keepers", {}).items()}
         found = {name: Running(**fields, keeper=keepers.get(name)) for name, fields in state.get("workers", {}).items()}
+
+        # A worker that is no longer alive may have left processes in its group.
         self.running = {name: worker for name, worker in found.items() if _is_alive(worker)}
         for name in found.keys() - self.running.keys():
             signal_group(found[name].pid, found[name].started, signal.SIGKILL)
@@ -169,6 +173,8 @@ class WorkerProcesses:
         assert self._lease is not None
         with suppress(OSError):  # the keepers then stop the workers too early, which is safe
             os.pwrite(self._lease, f"{end:{keeper.LEASE_SIZE}.3f}".encode(), 0)
+
+        # Start a guard if none is running, and send it the remaining seconds.
         if self._guard is None or self._guard.poll() is not None:
             if self._guard is not None and self._guard.stdin is not None:
                 self._guard.stdin.close()
@@ -180,10 +186,13 @@ class WorkerProcesses:
                     stderr=log,
                     start_new_session=True,
                 )
-            self.agent = ""
+            self.agent = ""  # so that the file is saved below, with the new guard's pid
         assert self._guard.stdin is not None
-        with suppress(BrokenPipeError):  # it was killed just now: the next call starts another one
+        with suppress(BrokenPipeError):  # the guard was killed just now: the next call starts another
             os.write(self._guard.stdin.fileno(), f"{end - machine_time():.3f}\n".encode())
+
+        # The previous agent's guard would kill the workers when the previous lease ends. It is stopped once the file
+        # names the new guard.
         if self.agent != agent:
             self.agent = agent
             if self._save():
@@ -201,6 +210,7 @@ class WorkerProcesses:
 
         ``tasks`` maps each worker to the name and definition of its task. ``variables`` are added to the environment.
         """
+        # Start all keepers first, so that their interpreters start up in parallel.
         errors, children = dict[str, str](), dict[str, subprocess.Popen[bytes]]()
         for name, (task, how) in tasks.items():
             try:
@@ -211,6 +221,8 @@ class WorkerProcesses:
                 errors[name] = f"{error.filename or how.command[0]}: {error.strerror or error}"
             except ValueError as error:  # a string that the operating system cannot accept
                 errors[name] = str(error)
+
+        # Each keeper reports the pid of its worker, which does not run the command yet.
         for name, child in children.items():
             assert child.stdout is not None
             with child.stdout:
@@ -220,11 +232,14 @@ class WorkerProcesses:
                 self.running[name] = Running(tasks[name][0], pid, started_at(pid) or "", since, own)
             else:
                 errors[name] = f"no process could be created: see {self._log_file(name)}"
+
+        # A worker must be in the file before its command starts, or the guard could not kill it. One byte then lets
+        # the command start. A keeper whose input is closed without that byte never starts it.
         if failure := self._save():
             errors = dict.fromkeys(children, failure) | errors
         for name, child in children.items():
             assert child.stdin is not None
-            with suppress(BrokenPipeError), child.stdin:  # it was killed
+            with suppress(BrokenPipeError), child.stdin:  # the keeper was killed
                 child.stdin.write(b"" if name in errors else b"\n")
             if name in errors:
                 child.wait()
@@ -239,6 +254,7 @@ class WorkerProcesses:
         assert self._lease is not None
         if fault := fault_of_id(name):
             raise ValueError(fault)
+
         order = {
             "command": [_to_bytes(part) for part in task.command],
             "environment": _environment(task, variables),
@@ -247,7 +263,8 @@ class WorkerProcesses:
             "exit_file": str(self._exit_file(name).absolute()),
             "packages": str(Path(psutil.__file__).parent.parent),
         }
-        self.forget([name])
+
+        self.forget([name])  # the exit code of an earlier process must not be taken for this one's
         (self.folder / "logs").mkdir(mode=0o700, exist_ok=True)
         with self._log_file(name).open("ab") as log:
             child = subprocess.Popen(  # noqa: S603 - this interpreter
@@ -260,8 +277,9 @@ class WorkerProcesses:
                 env={name: value for name, value in os.environ.items() if name != "PYTHONPATH"},
                 start_new_session=True,
             )
+
         assert child.stdin is not None
-        with suppress(BrokenPipeError):  # it has ended, so it reports no pid
+        with suppress(BrokenPipeError):  # the keeper has exited, which `start` notices by the missing pid
             child.stdin.write(marshal.dumps(order))
             child.stdin.flush()
         return child

@@ -1,9 +1,9 @@
 """Decides which workers an order in the key ``StopWorker`` may stop. This module is pure.
 
-An order must never stop a worker that was created after it. Neither has a time, versions have no order, and ids are
-reused. So a Transfer proves the order of the two writes itself. Again and again, it first notes the versions of the
-workers' records, and then reads the key. If one `Reading` does not have the order and the next one does, every record
-that was noted for the first is older than the order.
+An order must never stop a worker that was created after the order. Neither write has a timestamp, versions cannot be
+sorted, and ids are reused. So a Transfer itself proves which write came first. It repeatedly notes the versions of the
+workers' records, and then reads the key. If one `Reading` does not contain the order and the next does, every record
+that was noted for the first reading is older than the order.
 
 Only those records are deleted, each on condition that it still has the noted version. That is harmless to repeat,
 however late, so several Transfers need no agreement, and nothing is stored. Without a proof, the key is left as it is.
