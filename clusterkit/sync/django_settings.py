@@ -1,7 +1,7 @@
 """``CLUSTERKIT``, and the caches, channel layers and task back ends in a Django project's settings. It imports no Django.
 
-Django creates each back end on first use. The node must not depend on which one that is, so every user of a group reads
-the options of all of them.
+Django creates each back end on first use. The node's settings must not depend on which back end comes first, so every
+user of a group reads the options of all its back ends.
 """
 
 import sys
@@ -20,7 +20,7 @@ class Backend(NamedTuple):
 
 
 def project_settings() -> Mapping[str, Any]:
-    """Return the setting ``CLUSTERKIT``. Without a ``group`` it is a constant of the project that only has this name."""
+    """Return the setting ``CLUSTERKIT``, or ``{}``. Without a ``group`` it counts as an unrelated project constant."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     found = getattr(settings, "CLUSTERKIT", None) if settings is not None and settings.configured else None
     return found if isinstance(found, Mapping) and "group" in found else {}
@@ -42,7 +42,10 @@ def configured_backends() -> Iterator[Backend]:
 
 
 def options_of(group: str) -> list[Mapping[str, Any]]:
-    """Return the options of each of a group's back ends. Raises `ConfigError` rather than ignore a wish to encrypt."""
+    """Return the options of each of a group's back ends.
+
+    Raises `ConfigError` if an ``encryption`` option asks for encryption, because that option would be ignored here.
+    """
     found = [backend.options for backend in configured_backends() if backend.group == group]
     for options in found:
         if (value := options.get("encryption")) in ("preferred", "required"):

@@ -1,4 +1,7 @@
-"""The settings that the users of a group give to its member, and when two of them contradict each other."""
+"""The settings that the users of a group give to its member, and when those settings contradict each other.
+
+A *user* is a `clusterkit.sync.Node` or a back end. All users of a group in one process share one member.
+"""
 
 import os
 from collections.abc import Iterator
@@ -35,14 +38,14 @@ class Settings(TypedDict, total=False):
 
 
 class Claim(Enum):
-    """How the settings of one user count in its group. Each test may create a new application."""
+    """How firmly the settings of one user bind its group. The weaker claims let each test create a new application."""
 
     FIRM = auto()
-    """They apply, and another user with other values is refused."""
+    """The settings apply, and a new user with other values is refused."""
     WEAK = auto()
-    """They apply, but a test's queue has stood in for the node, so another user with other values takes its place."""
+    """The settings apply, but a new user with other values replaces them. The end of an `IsolatedJobs` sets this."""
     NONE = auto()
-    """They were given during a test with such a queue, or were replaced. They apply if the user is used outside one."""
+    """The settings were given inside an `IsolatedJobs`, or replaced. They apply at the first use outside that block."""
 
 
 class User(Protocol):
@@ -64,12 +67,15 @@ class OfferedSettings:
         self._site = ""
 
     def renew(self) -> None:
-        """Apply the settings to the group as this process finds it now."""
+        """Make the settings apply in the folder that this process now uses for its groups; see `current_site`."""
         self._site = current_site()
 
     @property
     def applies(self) -> bool:
-        """False in a test that has imported the application, and then chosen another folder for its groups."""
+        """Whether the process still uses the folder of the last `renew`.
+
+        A test may import the application, and then choose another folder for its groups.
+        """
         return self._site == current_site()
 
 
@@ -94,7 +100,8 @@ def normalized(settings: Settings) -> dict[str, Any]:
 
 
 def contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
-    """Return a setting in which two users differ. A database would hide the data in the other one's directory."""
+    """Return the name of a setting in which two users differ, or ``""``."""
+    # One user's database would hide the data in the other user's state directory.
     for one, other in ((first, second), (second, first)):
         if one.get("database") and "state_dir" in other and not other.get("database"):
             return "database"
@@ -137,7 +144,7 @@ def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]
 
 
 def conflict(group: str, problem: str) -> ConfigError:
-    """Return the error for settings that one member cannot have together."""
+    """Return the error for settings that cannot be combined in one member."""
     return ConfigError(  # without the values, which may be secrets
         f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
         " clusterkit.sync.Node, to every back end and to the lifespan, or to only one of them"

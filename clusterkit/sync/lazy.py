@@ -16,12 +16,12 @@ C = TypeVar("C", bound=_Closable)
 
 
 class Lazy(Generic[C]):
-    """Something that is opened on first use in each process, and closed at exit. Use it on the background loop only.
+    """A resource that is opened on first use in each process, and closed at exit. Use it on the background loop only.
 
     Concurrent users share one attempt to open it. If that fails they all get the error, and the next user tries again.
 
-    During a test with `IsolatedJobs` it opens nothing. Its users get the test's node if it ``is_member``, or else the
-    test's client.
+    During a test with `IsolatedJobs` it opens nothing. `get` then returns the test's node if ``is_member`` is true, and
+    otherwise the test's client.
     """
 
     def __init__(self, open_: Callable[[], Awaitable[C]], *, is_member: bool = False) -> None:
@@ -32,19 +32,19 @@ class Lazy(Generic[C]):
 
     @property
     def is_used(self) -> bool:
-        """Whether it is open or opening in this process."""
+        """Whether the resource is open or opening in this process."""
         return self._opening is not None and loop.is_background(self._opening.get_loop())
 
     @property
     def opened(self) -> C | None:
-        """It, if it is open in this process. Any thread may read this."""
+        """The resource if it is open in this process, and otherwise None. Any thread may read this."""
         task = self._opening
         if task is None or not (task.done() and self.is_used) or task.cancelled() or task.exception():
             return None
         return task.result()
 
     async def get(self) -> C:
-        """Return it, opening it first if necessary. A cancelled caller does not interrupt the opening."""
+        """Return the resource, opening it first if necessary. A cancelled caller does not interrupt the opening."""
         if isolation.current is not None:
             return cast("C", isolation.current.node if self._is_member else isolation.current.client)
         if self._opening is None or not self.is_used:
@@ -67,7 +67,7 @@ class Lazy(Generic[C]):
             self._opening.get_loop().call_soon_threadsafe(lambda: loop.spawn(self.aclose(), "close"))
 
     async def aclose(self) -> None:
-        """Close it if it is open, or stop opening it."""
+        """Close the resource if it is open, or stop opening it."""
         if (opening := self._opening) is None or not self.is_used:
             return
         opening.cancel()

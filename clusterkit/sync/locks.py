@@ -15,7 +15,7 @@ from clusterkit.locks.once import bind_job
 from clusterkit.sync.source import Block, Cluster, Source, Wrapper, blocking
 
 Job: TypeAlias = Callable[[], object] | Callable[["Lock"], object]
-"""A plain function without arguments, or one that takes the lock."""
+"""A plain function that takes either no argument or the lock."""
 
 _places: set[tuple[int, int, Source[Any], str]] = set()  # process, thread, cluster and name of each lock that is in use
 

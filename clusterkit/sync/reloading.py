@@ -20,7 +20,7 @@ from clusterkit.system import reloader
 
 
 class Reloader:
-    """The connection to the reloader. A ``with`` block around the worker reports how that has ended.
+    """The connection to the reloader. A ``with`` block around the worker reports how the worker has ended.
 
     A thread reports the files of the imported modules, except those of installed packages.
     """
@@ -88,7 +88,11 @@ def _installed() -> tuple[str, ...]:
 
 @cache
 def under_reloader() -> Reloader:
-    """Return the reloader of this process. Without one, this process becomes it, and runs its own command as the worker."""
+    """Return the connection to this process's reloader.
+
+    If there is no reloader yet, this never returns: the process becomes the reloader, and runs its own command line
+    again as the worker.
+    """
     if (descriptor := os.environ.pop(reloader.VARIABLE, None)) is None:
         _become_reloader()
     return Reloader(int(descriptor))

@@ -83,7 +83,7 @@ def unknown_threads() -> set[int]:
 
 
 def wait_for_exiting_threads(foreign: set[int]) -> None:
-    """Wait briefly until the only `unknown_threads` are ``foreign``. `Thread.join` returns before that."""
+    """Wait briefly until the only `unknown_threads` are ``foreign``. `Thread.join` returns before a thread is gone."""
     for _ in range(250):  # a library may have started another one
         if unknown_threads() <= foreign:
             return
@@ -93,8 +93,8 @@ def wait_for_exiting_threads(foreign: set[int]) -> None:
 def before_forks_from_c(callback: Callable[[], object]) -> None:
     """Call ``callback`` before uWSGI forks. It has no hook for that in Python, so this uses ``pthread_atfork``.
 
-    uWSGI does not reset the global interpreter lock in a worker. If another thread has it or waits for it at the fork,
-    or has a lock of SQLite, the worker hangs forever. So ``callback`` must end all threads of the package.
+    uWSGI does not reset the global interpreter lock in a worker. If another thread holds or awaits that lock at the
+    fork, or holds a lock of SQLite, the worker hangs forever. So ``callback`` must end all threads of the package.
     """
 
     def prepare() -> None:

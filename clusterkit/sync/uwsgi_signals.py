@@ -1,12 +1,13 @@
 """Keeps the signals that stop a worker of uWSGI away from our threads.
 
-uWSGI's handlers are written in C, and shut Python down in whichever thread they run. In any but the main thread that
-never ends. The kernel chooses another thread when two signals arrive together, as when a service manager sends SIGTERM
-to all processes and the master passes it on. So the background thread blocks these signals, and the threads that it
-starts inherit that.
+uWSGI's handlers are written in C, and shut Python down in whichever thread they run. Outside the main thread,
+that shutdown never ends. The kernel chooses another thread when two signals arrive together, as when a service manager
+sends SIGTERM to all processes and the master passes it on. So the background thread blocks these signals, and the
+threads that it starts inherit its signal mask.
 
-Processes would inherit it too, and could not be terminated. So a fork unblocks the signals, and so does a thread that
-starts a command. If the handler then runs in such a thread, it ends the process without waiting for the main thread.
+Child processes would inherit the mask too, and could not be terminated. So a fork unblocks the signals, and so does a
+thread that starts a command. If the handler then runs in such a thread, it ends the process without waiting for the
+main thread.
 """
 
 import asyncio

@@ -49,9 +49,10 @@ def run_worker(  # noqa: PLR0913 - keyword options
     """Run jobs and their schedules until SIGINT or SIGTERM, then drain and close the node. Call it in the main thread.
 
     Earlier calls of ``work`` and ``cron`` on the node apply too, and the other ``jobs`` share ``concurrency`` and ``order``.
-    ``only`` selects jobs by name, and ``queue`` further ones by their queue. Those that name none are in ``default_queue``.
-    With ``burst`` it also ends when the queue is empty, and with a ``reloader`` when that asks for it. ``prepare`` is
-    awaited once the node is open. ``say`` and ``log_level`` are for `WorkerOutput`.
+    ``only`` selects jobs by name, and ``queue`` selects further jobs by their queue. A job that names no queue is in
+    ``default_queue``. With ``burst`` the worker also stops when the queue is empty, and with a ``reloader`` when the
+    reloader asks for it. ``prepare`` is awaited once the node is open. ``say`` and ``log_level`` are for
+    `WorkerOutput`.
 
     Raises `ConfigError`, and what `Node.open` raises.
     """
@@ -159,7 +160,7 @@ def _describe(node: Node, declared: Declarations) -> Iterable[str]:
 
 
 async def _is_empty(node: Node, retried: set[str]) -> bool:
-    """Return whether none of this worker's jobs runs, can start, or waits for the retry of an attempt of this worker."""
+    """Return whether none of this worker's jobs is running, can start, or waits for a retry after an attempt here."""
     if node.jobs._is_settling():  # noqa: SLF001 - hidden from programs
         return False
     with suppress(ClusterError):

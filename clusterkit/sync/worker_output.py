@@ -1,4 +1,4 @@
-"""The output of a worker: its own lines, and the log unless the program has set one up.
+"""The output of a worker: its own lines, and the log unless the program has configured logging.
 
 A failed attempt is both a line and a record in the log, which error trackers and the program's handlers need. If a
 handler of the program prints the record to the terminal, the line is left out. Otherwise the record follows the line,
@@ -31,7 +31,7 @@ class _ConsoleHandler(logging.StreamHandler[Any]):
 def log_to_console(level: str | None, *, is_last_resort: bool = False) -> None:
     """Print the log unless the program has given the root logger a handler, and apply ``--log-level``.
 
-    With ``is_last_resort``, print only the records that reach no other handler. Django has one for its own.
+    With ``is_last_resort``, print only the records that reach no other handler. Django has a handler for its own log.
     """
     handler = _ConsoleHandler()
     if is_last_resort and level is None:
@@ -76,9 +76,9 @@ def own_line(text: str, level: str | int | None) -> str:
 
 
 class WorkerOutput:
-    """Prints with ``write``. Use it as a context manager, after `log_to_console`.
+    """Prints a worker's lines with ``write``. Use it as a context manager, after `log_to_console`.
 
-    With a ``level``, the lines of attempts have levels too, and go through the log if the program prints that.
+    With a ``level``, the lines of attempts have levels too, and go through the log if the program prints the log.
     """
 
     def __init__(self, write: Callable[[str], object], level: str | None) -> None:
@@ -125,7 +125,7 @@ class WorkerOutput:
                 print(self._console.format(failure), file=self._console.stream, flush=True)
 
     def _log(self, level: int, text: str) -> bool:
-        """Give the line of an attempt that has not failed to the log, if the program prints that."""
+        """Log the line of an attempt that has not failed, if the program prints its log. Return True if so."""
         if level != logging.INFO or not logger.isEnabledFor(level):
             return False
         record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (one_line(text),), None)
