@@ -28,7 +28,7 @@ def _queue() -> IsolatedJobs:
 
 
 class _Clearing:
-    """A part of a test result, which is told when each test starts."""
+    """A mixin for a test result class, which empties the suite's queue before each test."""
 
     def startTest(self, test: TestCase) -> None:  # noqa: N802 - unittest's name
         if (queue := IsolatedJobs._current) is not None and queue._is_for_suite:

@@ -18,7 +18,7 @@ from clusterkit.introspection.loops import running_loop
 from clusterkit.runtime import Tasks
 
 Start: TypeAlias = Callable[[Callable[[], object]], None]
-"""Has a function called in some thread, without waiting for that."""
+"""Schedules a function to run in a particular thread, and returns without waiting for it."""
 
 
 def _is_set_up() -> bool:
@@ -26,7 +26,7 @@ def _is_set_up() -> bool:
 
 
 def orm_thread(tasks: Tasks) -> Start | None:
-    """Return the way to the thread of the current task's async queries; None without Django."""
+    """Return a `Start` for the thread in which the current task's async queries run, or None without Django."""
     if not _is_set_up():
         return None
     context, sync_to_async = copy_context(), import_module("asgiref.sync").sync_to_async

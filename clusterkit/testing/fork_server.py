@@ -119,10 +119,12 @@ def _end(server: socket.socket, process: subprocess.Popen[bytes], owner: int) ->
 
 def _serve(requests: socket.socket) -> None:
     """Fork for each request until the other end is closed."""
+    # SIGCHLD writes a byte to a pipe, so that one `select` waits for both exits and requests.
     ended, wakes = os.pipe()  # readable when a program has exited
     os.set_blocking(wakes, False)
     signal.set_wakeup_fd(wakes)
     signal.signal(signal.SIGCHLD, lambda *_: None)
+
     running: dict[int, int] = {}  # the status pipes, by pid
     while True:
         watched: list[int | socket.socket] = [ended, requests]
@@ -135,6 +137,8 @@ def _serve(requests: socket.socket) -> None:
             if not asked:
                 break
             _fork(json.loads(asked), descriptors, running)
+
+    # The process that started this server has closed its end, so no program may stay behind.
     for pid in running:
         for kill in (os.killpg, os.kill):  # it may not have its own session yet
             with contextlib.suppress(ProcessLookupError):
@@ -227,6 +231,7 @@ def _run(arguments: list[str]) -> int:
     except BaseException as error:  # noqa: BLE001 - as the interpreter does
         sys.excepthook(type(error), error, error.__traceback__)
         code = -signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1
+
     join_threads()  # as multiprocessing ends its children
     run_exit_functions()
     for stream in (sys.stdout, sys.stderr):
@@ -234,6 +239,8 @@ def _run(arguments: list[str]) -> int:
             stream.flush()
         except (OSError, ValueError):
             code = code or _FLUSH_FAILED
+
+    # After a `KeyboardInterrupt` the interpreter ends by the signal itself, which the parent sees in the wait status.
     if code == -signal.SIGINT:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGINT)

@@ -37,17 +37,17 @@ class Operation:
 
     @property
     def ok(self) -> bool:
-        """Whether it was acknowledged."""
+        """Whether the operation was acknowledged."""
         return self.outcome == "ok"
 
     @property
     def failed(self) -> bool:
-        """Whether it is certain to have had no effect."""
+        """Whether the operation is certain to have had no effect."""
         return self.outcome == "failed"
 
     @property
     def unknown(self) -> bool:
-        """Whether it may have taken effect, now or later, or never."""
+        """Whether the outcome is unknown: the operation may have taken effect, may do so later, or may never."""
         return self.outcome == "unknown"
 
 

@@ -13,14 +13,14 @@ from clusterkit.runtime import Threads, wall_time
 
 
 def simplified(kind: JobType) -> JobType:
-    """Return a job without limits, and without a process, in which the test's mocks and transaction would not work."""
+    """Return a job type without limits or its own process. The test's mocks and transaction exist only in this one."""
     options, simple = kind.options, copy(kind)
     simple.options = JobOptions(options.name, options.policy, options.timeout, options.retry_on, unfit_timeout=0.0)
     return simple
 
 
 class CallersThread(Threads):
-    """Replaces the pool of a worker, so that plain functions run in the thread to which ``start`` leads."""
+    """Replaces the pool of a worker, so that plain functions run in the thread where ``start`` runs them."""
 
     def __init__(self, start: Callable[[Callable[[], object]], None]) -> None:
         super().__init__(1, "clusterkit/job")
@@ -46,5 +46,8 @@ async def wake(table: JobTable, job_id: str, record: JobRecord) -> None:
 
 
 def may_wake(record: JobRecord, *, is_early: bool) -> bool:
-    """Return whether a test skips the wait of a job: for a retry or a sleep, or if it ``is_early`` until any time."""
+    """Return whether a test skips the wait of a job.
+
+    The wait for a retry or a sleep is always skipped. With ``is_early``, so is any other wait that has an end time.
+    """
     return record.due < NEVER and (is_early or bool(record.token and not has_timeout(record)))
