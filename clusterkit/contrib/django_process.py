@@ -49,7 +49,10 @@ def _join_groups(**_: Any) -> None:
 
 @lru_cache(1)
 def _groups(_period: float) -> list[Access]:
-    """Return an access for each group in the settings. Reading those for each request would take a twentieth of a quick one."""
+    """Return an `Access` for each group in the settings.
+
+    The result is cached until ``_period`` changes, because reading the settings costs a twentieth of a quick request.
+    """
     accesses = {}
     for path, group, role in [(path, group, options.get("role")) for path, group, options in configured_backends()]:
         if path.startswith("clusterkit.contrib.") and isinstance(group, str):

@@ -50,7 +50,8 @@ def _store_of(uri: str, options: dict[str, Any], *, is_blocking: bool) -> Checke
 class _StorageBase:
     """The methods that both storages share. It comes before the library's classes among their base classes.
 
-    Each returns its result in `Storage`, and an awaitable in `AsyncStorage`, where ``limits`` wraps it in an async method.
+    In `Storage`, each method returns its result. In `AsyncStorage` it returns an awaitable, and ``limits`` wraps it in
+    an async method.
     """
 
     @hides_variables
@@ -118,9 +119,9 @@ class _StorageBase:
 
 
 class Storage(_StorageBase, storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
-    """``clusterkit://shop``. It takes the settings of a `Node`, and some of its own.
+    """The blocking storage for rate limits, with a URI such as ``clusterkit://shop``.
 
-    Those are ``store`` ("limits"), ``disposable``, ``max_size``, ``fsync`` and ``role``.
+    It takes the settings of a `Node`, and ``store`` ("limits"), ``disposable``, ``max_size``, ``fsync`` and ``role``.
     """
 
     STORAGE_SCHEME = ["clusterkit"]  # noqa: RUF012 - as the base class declares it

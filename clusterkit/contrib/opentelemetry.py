@@ -74,11 +74,11 @@ def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
 
     Every attempt that fails has a span with the status ERROR. The span of an attempt that times out ends then, even if
     its thread keeps running. If an attempt's own span cannot show the failure, as when its process is killed, the
-    worker adds one to the same trace. Only the attempts of a worker that is itself killed have none.
+    worker adds a span to the same trace. Only the attempts of a worker that is itself killed have no such span.
 
-    The process of a process job exports its own spans after each attempt. After a failure, its next attempt waits up to
-    two seconds for the exporter. After a success it waits only if that costs little, so a process that crashes in a run
-    of very short jobs can also lose the spans of those that succeeded just before.
+    A job's child process exports its own spans after each attempt. After a failure, its next attempt waits up to two
+    seconds for the exporter. After a success it waits only if that costs little, so a process that crashes in a run of
+    very short jobs can also lose the spans of the jobs that succeeded just before.
     """
     _Tracing.provider = tracer_provider
     _Tracing.tracer = trace.get_tracer("clusterkit", tracer_provider=tracer_provider)
@@ -147,7 +147,8 @@ def _span(
 def _failing(work: hooks.Work, error: BaseException) -> Iterator[None]:
     """Make sure that a failed attempt has a span with the status ERROR.
 
-    If its own span has ended without it, or was lost with its process, a new one covers the same time in the same trace.
+    If the attempt's own span has ended without that status, or was lost with its process, a new span covers the same
+    time in the same trace.
     """
     own = _ATTEMPT.get()
     if own is None or not (own.has_failed or own.span.is_recording()):

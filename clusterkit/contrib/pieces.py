@@ -49,7 +49,7 @@ def piece_keys(key: str, manifest: Manifest) -> list[str]:
 
 
 async def put_pieces(store: Store, key: str, data: bytes, ttl: float | None) -> Manifest:
-    """Write the pieces of a value, and return what the caller has to keep."""
+    """Write the pieces of a value, and return their `Manifest`, which the caller must store."""
     token, pieces = entropy(_TOKEN), split(data)
     manifest = [int.from_bytes(token), len(pieces)]
     await store.put_many(

@@ -1,7 +1,8 @@
 """Carries the exception of a task to its handlers, and to `AsyncResult.get`.
 
 A job stores only the text and the traceback of its exception. So the task adds a note with the module, the class and
-the arguments, which becomes the last line of that traceback. Reading it imports nothing, and builds only exceptions.
+the arguments, which becomes the last line of that traceback. Reading the note imports nothing, and builds only
+exceptions.
 """
 
 import json

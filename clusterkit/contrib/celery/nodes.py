@@ -1,8 +1,8 @@
 """Which node a task uses, and how its blocking calls reach that node from async code.
 
-``delay`` is a plain method, also where an event loop runs. As with Celery, that loop then waits for it. The node's own
-loop cannot wait, since it has to store the task. An ``async`` job runs there, so its attempt stores the task in the
-background, and does not end before that.
+``delay`` is a plain method, also where an event loop runs. As with Celery, that loop is then blocked. The node's own
+loop must not block, since it has to store the task. An ``async`` job runs on that loop, so a ``delay`` in such a job
+stores the task in the background, and the job's attempt does not end until the task is stored.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ def has_django() -> bool:
 
 
 def find_cluster() -> Cluster:
-    """Return the Django project's node, the running job's, or the only one of the process. Raises `ConfigError`."""
+    """Return the Django project's node, the running job's node, or the process's only node. Raises `ConfigError`."""
     problem_of_django = None
     if has_django():
         try:
@@ -76,7 +76,7 @@ def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
 
 
 def without_loop(work: Callable[[], T]) -> T:
-    """Call a function in this thread, or in another one if an event loop runs here."""
+    """Call a function in this thread, or in another thread if an event loop runs here."""
     if not _has_loop():
         return work()
     with ThreadPoolExecutor(1) as thread:

@@ -92,7 +92,7 @@ def check_retries(number: Any) -> int | None:
 
 
 def check_retry_kwargs(given: Any) -> dict[str, Any]:
-    """Return a copy of ``retry_kwargs``. It raises what the first retry would raise much later."""
+    """Check and copy ``retry_kwargs``, so that a mistake is reported now and not at the first retry."""
     if not isinstance(given, Mapping):
         raise ConfigError(f"retry_kwargs is {given!r:.80}: it must be a dict, as in {{'max_retries': 5}}")
     others = {name: value for name, value in given.items() if name not in ("countdown", "eta", "max_retries")}

@@ -1,7 +1,7 @@
 """When a task runs again.
 
-Its job has no retries of its own, so an exception, a time limit or a crash fails it. A `Retry` brings its own limit,
-and counts as an attempt, so the number of earlier attempts is ``request.retries``.
+A task's job has no retries of its own, so an exception, a time limit or a crash fails it. A `Retry` brings its own
+limit, and counts as an attempt, so the number of earlier attempts is ``request.retries``.
 """
 
 import random  # noqa: TID251 - the adapter uses nothing private
@@ -35,13 +35,16 @@ class MaxRetriesExceededError(Exception):
 
 
 def backoff(factor: float, retries: int, maximum: int = 600, *, has_jitter: bool = True) -> int:
-    """Return whole seconds that double with each retry up to a maximum, or with jitter any number up to those."""
+    """Return the delay before a retry, in whole seconds.
+
+    It doubles with each retry, up to ``maximum``. With jitter, the result is a random number from 0 to that delay.
+    """
     limit = min(maximum, int(max(1, factor)) << min(retries, maximum.bit_length()))
     return random.randint(0, limit) if has_jitter else limit  # noqa: S311
 
 
 def moment(value: Any, option: str) -> datetime:
-    """Return a datetime or its ISO text with a time zone, which is UTC unless it has one. Raises `TypeError`."""
+    """Convert a datetime or its ISO text to an aware datetime. A naive time counts as UTC. Raises `TypeError`."""
     value = datetime.fromisoformat(value) if isinstance(value, str) else value
     if not isinstance(value, datetime):
         raise TypeError(f"{option} is {value!r:.80}: it must be a datetime")

@@ -132,7 +132,7 @@ def no_attribute(owner: str, name: str, known: Mapping[str, str], otherwise: str
 
 
 def refusing(module: str, known: Mapping[str, str]) -> Callable[[str], Any]:
-    """Return the ``__getattr__`` of a module. It raises `ImportError`, since an import hides other messages."""
+    """Return a module's ``__getattr__``. It raises `ImportError`, as an import hides an `AttributeError`'s text."""
 
     def refuse(name: str) -> Any:
         if name in known:

@@ -14,7 +14,7 @@ from clusterkit.sync.loop import wake
 
 
 class _Mailbox:
-    """One channel. It is kept from one message to the next, because a large group would spend its time on creating them."""
+    """The messages of one channel. It is kept while empty, because creating one per message would slow large groups."""
 
     __slots__ = ("messages", "readers")
 

@@ -1,7 +1,7 @@
 """Named channels, which any process may read, and their group memberships. Both are kept in a store.
 
 A channel is one key with a list of entries, so one atomic update checks the capacity, and gives a message to exactly one
-reader. An entry has a deadline and a small message, or the name and manifest of a larger one's pieces.
+reader. An entry has a deadline, and either a small message or the name and manifest of a large message's pieces.
 """
 
 from contextlib import suppress

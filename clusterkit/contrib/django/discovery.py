@@ -4,8 +4,8 @@ Rules:
 
 - The jobs that each application's ``tasks`` module defines or imports always run, as do the jobs of the named modules.
 - With ``all_jobs``, so do those in the modules of a ``tasks`` package, and in every other module that was imported.
-- Otherwise these run only if ``--only`` names them, because a project may keep them for another worker. Unless the project
-  has set ``all_jobs`` to False, the worker says what it leaves out.
+- Without ``all_jobs``, those further jobs run only if ``--only`` names them, because a project may keep them for
+  another worker. Unless the project has set ``all_jobs`` to False, the worker says what it leaves out.
 """
 
 import pkgutil
@@ -64,7 +64,10 @@ def find_jobs(modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) ->
 
 
 def _unread(package: ModuleType, *, imports: bool) -> Iterator[str]:
-    """Import the modules of a package and of its packages, except tests, or yield those that are not imported."""
+    """Yield the modules of a package and its subpackages that are not imported, except tests.
+
+    With ``imports``, import them instead.
+    """
     for _, name, _ in pkgutil.iter_modules(vars(package).get("__path__", [])):
         if name not in ("test", "tests", "conftest", "__main__") and not name.startswith("test_"):
             path = f"{package.__name__}.{name}"

@@ -32,7 +32,7 @@ _LOG_INTERVAL = 60.0  # seconds
 
 
 class Outages:
-    """Replaces the failures of a store by fallback values. A process has one for each cache; any thread may use it."""
+    """Replaces the failures of a store by fallback values. Each cache has one per process, for all its threads."""
 
     def __init__(self, store: StoreAccess) -> None:
         self._store = store

@@ -108,8 +108,8 @@ class TaskBackend(BaseTaskBackend):
     attempt whose worker or process died with ``JobFailed``.
 
     If a task waits for a commit, so does ``task_enqueued``. ``task_started`` is sent for each attempt.
-    ``task_finished`` is sent after the last one, just before the result is stored, and not after a timeout, a crash, a
-    cancellation or an expiry. An exception from its receivers is only logged.
+    ``task_finished`` is sent after the last attempt, just before the result is stored, and not after a timeout, a
+    crash, a cancellation or an expiry. An exception from its receivers is only logged.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
@@ -296,7 +296,7 @@ def _find(path: str) -> Task:
 
 
 def _call(result: TaskResult, options: JobOptions) -> Any:
-    """Call a task in this thread. An async one gets its own event loop, and its queries come back to this thread."""
+    """Call a task in this thread. An async task gets its own event loop, but its queries run in this thread."""
     task = result.task
     args = [TaskContext(task_result=result), *result.args] if task.takes_context else result.args
     call = partial(task.func, *args, **result.kwargs)

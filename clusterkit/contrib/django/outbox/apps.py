@@ -7,7 +7,7 @@ from clusterkit.jobs.transactions.django import forget_tables
 
 
 class OutboxConfig(AppConfig):
-    """Its label differs from the last part of its name, which projects use themselves."""
+    """The outbox application. Its label is not the default "outbox", which a project may use for its own app."""
 
     name = "clusterkit.contrib.django.outbox"
     label = "clusterkit_outbox"

@@ -97,9 +97,10 @@ class Command(BaseCommand):
     def _check_queues(
         self, wanted: list[str], of_tasks: set[str], jobs: Sequence[Callable[..., Any]], only: list[str]
     ) -> str:
-        """Refuse an unknown queue, and return the one of the jobs that name none.
+        """Refuse an unknown queue, and return the queue of the jobs that name no queue.
 
-        They are in none if Django's tasks have the default queue, because ``--queue default`` has always left them out there.
+        That is ``""`` if Django's tasks use the queue "default". In such a project, ``--queue default`` selects the
+        tasks and must keep leaving those jobs out.
         """
         shared = self._node.shared
         kinds = [*map(job_type, jobs), *(kind for pool in shared.declared.slots.values() for kind in pool.kinds)]
