@@ -30,7 +30,8 @@ def fill_fields(actor: Any) -> dict[str, Any]:
         empty = cls._clusterkit_empty_fields = [item for item in defaults.items() if not hasattr(cls, item[0])]
     for name, make in empty:
         if not hasattr(actor, name):
-            object.__setattr__(actor, name, value := make())
+            value = make()
+            object.__setattr__(actor, name, value)
             if name not in cls._clusterkit_filled_fields:
                 cls._clusterkit_filled_fields.add(name)
                 first[name] = value
@@ -49,7 +50,8 @@ def plain_defaults(cls: type, reserved: Collection[str]) -> dict[str, Callable[[
         is_container = isinstance(getattr(cls, name, None), list | dict | set)
         if is_container or (not hasattr(cls, name) and _is_plain_data(get_origin(hint) or hint)):
             with suppress(Exception):
-                (make := default_of(cls, name, hint))()  # a container may hold something that cannot be copied
+                make = default_of(cls, name, hint)
+                make()  # a container may hold something that cannot be copied
                 defaults[name] = make
     return defaults
 

@@ -41,7 +41,8 @@ class Timer:
             self._timers.fired(self)
         if self._period is not None:
             now = self._timers.loop.time()
-            self._at += self._period * max(1, -(-(now - self._at) // self._period))
+            periods = -(-(now - self._at) // self._period)
+            self._at += self._period * max(1, periods)
             self.arm()
 
     def taken(self) -> bool:

@@ -98,7 +98,9 @@ def _of_all(futures: Iterable[Any], limit: float, depth: int) -> Waiting | None:
 
 
 def _of_task(task: asyncio.Task[Any], limit: float, depth: int) -> Waiting | None:
-    least, is_in_library, timeout = Waiting.FIRMLY, False, None
+    least = Waiting.FIRMLY
+    is_in_library = False
+    timeout = None
     awaited: Iterable[Any] = [waiter_of(task)]
     for call in suspended_calls(task):
         if call.package == "clusterkit":

@@ -186,7 +186,8 @@ class Supervision:
             self._started(event)
         elif isinstance(event, ShutdownRequested):
             if not self._closing:
-                self._work, self._awaited = iter(self._close("requested")), None
+                self._work = iter(self._close("requested"))
+                self._awaited = None
         elif isinstance(event, ChildEnded):
             self._ended(event)
         elif self._closing:
@@ -225,7 +226,9 @@ class Supervision:
         child = self._at(event.key, event.run)
         if child is None or child.state not in _ALIVE:
             return
-        child.state, child.held, child.reason = ChildState.ENDED, event.run, event.reason
+        child.state = ChildState.ENDED
+        child.held = event.run
+        child.reason = event.reason
         self._note_healthy_run(child)
         if self._closing:
             self._release(child)
@@ -305,7 +308,8 @@ class Supervision:
     def _begin(self, _: Begun) -> _Work:
         children = list(self._children.values())
         for child in children:
-            if not (yield from self._start(child)):
+            started = yield from self._start(child)
+            if not started:
                 yield from self._stop_all()
                 self._effects.append(FinishInit(child.spec.key))
                 return
@@ -346,7 +350,8 @@ class Supervision:
 
     def _start_group(self, group: Sequence[_Child]) -> _Work:
         for sibling in group:
-            if not (yield from self._start(sibling)):
+            started = yield from self._start(sibling)
+            if not started:
                 sibling.state = ChildState.RESTARTING
                 self._effects.append(TryAgain(sibling.spec.key, sibling.run))
                 return
