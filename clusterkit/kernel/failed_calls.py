@@ -9,7 +9,7 @@ from clusterkit.errors import ClusterError, RemoteError
 from clusterkit.runtime import now
 
 RAISED = "raised"
-"""The kind of all errors that are not clusterkit's own, which the handler has raised."""
+"""The key under which the exceptions of handlers are counted, as opposed to clusterkit's own errors."""
 IS_OPERATOR = ContextVar("clusterkit.is_operator", default=False)
 """Set in the task of ``clusterkit call``, where a mistyped name is no failure of the program."""
 _MAX_RECENT = 64
@@ -21,14 +21,15 @@ class FailedCalls:
 
     def __init__(self) -> None:
         self.totals = Counter({RAISED: 0, "CallTimeout": 0, "NodeDown": 0, "NoQuorum": 0})
-        """By the name of the error's class, or `RAISED`."""
+        """The number of failures by the name of the error's class, or under `RAISED`."""
         self.recent = Tally[tuple[str, str]](_MAX_RECENT)
-        """By actor and error, without `RAISED`."""
+        """The recent failures by actor and error class. Those that count as `RAISED` are left out."""
 
     def add(self, actor: object, error: BaseException) -> None:
         """Count an error, unless it comes from one of clusterkit's own actors or from one activation of a key.
 
-        The sender to a key may try the next activation, so it adds the final error under the name of the class.
+        A call by key may be retried on the key's next activation. Its sender therefore adds only the final error, under
+        the name of the actor's class.
         """
         if _NOT_COUNTED.search(name := str(actor)) or IS_OPERATOR.get():
             return

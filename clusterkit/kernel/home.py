@@ -10,7 +10,7 @@ from clusterkit.system.forks import check_may_open, give_up_in_children
 
 
 class Home:
-    """The event loop, thread and process of the node ``name``: those in which this object is created.
+    """The event loop, thread and process in which the node ``name`` runs. Create this object there.
 
     >>> import asyncio
     >>> async def main():

@@ -1,4 +1,4 @@
-"""Monitors and links: notify a process once that another has exited, after all earlier messages from that process.
+"""Monitors and links: tell a process once that another process has exited, after that process's last message.
 
 On the watching side, a `Monitor` waits for a local process to exit, or for DOWN from a peer. If the peer is down, has
 restarted or is unknown, the reason is "noconnection". On the watched side, the process's inbox holds the callbacks.
@@ -79,7 +79,7 @@ class Monitors:
     def watch(self, address: Address, callback: Callable[[str], None], *, linked: Inbox | None = None) -> Monitor:
         """Call ``callback`` with the reason when a process exits: once, and never before this method returns.
 
-        With ``linked``, the inbox of a local process, this is a link: the other process also learns of that one's exit.
+        With ``linked``, the inbox of a local process, this is a link: each process learns of the other's exit.
         """
         monitor = Monitor(address, callback, linked)
         if address.node is None:
@@ -109,6 +109,7 @@ class Monitors:
     def _watch_there(self, monitor: Monitor) -> None:
         endpoint, address = self._endpoint, monitor.address
         assert address.node is not None
+
         try:
             link = endpoint.link_to(address, address.node, "monitor")
         except ClusterError:
@@ -116,6 +117,8 @@ class Monitors:
         if link is None or link.down:
             endpoint.loop.call_soon(monitor.notify, NOCONNECTION)
             return
+
+        # Record the monitor under a new number, by which the peer's DOWN names it.
         peer = self._peers.setdefault(link, _Peer())
         if len(peer.ours) >= _MAX_MONITORS:
             raise UsageError(
@@ -124,6 +127,8 @@ class Monitors:
         number = monitor._number = endpoint.new_number()
         monitor._link = link
         peer.ours[number] = monitor
+
+        # Ask the peer. For a link between actors, the exit of the local actor must be sent there too.
         if (mine := monitor._linked) is None:
             monitor._notice = self._send(link, pack_monitor(number, address.to))
         else:
@@ -177,7 +182,7 @@ class Monitors:
     # -- the watched side
 
     def asked(self, link: Link, number: int, to: str | int, serial: int | None = None) -> None:
-        """Add a monitor that a peer asked for; with ``serial``, a link to that process of the peer."""
+        """Add a monitor that a peer asked for. With ``serial``, it is a link to the peer's process of that number."""
         inbox = self._endpoint.find(to)
         peer = self._peers.setdefault(link, _Peer())
         if inbox is None or len(peer.theirs) >= _MAX_MONITORS:
@@ -203,7 +208,7 @@ class Monitors:
 
     def link_of(self, inbox: Inbox, other: Address) -> object | None:
         """Return the key in ``inbox.watchers`` of a link that the other process made, or None."""
-        # Both sides know a link, so that an actor with thousands of them need not search its own.
+        # Both sides record a link, so search the smaller table: an actor may have thousands of links.
         if other.node is None:
             here = self._endpoint.find(other.to)
             keys = () if here is None else min(inbox.watchers, here.watchers, key=len)

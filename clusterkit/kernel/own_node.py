@@ -1,6 +1,6 @@
 """Messages to the sender's own node that could have gone to another one (`ChosenAddress`).
 
-A local message passes objects, and a remote one copies them. A program that chooses the node by a key meets both.
+A local message passes objects, and a remote message copies them. A program that chooses the node by a key sends both.
 With `Config.copy_messages`, such a local message is packed like a remote one. Without it, a cast remembers an outline
 of its arguments, so that a change before its handler begins can be reported.
 """
@@ -60,13 +60,13 @@ def _too_large(endpoint: Endpoint, what: str, target: str) -> MessageTooLarge:
 
 
 class SharedCast(Request):
-    """A cast or an info that shares a list, dict or set with its sender. It runs no code of the program."""
+    """A cast or an info that shares a list, dict or set with its sender. Checking it runs no code of the program."""
 
     __slots__ = ()
 
     @classmethod
     def watch(cls, request: Request) -> None:
-        """Turn a request into one of this class, if it has such an argument."""
+        """Turn a request into a `SharedCast` if any of its arguments is a list, a dict or a set."""
         for value in (*request.args, *request.kwargs.values()):
             if type(value) not in SCALARS and issubclass(type(value), (list, dict, set)):
                 if type(request) is not cls:

@@ -1,15 +1,17 @@
 """Tells whether a handler's wait for other actors can end without their answers.
 
-Only a cycle of waits that cannot is a deadlock. asyncio keeps no record of how a task waits, and recording it for every
-call would slow them all down, so this module reads the suspended coroutines of the handler's task. It runs only for
-handlers that are already known to be part of a cycle.
+A cycle is a deadlock only if none of its waits can. asyncio keeps no record of how a task waits, and recording it for
+every call would slow them all down, so this module reads the suspended coroutines of the handler's task. It runs only
+for handlers that are already known to be part of a cycle.
 
 Reading frames can show that a wait is plain, but not what other code will do. So a wait is *uncertain* if it is inside
 a context manager that is not known here, in code that deals with cancellation, or behind frames that cannot be read.
-Time decides about those (`clusterkit.kernel.deadlocks`). A mistake in that direction only delays the error.
+A cycle with an uncertain wait is broken only shortly before a call times out (`clusterkit.kernel.deadlocks`), so
+taking a plain wait for an uncertain one only delays the error.
 
-A timeout is *short* if it is less than `Config.call_timeout`. A longer one is a safety net rather than a plan. A
-timeout that leaves no trace in the waiting functions is not seen: one in a hook, or another task that cancels the call.
+A timeout is *short* if it is less than `Config.call_timeout`. A longer timeout is a safety net rather than a plan. A
+timeout that leaves no trace in the waiting functions is not seen, such as a timeout in a hook, or another task that
+cancels the call.
 """
 
 import asyncio
@@ -92,16 +94,19 @@ def _of_future(future: Any, limit: float, depth: int) -> Waiting | None:
 
 
 def _of_all(futures: Iterable[Any], limit: float, depth: int) -> Waiting | None:
-    """Combine the parts of a wait. The loosest decides, because it may be the one in the cycle, and it ends soon."""
+    """Combine the parts of a wait. The loosest part decides, because it may be the part in the cycle and ends soon."""
     parts = (_of_future(future, limit, depth - 1) for future in futures)
     return max((part for part in parts if part is not None), default=None)
 
 
 def _of_task(task: asyncio.Task[Any], limit: float, depth: int) -> Waiting | None:
+    """Return how a task waits for actors, from its suspended calls, or None if it waits for something else."""
     least = Waiting.FIRMLY
     is_in_library = False
     timeout = None
     awaited: Iterable[Any] = [waiter_of(task)]
+
+    # Go from the outermost call inwards. The library's own use of asyncio does not count as the program's.
     for call in suspended_calls(task):
         if call.package == "clusterkit":
             if timeout is None and call.name in _SENDING:
@@ -114,6 +119,7 @@ def _of_task(task: asyncio.Task[Any], limit: float, depth: int) -> Waiting | Non
             if call.may_end_early(partial(_is_short, limit=limit)):
                 return Waiting.LOOSELY
             awaited = call.awaited_futures() or awaited
+
     if is_in_library:
         return max(least, Waiting.UNTIL_DEADLINE) if _is_short(timeout, limit) else least
     inner = _of_all(awaited, limit, depth)
