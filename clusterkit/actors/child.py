@@ -25,16 +25,17 @@ class Child(Generic[A_co]):
     - ``factory``: a class, or a function without arguments, that creates a new actor object for each start.
     - ``name``: the actor's name on its node. An actor without a name can only be reached through its `Ref`.
     - ``restart``: always ("permanent"), unless it exits with "normal" or "shutdown" ("transient"), or never
-      ("temporary"). The supervisor forgets a temporary child when it exits, and lists any other until
+      ("temporary"). The supervisor forgets a temporary child when it exits, and lists any other child until
       `Supervisor.delete_child`.
     - ``shutdown``: the seconds that the actor has to finish its messages and stop; 0 cancels it immediately. None
       means 5 seconds or, if the child is a supervisor, as long as its own children may take. It cannot be infinite.
     - ``significant``: whether its final exit may stop the supervisor. It requires a `Supervisor.auto_shutdown` other
       than "never", and a child that is not permanent.
     - ``backoff``: the first and the longest delay before a restart, in seconds, such as ``(0.1, 30)``. None restarts
-      immediately. The delay doubles with each failure, less a random part of up to half. It begins again after the
-      child has run for as long as the longest delay. These restarts do not count towards `Supervisor.intensity`.
-      Monitors are notified before the delay, and the children that the strategy restarts with this one wait too.
+      immediately. The delay doubles with each failure, less a random part of up to half. It returns to the first delay
+      after the child has run for as long as the longest delay. These restarts do not count towards
+      `Supervisor.intensity`. Monitors are notified before the delay, and the children that the strategy restarts with
+      this child wait too.
 
     >>> Child(GenServer, name="worker", restart="transient").restart
     'transient'

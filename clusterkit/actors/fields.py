@@ -21,7 +21,8 @@ _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fraction
 def fill_fields(actor: Any) -> dict[str, Any]:
     """Give an empty value to each annotated field that has none. Class attributes stay shared, as in any class.
 
-    Return the fields that no actor of this class has needed before. An actor by key has its fields before it gets here.
+    Return the fields that were filled for the first time in this class, with their values. The fields of an actor by
+    key are already set when this is called.
     """
     cls, first = type(actor), {}
     if (empty := vars(cls).get("_clusterkit_empty_fields")) is None:

@@ -3,7 +3,8 @@
 Rules:
 
 - Decoding never connects, imports, or checks that the actor is alive. A reference does not keep its actor alive.
-- A reference to one run stays pinned to the incarnation of its node. One that returns to its node is local again.
+- A reference to one run stays pinned to the incarnation of its node. A reference that is sent back to its actor's node
+  is local again.
 - The timeout and the retries of `Ref.with_` do not travel.
 """
 

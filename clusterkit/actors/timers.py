@@ -41,12 +41,12 @@ class Timer:
             self._timers.fired(self)
         if self._period is not None:
             now = self._timers.loop.time()
-            periods = -(-(now - self._at) // self._period)
+            periods = -(-(now - self._at) // self._period)  # rounded up, so that missed periods are skipped
             self._at += self._period * max(1, periods)
             self.arm()
 
     def taken(self) -> bool:
-        """Note that the message is taken from the mailbox. Returns False if the timer was cancelled in the meantime."""
+        """Note that its `TimerFired` has left the mailbox. Returns False if the timer was cancelled in the meantime."""
         self.waits = False
         if self._period is None:
             return self._timers.live.pop(self, False) is None

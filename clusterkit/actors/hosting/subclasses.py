@@ -21,7 +21,7 @@ _OVERRIDABLE = ("aclose", "inspect", "ref", "stats", "stop", "whereis")
 
 
 class BaseNode:
-    """The base class of `Node`, by which the layers below it recognize one."""
+    """The base class of `Node`, by which the layers below it recognize a node."""
 
 
 def host_of(node: N) -> N:

@@ -23,9 +23,9 @@ class Control:
 
     def __init__(self, mailbox: Inbox, node: NodeId, loop: AbstractEventLoop) -> None:
         self.asked: StopRequest | None = None
-        """The last request to stop that was sent. Once there is one, the mailbox is shut."""
+        """The last stop request that was sent. From the first request on, the mailbox is shut."""
         self.stop_request: StopRequest | None = None
-        """The last one that the actor has taken. Once there is one, the actor is never suspended again."""
+        """The last stop request that the actor has taken from its mailbox. After that it is never suspended."""
         self._mailbox = mailbox
         self._node = node
         self._loop = loop

@@ -75,7 +75,7 @@ class ActorMonitors:
         self._links[key] = monitor
 
     def link_through(self, stand_in: Ref[Any], ref: Ref[Any]) -> None:
-        """Report the exit of a local process as that of the linked actor ``ref``. `link` and `unlink` take ``ref``."""
+        """Link to ``ref`` through a local ``stand_in``, whose exit is reported as the exit of ``ref``."""
         self._links[ref] = self._watching.watch(
             stand_in.address, lambda reason: self._ended(ref, ref, ref.address, reason)
         )
@@ -90,7 +90,7 @@ class ActorMonitors:
             self._watching.unlink(self._mailbox, address)
 
     def exited(self, address: Address, reason: str) -> None:
-        """Handle the exit of a process that had linked to this one."""
+        """Handle the exit of a process that had linked to this actor."""
         ref: Ref[Any] = Ref(self._kernel, GenServer, address)
         self._ended(ref, ref, address, reason)
 

@@ -1,8 +1,8 @@
 """The two ends of a streamed reply. docs/contributing/wire.md, "Streamed replies", has the messages.
 
 Each end is an inbox without an actor. The reader opens the stream with one call to the actor, and then pulls batches
-with calls to the source's inbox. The source monitors the reader's inbox, so it learns of the reader's death as of any
-actor's, and never has to guess from silence.
+with calls to the source's inbox. The source monitors the reader's inbox, so it learns of the reader's death as it would
+of an actor's exit, and never has to guess from silence.
 """
 
 from functools import cache
@@ -14,13 +14,13 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 
 OPEN: Final = f"{RESERVED}stream."
-"""Before a method's name, in the call that opens its stream. An older version of that method must not run."""
+"""The prefix of a method's name in the call that opens its stream, so that an older, ordinary method does not run."""
 READER: Final = f"{RESERVED}reader"
-"""The keyword argument of that call which names the reader's inbox."""
+"""The keyword argument of the opening call that names the reader's inbox."""
 PULL: Final = f"{RESERVED}pull"
 CLOSE: Final = f"{RESERVED}close"
 REFUSAL: Final = "cannot open the stream: "
-"""Before the text of a refusal. A node of 0.4.0 refuses without it."""
+"""The prefix of the text with which a node refuses a stream. A node of 0.4.0 refuses without this prefix."""
 
 
 class Batch(NamedTuple):
@@ -48,7 +48,7 @@ def address_of(kernel: Kernel, end: str) -> Address:
 
 
 def seen_from(kernel: Kernel, address: Address) -> Address:
-    """Return an address that names its node as ``kernel`` uses it: a local one, if the inbox is its own."""
+    """Return the local form of an address if it names the node of ``kernel``, and otherwise the address itself."""
     node = address.node
     assert node is not None
     if node.name == kernel.id.name and (not address.pinned or node.incarnation in kernel.incarnations):

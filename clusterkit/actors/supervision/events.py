@@ -98,7 +98,7 @@ class ChildEnded:
 
 @dataclass(frozen=True, slots=True)
 class RetryDue:
-    """It is time to retry a failed restart, or to make a delayed one. Follows `TryAgain` and `BackOff`."""
+    """It is time to retry a failed restart, or to make a delayed restart. Follows `TryAgain` and `BackOff`."""
 
     key: Key
     run: int

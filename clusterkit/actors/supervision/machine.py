@@ -134,21 +134,28 @@ class Supervision:
     def __init__(self, policy: Policy, children: Iterable[ChildSpec] = (), rng: Rng | None = None) -> None:
         self._policy = policy
         self._rng = rng
+
         self._children: dict[Key, _Child] = {}  # in start order
         for spec in children:
             self.check(spec)
             if spec.key in self._children:
                 raise ConfigError(f"two children have the name {spec.key!r}")
             self._children[spec.key] = _Child(spec)
+
+        # Time, and the counts of starts.
         self._now = 0.0
         self._runs = 0  # the starts so far, of all children; it numbers the runs
         self._restarts: deque[float] = deque()  # the times of the recent restarts that count towards the intensity
+
+        # The event that is being handled, and the events that wait.
         self._closing = False  # never reset; the backlog is empty from then on
         self._effects: list[Effect] = []  # of the current step; empty between steps
         self._backlog: deque[Event] = deque()
         self._work: Iterator[_Child] | None = None  # None while it is idle
         self._awaited: _Child | None = None  # the work continues when this child is neither STARTING nor STOPPING
         self._request: int | None = None  # the request that the current work has yet to answer
+
+        # The work for each kind of event in the backlog.
         self._works: dict[type[Event], Callable[[Any], _Work]] = {
             Begun: self._begin,
             ChildEnded: self._react,
@@ -236,7 +243,7 @@ class Supervision:
             self._backlog.append(event)
 
     def _note_healthy_run(self, child: _Child) -> None:
-        """Begin again with the first delay if a run has lasted as long as the longest one."""
+        """Reset a child's backoff if its run has lasted at least as long as the longest delay."""
         if child.backoff is None or child.spec.backoff is None or child.running_since is None:
             return
         if self._now - child.running_since >= child.spec.backoff[1]:
@@ -270,7 +277,7 @@ class Supervision:
         return self._restart(child) if child is not None and has_failed else ()
 
     def _affected_by(self, key: Key) -> Iterable[_Child]:
-        """Return the children that may be waiting for the restart of one, which may have been deleted since."""
+        """Return the children that may be waiting for the restart of the child ``key``, even if that was deleted."""
         own = [self._children[key]] if key in self._children else []
         return own if self._policy.strategy == "one_for_one" else self._children.values()
 
