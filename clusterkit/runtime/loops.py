@@ -1,7 +1,7 @@
 """Runs a coroutine on the event loop of another thread, and waits for it.
 
-The coroutine runs in a copy of the caller's context. A caller that is interrupted, cancelled or out of time cancels it.
-If the loop is closed, all of these raise `RuntimeError`.
+The coroutine runs in a copy of the caller's context. It is cancelled if the caller is interrupted, is cancelled or runs
+out of time. If the loop is closed, `run_on` and `arun_on` raise `RuntimeError`.
 """
 
 import asyncio
@@ -16,7 +16,10 @@ from weakref import WeakSet
 T = TypeVar("T")
 
 background_loops: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
-"""The loops that serve blocking calls. Code on one must not wait for a thread of the program, which may be waiting."""
+"""The loops that serve blocking calls.
+
+Code on such a loop must not wait for a thread of the program, because that thread may be waiting for the loop.
+"""
 
 
 def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
@@ -54,7 +57,7 @@ def finish(work: Awaitable[T]) -> T:
 
 
 class WaitingThread:
-    """A thread that calls functions for the coroutine for which it waits, such as queries in its own transaction."""
+    """Lets a thread that waits for a coroutine run functions for it, such as queries in the thread's transaction."""
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
