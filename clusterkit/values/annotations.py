@@ -68,8 +68,8 @@ _NO_BASES = {object, Generic, Protocol}
 class Compiled:
     """One annotation, without wrappers such as `Annotated`, and its ``codec``.
 
-    ``make_check`` makes its check from its arguments and the checks of its ``parts``. Without one, only a class can be
-    checked.
+    ``make_check`` builds the annotation's check from its type arguments and from the checks of its ``parts``. If
+    ``make_check`` is None, the annotation can be checked only if it is a class.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ def codec_of(annotation: Any) -> Codec:
 
 
 def compilers_in(cls: type) -> dict[type, Compile]:
-    """Return a function like `compile_annotation` for a class and each of its bases: their type variables differ."""
+    """Return a `compile_annotation` for a class and for each of its bases, each with its own type variables."""
     return {base: compiler.compile for base, compiler in _Compiler({}, {}).owners(cls).items()}
 
 
@@ -136,6 +136,7 @@ class _Compiler:
         return self.compile(annotation).codec
 
     def _compile(self, annotation: Any) -> Compiled:
+        # Names and wrappers that stand for another annotation.
         if isinstance(annotation, TypeVar):
             return Compiled(Any if annotation is V else annotation, self._variable(annotation))
         if isinstance(annotation, NewType):
@@ -147,12 +148,16 @@ class _Compiler:
             return Compiled(annotation, self.codec(args[0]))
         if origin is Unpack and is_typed_dict(args[0]):
             return Compiled(annotation, OptionsCodec(self.fields(args[0])))
+
+        # A choice of values or of types.
         if origin is Literal:  # it may hold enum members
             codecs = [self._literal(value_type, args) for value_type in dict.fromkeys(map(type, args))]
             return Compiled(annotation, UnionCodec(codecs), literal_check)
         if origin in {Union, types.UnionType}:
             members = [*map(self.compile, args)]
             return Compiled(annotation, UnionCodec([member.codec for member in members]), union_check, members)
+
+        # An alias or a class, perhaps with type arguments. Anything else is sent as if it had no annotation.
         kind: Any = type(None) if annotation is None else origin or annotation
         if is_alias(kind):
             aliased = self._once(kind, args, lambda inner: inner.compile(kind.__value__))
@@ -197,7 +202,7 @@ class _Compiler:
         return self._known[key].codec
 
     def owners(self, kind: Any) -> dict[type, "_Compiler"]:
-        """Return the compilers of a class (this one) and of its bases."""
+        """Return a compiler for a class, which is ``self``, and for each of its bases."""
         found = {kind: self}
         for base in vars(kind).get("__orig_bases__", kind.__bases__):
             origin = get_origin(base) or base

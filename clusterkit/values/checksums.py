@@ -2,8 +2,8 @@
 
 Checksums are stored, and earlier releases compare them too, so nothing here may change what it computes.
 
-The `checksum` of an annotation covers the module and the name of each type in it. It is wrong in two ways, which are
-corrected here:
+The `checksum` of an annotation covers the module and the name of each type in it. As a test for changes it fails in two
+ways, which this module corrects:
 
 - It changes when a class moves to another module. `is_moved` recognizes that.
 - It does not change with the definition of a `TypedDict`, a `NewType` or an alias. `definitions_checksum` does.
@@ -48,7 +48,7 @@ shape_of: Callable[[type], dict[str, int]] = lru_cache(maxsize=1024)(_shape_of)
 
 
 def checksum(hint: Any) -> int:
-    """Return a checksum of an annotation. Every release must compute the same one."""
+    """Return a checksum of an annotation. Every release must compute the same checksum."""
     return crc32(text_of_hint(hint).encode())
 
 
@@ -85,7 +85,7 @@ def _parts(kind: Any) -> dict[str, Any]:
 
 
 def named_types(hint: Any) -> list[Any]:
-    """Return the program's own types in an annotation, and in the annotations inside those."""
+    """Return the program's own types in an annotation, and in the fields and definitions of those types."""
     kinds = [get_origin(part) or part for part in walk(hint, _inside)]
     distinct = {id(kind): kind for kind in kinds}.values()
     return [kind for kind in distinct if _is_definition(kind) or (isinstance(kind, type) and not _is_standard(kind))]

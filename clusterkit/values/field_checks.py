@@ -23,7 +23,7 @@ from typing import Any, TypeVar, get_origin
 T = TypeVar("T")
 Check = Callable[[Any], Any]
 MakeCheck = Callable[[tuple[Any, ...], list[Check]], Check]
-"""Makes a check from the arguments of an annotation, and the checks of those that are annotations."""
+"""Makes a check from an annotation's arguments, and from the checks of the arguments that are annotations."""
 
 _MAX_SHOWN = 60
 _MAX_REASON = 1024
@@ -50,7 +50,7 @@ class Mismatch(Exception):
         self.path = path
 
     def put_under(self, step: str) -> None:
-        """Prefix the path with the place of the value in a larger one."""
+        """Prefix the path with the value's place in its container."""
         self.path = step + self.path
 
 
@@ -72,7 +72,7 @@ def summary(error: Exception) -> str:
 
 
 def first_fit(members: Iterable[T], attempt: Callable[[T], Any]) -> Any:
-    """Return the first result for the members of a union, or raise the `Mismatch` of the one that got furthest."""
+    """Return the first successful attempt on the members of a union, or raise the `Mismatch` with the longest path."""
     failures = []
     for member in members:
         try:

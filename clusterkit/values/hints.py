@@ -16,7 +16,8 @@ V = TypeVar("V")  # the value in the library's generic classes, such as `Item`; 
 def walk(hint: Any, inside: Callable[[Any], Iterable[Any]]) -> Iterator[Any]:
     """Yield an annotation and all its parts, breadth first. Stored checksums depend on this order.
 
-    ``inside`` returns the annotations within a class or an alias. It is called once for each, after that was yielded.
+    ``inside`` returns the annotations within a class or an alias. It is called once for each class or alias, after that
+    part has been yielded.
 
     >>> list(walk(dict[str, list[int]], inside=lambda kind: ()))[1:]
     [<class 'str'>, list[int], <class 'int'>]
@@ -52,7 +53,7 @@ def is_typed_dict(kind: Any) -> bool:
 
 
 def without_modules(annotation: str) -> str:
-    """Return the text of an annotation as it is wherever its types are defined.
+    """Return the text of an annotation without module names, so that it stays the same when a type moves.
 
     >>> without_modules("list[shop.models.Line] | None")
     'list[Line] | None'
@@ -81,7 +82,7 @@ def class_hints(cls: type) -> dict[str, Any]:
 
 @lru_cache(maxsize=1024)
 def required_keys(kind: Any) -> frozenset[str]:
-    """Return the required keys of a `TypedDict`. Its own attribute misses `NotRequired` in quoted annotations."""
+    """Return the required keys of a `TypedDict`. ``__required_keys__`` misses `NotRequired` in quoted annotations."""
     keys = set(kind.__required_keys__)
     with suppress(Exception):  # a name may be undefined
         for name, hint in get_type_hints(kind, localns=names_in(kind), include_extras=True).items():

@@ -13,7 +13,7 @@ from clusterkit.core.module_names import find_module, shared_name
 
 
 def home_of(kind: type, separator: str = ".") -> str:
-    """Return the name by which a class is sent. That of an exception has a colon after its module."""
+    """Return the name by which a class is sent. For an exception, pass a colon as the ``separator``."""
     return f"{shared_name(kind.__module__)}{separator}{kind.__qualname__}"
 
 
@@ -31,7 +31,7 @@ def class_at(home: str) -> type | None:
 
 
 def defined_as(module: str, name: str) -> Any:
-    """Return what a loaded module has under a qualified name, or None. After a redefinition it is the newest one."""
+    """Return what a loaded module has under a qualified name, or None. A redefinition replaces the old object."""
     found: Any = find_module(module)
     for part in name.split("."):
         found = getattr(found, "__dict__", {}).get(part)  # a module's `__getattr__` may import
@@ -59,15 +59,16 @@ def _is_exception(found: Any) -> TypeGuard[type[Exception]]:
 
 
 def former_module(home: str, kind: type) -> str:
-    """Return the module in which a class was if ``home`` was its name, or "" if the class has another name."""
+    """Return the module part of the qualified name ``home``, or "" if ``home`` does not end in the class's name."""
     module = home.removesuffix(f".{kind.__qualname__}")
     return "" if module == home else module
 
 
 def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type | None:
-    """Return the class that had this name. If it has moved, that is the only loaded class of its name that ``fits``.
+    """Return the class that once had the qualified name ``home``, or None.
 
-    Among several, the one counts that the module ``user`` has defined or imported.
+    If the class has moved, it is the only loaded class of that name that ``fits``. If there are several, it is the
+    class that the module ``user`` has defined or imported.
     """
     if (found := class_at(home)) is not None:
         return found

@@ -89,7 +89,7 @@ class UnknownMessage(Mismatch):
         self._name = name
 
     def may_be_unimported(self) -> bool:
-        """Return whether the name has no module, or one that exists and has not been imported."""
+        """Return whether the name has no module part, or names a module that exists but has not been imported."""
         *modules, _ = accumulate(self._name.split("."), lambda package, part: f"{package}.{part}")
         return not modules or any(map(is_unimported, modules))
 
@@ -114,7 +114,7 @@ def type_of(value: object) -> "MessageType | None":
 def sent_type_of(value: object) -> "MessageType | None":
     """Like `type_of`, but also for a `NodeId` that no annotation has converted, unless it is to be stored.
 
-    That class is not marked, because with an annotation it travels as a dataclass, which every release reads.
+    `NodeId` is not marked, because with an annotation it travels as a dataclass, which every release reads.
     """
     return _NODE_ID if type(value) is NodeId and not STORING.get() else type_of_class(type(value))
 

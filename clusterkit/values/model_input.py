@@ -1,4 +1,4 @@
-"""Validates a pydantic model again from the values of its fields, which are not always the input that it expects.
+"""Validates a pydantic model again from its field values, which are not always the input that the model expects.
 
 - A field such as ``Base64Str`` or ``Json`` holds the decoded value, so it is encoded again.
 - Fields are given by name. A model's own ``__init__``, or a validator that reads the input, may need their aliases.

@@ -40,7 +40,7 @@ class Reference:
     __slots__ = ()
 
     def _as_class(self, cls: type) -> "Reference":
-        """Return a reference to the same actor, whose class is ``cls`` or one derived from it."""
+        """Return a reference to the same actor, whose class is ``cls`` or a subclass of it."""
         raise NotImplementedError
 
     def _may_be(self, cls: type) -> bool:
@@ -49,7 +49,7 @@ class Reference:
 
 
 class ReferenceCodec(Codec):
-    """References: ``Ref[Worker]`` gives the class ``Worker`` to a received one."""
+    """The codec of references. ``Ref[Worker]`` gives the class ``Worker`` to a received reference."""
 
     unpacks = True
 

@@ -23,7 +23,7 @@ S = TypeVar("S", bound=Sized)
 
 
 class Wide(bytes):
-    """A wide payload. Only this type is decoded with the limits for one."""
+    """A wide payload. Only bytes of this type are decoded with the limits for wide payloads."""
 
     refusal: UnsupportedPayload
     """At the sender: the error for a receiver that does not accept wide payloads."""

@@ -1,1 +1,1 @@
-"""Exceptions as data: what is read from one, and how it is made again."""
+"""Exceptions as data: what is read from an exception, and how the exception is rebuilt."""

@@ -1,4 +1,4 @@
-"""Reads an exception into a `Description`, and makes one again without running its ``__init__``.
+"""Reads an exception into a `Description`, and rebuilds an exception without running its ``__init__``.
 
 Two formats are written from a description, and both must stay as they are: one for other nodes and processes
 (`clusterkit.kernel.exceptions`), and one for the history of a job (`clusterkit.jobs.running.step_failures`).
@@ -40,7 +40,7 @@ class Description(NamedTuple):
         return args_of(self.error)
 
     def lineage(self) -> list[str]:
-        """Return the names of its class and of the base classes."""
+        """Return the names of the exception's class and of its base classes."""
         return [home_of(kind, ":") for kind in type(self.error).__mro__ if issubclass(kind, Exception)]
 
 
@@ -84,7 +84,7 @@ def builtin_base(kind: type[BaseException]) -> type[BaseException]:
 
 
 def stand_in(module: str, name: str, bases: Sequence[type], text: Callable[[Any], str] | None = None) -> Any:
-    """Create an exception class that has the qualified name of another. ``text`` becomes its ``__str__``."""
+    """Create an exception class with another class's qualified name. ``text`` becomes its ``__str__``."""
     own: dict[str, Any] = {"__module__": module, "__qualname__": name}
     if text is not None:
         own["__str__"] = text

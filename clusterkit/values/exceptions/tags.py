@@ -86,7 +86,10 @@ def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
 
 
 def _is_message(value: Any) -> bool:
-    """A reference does not count: an exception may be stored, and a node of 0.4.0 could not rebuild it."""
+    """Return whether a value is an object of a `message` class.
+
+    A reference does not count, because an exception may be stored, and a node of 0.4.0 could not rebuild a reference.
+    """
     return type_of(value) is not None and not isinstance(value, Reference)
 
 
