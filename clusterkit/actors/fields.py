@@ -21,7 +21,8 @@ _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fraction
 def fill_fields(actor: Any) -> dict[str, Any]:
     """Give an empty value to each annotated field that has none. Class attributes stay shared, as in any class.
 
-    Return the fields that no actor of this class has needed before. An actor by key has its fields before it gets here.
+    Return the fields that were filled for the first time in this class, with their values. The fields of an actor by
+    key are already set when this is called.
     """
     cls, first = type(actor), {}
     if (empty := vars(cls).get("_clusterkit_empty_fields")) is None:
@@ -30,7 +31,8 @@ def fill_fields(actor: Any) -> dict[str, Any]:
         empty = cls._clusterkit_empty_fields = [item for item in defaults.items() if not hasattr(cls, item[0])]
     for name, make in empty:
         if not hasattr(actor, name):
-            object.__setattr__(actor, name, value := make())
+            value = make()
+            object.__setattr__(actor, name, value)
             if name not in cls._clusterkit_filled_fields:
                 cls._clusterkit_filled_fields.add(name)
                 first[name] = value
@@ -49,7 +51,8 @@ def plain_defaults(cls: type, reserved: Collection[str]) -> dict[str, Callable[[
         is_container = isinstance(getattr(cls, name, None), list | dict | set)
         if is_container or (not hasattr(cls, name) and _is_plain_data(get_origin(hint) or hint)):
             with suppress(Exception):
-                (make := default_of(cls, name, hint))()  # a container may hold something that cannot be copied
+                make = default_of(cls, name, hint)
+                make()  # a container may hold something that cannot be copied
                 defaults[name] = make
     return defaults
 

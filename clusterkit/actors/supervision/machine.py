@@ -134,21 +134,28 @@ class Supervision:
     def __init__(self, policy: Policy, children: Iterable[ChildSpec] = (), rng: Rng | None = None) -> None:
         self._policy = policy
         self._rng = rng
+
         self._children: dict[Key, _Child] = {}  # in start order
         for spec in children:
             self.check(spec)
             if spec.key in self._children:
                 raise ConfigError(f"two children have the name {spec.key!r}")
             self._children[spec.key] = _Child(spec)
+
+        # Time, and the counts of starts.
         self._now = 0.0
         self._runs = 0  # the starts so far, of all children; it numbers the runs
         self._restarts: deque[float] = deque()  # the times of the recent restarts that count towards the intensity
+
+        # The event that is being handled, and the events that wait.
         self._closing = False  # never reset; the backlog is empty from then on
         self._effects: list[Effect] = []  # of the current step; empty between steps
         self._backlog: deque[Event] = deque()
         self._work: Iterator[_Child] | None = None  # None while it is idle
         self._awaited: _Child | None = None  # the work continues when this child is neither STARTING nor STOPPING
         self._request: int | None = None  # the request that the current work has yet to answer
+
+        # The work for each kind of event in the backlog.
         self._works: dict[type[Event], Callable[[Any], _Work]] = {
             Begun: self._begin,
             ChildEnded: self._react,
@@ -186,7 +193,8 @@ class Supervision:
             self._started(event)
         elif isinstance(event, ShutdownRequested):
             if not self._closing:
-                self._work, self._awaited = iter(self._close("requested")), None
+                self._work = iter(self._close("requested"))
+                self._awaited = None
         elif isinstance(event, ChildEnded):
             self._ended(event)
         elif self._closing:
@@ -225,7 +233,9 @@ class Supervision:
         child = self._at(event.key, event.run)
         if child is None or child.state not in _ALIVE:
             return
-        child.state, child.held, child.reason = ChildState.ENDED, event.run, event.reason
+        child.state = ChildState.ENDED
+        child.held = event.run
+        child.reason = event.reason
         self._note_healthy_run(child)
         if self._closing:
             self._release(child)
@@ -233,7 +243,7 @@ class Supervision:
             self._backlog.append(event)
 
     def _note_healthy_run(self, child: _Child) -> None:
-        """Begin again with the first delay if a run has lasted as long as the longest one."""
+        """Reset a child's backoff if its run has lasted at least as long as the longest delay."""
         if child.backoff is None or child.spec.backoff is None or child.running_since is None:
             return
         if self._now - child.running_since >= child.spec.backoff[1]:
@@ -267,7 +277,7 @@ class Supervision:
         return self._restart(child) if child is not None and has_failed else ()
 
     def _affected_by(self, key: Key) -> Iterable[_Child]:
-        """Return the children that may be waiting for the restart of one, which may have been deleted since."""
+        """Return the children that may be waiting for the restart of the child ``key``, even if that was deleted."""
         own = [self._children[key]] if key in self._children else []
         return own if self._policy.strategy == "one_for_one" else self._children.values()
 
@@ -305,7 +315,8 @@ class Supervision:
     def _begin(self, _: Begun) -> _Work:
         children = list(self._children.values())
         for child in children:
-            if not (yield from self._start(child)):
+            started = yield from self._start(child)
+            if not started:
                 yield from self._stop_all()
                 self._effects.append(FinishInit(child.spec.key))
                 return
@@ -346,7 +357,8 @@ class Supervision:
 
     def _start_group(self, group: Sequence[_Child]) -> _Work:
         for sibling in group:
-            if not (yield from self._start(sibling)):
+            started = yield from self._start(sibling)
+            if not started:
                 sibling.state = ChildState.RESTARTING
                 self._effects.append(TryAgain(sibling.spec.key, sibling.run))
                 return
