@@ -29,7 +29,7 @@ logger = logging.getLogger("clusterkit.ring")
 
 
 class Evidence:
-    """The evidence of one node. It outlives each stay in a ring, so it reads the current one through functions."""
+    """The evidence of one node. It outlives each stay in a ring, so it gets the current state through functions."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Evidence:
         self._refusal, self._entered_at = "", now()
 
     def set_refusal(self, reason: str) -> None:
-        """Record why a join has left this node outside a ring. An empty reason means that the program wants that."""
+        """Record why a join has left this node outside a ring. The reason is empty if the program itself has left."""
         self._refusal = reason
 
     @property
@@ -67,12 +67,16 @@ class Evidence:
         """
         if self._membership() is None:
             return self._refusal
+
+        # Rules 1 and 2 of `clusterkit.gossip.formation` always apply. An operator's declaration overrides the others.
         group = self._group()
         if group is not None and (waiting := missing_workers(group.unmet())):
             return waiting
         seeds = self._seed_reports()
         if (rejection := rejecting_seeds([seed for seed in seeds or () if not seed.is_late])) or self._declarations:
             return rejection
+
+        # Rule 3 or 4. Members with the same address count as one machine, which may be why the rule fails.
         if (expected := self._kernel.config.expected_machines) is not None:
             missing = missing_machines(self._count_machines(), expected, seeds)
         else:
@@ -107,7 +111,7 @@ class Evidence:
             self._declarations -= 1
 
     def warn_if_forced(self) -> None:
-        """Log a warning if the store is being created only because that is forced, or despite many stopped seeds."""
+        """Log a warning if the store is being created only by a forced first start, or despite many stopped seeds."""
         if self.is_forced and (doubt := overridden_seeds(self._seed_reports())):
             cause = (
                 "an operator has asked for that"

@@ -118,7 +118,7 @@ class KeyOwners:
         return self._usable(self.hashes.walk(key))
 
     def _usable(self, nodes: Iterable[NodeId]) -> Iterator[NodeId]:
-        """Yield those of some nodes that are available, or else the last resort."""
+        """Yield the available nodes among ``nodes``. If there are none, yield the node that ``last_resort`` returns."""
         is_found = False
         for node in nodes:
             member = self._member(node.name)
@@ -138,7 +138,7 @@ class KeyMoves:
         self._pending = False  # `_report` is scheduled
 
     def begin(self) -> None:
-        """Remember the current owners before the first listener is added."""
+        """Remember the current owners if no listener wants `RingChanged` yet. Call this before adding a listener."""
         if not self._listeners.wants(RingChanged):
             self._keys.note()
 

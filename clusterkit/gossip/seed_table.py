@@ -16,7 +16,7 @@ from clusterkit.gossip.formation import SeedReport, SeedState, machine_of
 DNS_SCHEME = "dns+tcp://"
 LOOPS = 20  # dials in a row; a balancer that picks one of two nodes at random does that once in a million times
 _EXPECTED_FOR = 3.0  # seconds in which a slow seed may still bring further members
-_REFUSED_WITHIN = 1.0  # seconds; a dial that takes longer is no longer expected to be refused like the one before
+_REFUSED_WITHIN = 1.0  # seconds for which a refused connection remains evidence once the next dial has begun
 
 
 class SeedAddress(NamedTuple):
@@ -42,14 +42,14 @@ class SeedAddress(NamedTuple):
 class SeedRecord:
     """The facts about one address. A rank says in which order the addresses got an outcome or a refusal."""
 
-    is_dialling: bool = False  # it has a task; no address has two
+    is_dialling: bool = False  # a task is dialling it; there is at most one such task
     name: str = ""  # the node that was last known to be there
     outcome: OSError | ClusterError | None = None  # the last error; None after a success, and during the first dial
     outcome_rank: int = 0  # 0 if it has no outcome at all
-    refusal: JoinError | None = None  # one that is not `retryable`
+    refusal: JoinError | None = None  # the last refusal that is not `retryable`
     refusal_rank: int = 0
     was_rejected_early: bool = False  # it rejected the cookie or the encryption while this node was starting
-    closed_until: float | None = None  # the last connection was refused; until when that is evidence
+    closed_until: float | None = None  # until when the last refused connection is evidence; None if it was not refused
     expected_name: str = ""  # the node that has answered, or that must answer
     expected_until: float = 0.0  # until when it may still become a member; 0 before the first dial
     is_certainly_own: bool = False
@@ -123,7 +123,7 @@ class SeedTable:
         self.clear_outcome(address)
 
     def start_dialling(self, address: SeedAddress, now: float) -> None:
-        """Record that an address has got a task. The results of earlier tasks remain."""
+        """Record that a task has begun to dial an address. The results of earlier tasks remain."""
         record = self._records[address]
         record.is_dialling = True
         self.set_outcome(address, record.outcome)
@@ -151,7 +151,7 @@ class SeedTable:
             self.clear_outcome(address)
 
     def count_loop(self, address: SeedAddress) -> int:
-        """Count a dial that has led back to this node, and return how many in a row have."""
+        """Count a dial that has led back to this node, and return the number of such dials in a row."""
         record = self._records[address]
         record.loops = (record.loops or 0) + 1
         return record.loops
@@ -166,7 +166,7 @@ class SeedTable:
         self._records[address].closed_until = inf if is_closed else None
 
     def set_outcome(self, address: SeedAddress, error: OSError | ClusterError | None) -> None:
-        """Record an outcome. It takes the rank of the one that it replaces."""
+        """Record an outcome. If the address had an outcome before, it keeps its rank."""
         record = self._records[address]
         record.outcome, record.outcome_rank = error, record.outcome_rank or next(self._ranks)
 
@@ -176,14 +176,14 @@ class SeedTable:
         record.outcome, record.outcome_rank = None, 0
 
     def set_refusal(self, address: SeedAddress, error: JoinError, *, is_early: bool = False) -> None:
-        """Record a refusal. It takes the rank of the one that it replaces."""
+        """Record a refusal. If the address had a refusal before, it keeps its rank."""
         record = self._records[address]
         record.refusal, record.refusal_rank = error, record.refusal_rank or next(self._ranks)
         if is_early and isinstance(error, AuthFailed | EncryptionRequired):
             record.was_rejected_early = True
 
     def clear_refusal(self, address: SeedAddress) -> None:
-        """Record that no node at an address refuses this one any more."""
+        """Record that no node at an address refuses this node any more."""
         record = self._records[address]
         record.refusal, record.refusal_rank = None, 0
 

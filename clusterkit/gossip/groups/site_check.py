@@ -17,10 +17,12 @@ _APART = "If they are separate sites, such as a test and a server, give each its
 
 
 async def check_site(file: SiteFile, directory: StateDirectory) -> None:
-    """Raise `ConfigError` if a node, whose store is open by now, must not join the nodes that run on its machine."""
+    """Raise `ConfigError` if this node must not join the nodes on its machine. Call it once the store is open."""
     assert directory.shared is not None
     site = Site(directory.shared.key, str(directory.shared.path), await in_thread(own_program))
     group, path, deadline = directory.shared.group, site.path, now() + _HOLDER_TIMEOUT
+
+    # If another worker holds this directory, the verdict may have to wait until that worker is admitted or refused.
     while (verdict := await _enter(file, site, directory)) is None:
         if now() > deadline:  # the holder is of an earlier release, so it has joined already
             return
@@ -30,8 +32,12 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
             raise ConfigError(
                 f"group {group!r} is running on this machine with another state directory than {path}. {_APART}"
             )
+
+    # Keep the site's file up to date, for the nodes that start later.
     directory.on_stores = file.note_stores
     file.note_stores(directory.stores)
+
+    # If the group also runs with another directory, warn or refuse.
     if (other := verdict.other) is None:
         return
     if verdict.is_admitted:

@@ -84,7 +84,7 @@ class IndirectProbeAnswered:
 
 @dataclass(frozen=True, slots=True)
 class ProbeRequested:
-    """A member asks this node to probe ``target`` for it; ``number`` is the member's own."""
+    """The member ``by`` asks this node to probe ``target``; ``number`` identifies the probe at that member."""
 
     number: int
     by: str
@@ -112,7 +112,7 @@ class Accused:
 
 @dataclass(frozen=True, slots=True)
 class SelfAccused:
-    """Another member claims that this one is SUSPECT or DOWN."""
+    """Another member claims that this node is SUSPECT or DOWN."""
 
     claim: Claim
 
@@ -163,8 +163,8 @@ Event = (
 class SendProbe:
     """Send a probe with this number, if there is a link to the member.
 
-    The message, or a digest in it, must show the member that it is accused: it may have missed
-    the accusation.
+    If the member is accused, the message or a digest in it must tell the member so, because it may have missed the
+    accusation.
     """
 
     to: str
@@ -192,7 +192,7 @@ class ReportProbe:
 
 @dataclass(frozen=True, slots=True)
 class Accuse:
-    """Store this claim; with ``push`` also send it to all members, the accused one first."""
+    """Store this claim; with ``push`` also send it to all members, including the accused member."""
 
     name: str
     claim: Claim

@@ -30,7 +30,7 @@ from clusterkit.config import Timers
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 
 LARGE_RING = 128
-"""The number of members from which the timeouts of a busy ring grow no further."""
+"""The timeouts of a busy ring grow with the number of its members, up to this number."""
 _WORST = 8
 _SMALL_RING = 32  # members, up to which the load of the ring changes no timeout
 _BUSY_PER_MEMBER, _GRACE_PER_MEMBER = 0.1, 0.25  # seconds

@@ -4,7 +4,7 @@
 its turn is bounded, and each round has another order, so that members do not probe in step. A
 new member gets a random place in the current round.
 
-A probe of this node has two stages: first it asks the target itself, then helpers that probe the
+This node's own probe has two stages: first it asks the target itself, then helpers that probe the
 target in its place (indirect probes). A *relay* is such a probe, made for another member, which
 gets the result: answered, or timed out.
 
@@ -26,15 +26,15 @@ class ActiveProbe:
     number: int
     target: str
     of: tuple[int, int]
-    """The (boot, inc) of the target when the probe began: a failure says nothing about a later one."""
+    """The (boot, inc) of the target when the probe began. A failure says nothing about a later pair."""
     sent: float
     due: float
     accuses: bool = True
     """False for a target that is believed down already: only its answer matters."""
     asker: tuple[str, int] | None = None
-    """For a relay: the member that asked, and its number there."""
+    """For a relay: the member that asked, and that member's number for the probe."""
     helpers: tuple[str, ...] | None = None
-    """None in the first stage."""
+    """The members that were asked to probe the target; None in the first stage."""
     nacks: dict[str, None] = field(default_factory=dict)
     """The helpers that reported a timeout."""
 
@@ -74,7 +74,7 @@ class Probes:
         return min((probe.due for probe in self._running.values()), default=None)
 
     def is_probing(self, target: str) -> bool:
-        """Return whether a probe of this node to the target is in flight."""
+        """Return whether this node's own probe of the target is in flight."""
         return target in self._own
 
     @property
@@ -88,7 +88,7 @@ class Probes:
         return None if number is None else self._running[number]
 
     def begin(self, target: str, of: tuple[int, int], now: float, due: float, *, accuses: bool = True) -> ActiveProbe:
-        """Begin a probe of this node; there must be none to that target."""
+        """Begin one of this node's own probes. No other such probe of that target may be in flight."""
         probe = self._add(ActiveProbe(self._next(), target, of, now, due, accuses))
         self._own[target] = probe.number
         return probe

@@ -10,11 +10,11 @@ class LivenessSafeguards:
     indirect_probes: bool = True
     """Others are asked before a member is accused."""
     suspicion: bool = True
-    """An accusation can be refuted before it is a verdict."""
+    """An accused member has time to refute before it is declared down."""
     confirmations: bool = True
     """A suspicion is short only when others confirm it."""
     stale_probes: bool = True
-    """A probe begun before a refutation proves nothing after it."""
+    """A failed probe is ignored if its target has refuted since the probe began."""
     refutation_raises: bool = True
     """A refutation has a higher number than the accusation."""
     proof_of_life: bool = True

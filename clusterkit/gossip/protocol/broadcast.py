@@ -70,9 +70,10 @@ class Broadcast:
         return [(name, news[tree]) for name, tree in targets]
 
     def earlier_news(self, now: float) -> News | None:
-        """Return this node's recent changes about itself, without the last one; None if there are none.
+        """Return this node's recent changes about itself, except the last change; None if there are none.
 
-        News reaches only linked members. A `Hello` carries the last change, which depends on the earlier ones.
+        They are for a link that has just opened, because news reaches only linked members. The `Hello` carries the last
+        change, which cannot be applied without the earlier changes.
         """
         changes = tuple(change for at, change in self._recent if now - at < _RECENT)[:-1]
         return News(self._me, self._spread.next_number(), 0, False, changes) if changes else None

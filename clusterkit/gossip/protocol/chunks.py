@@ -1,9 +1,8 @@
 """Splits large ring messages into pieces, because the state of thousands of members does not fit into an outbox.
 
-A message of more than 32 KiB is split. Four pieces are sent first, and each acknowledgement releases the next one.
-The next large message to the same peer waits until this one is complete. When four messages are waiting, further
-ones are dropped, and anti-entropy repairs the loss. Pieces arrive in order. If the link is lost, both sides start
-again.
+A message of more than 32 KiB is split. Four pieces are sent first, and each acknowledgement releases the next piece.
+Only one large message is in transit to a peer at a time. When four more are waiting, further messages are dropped, and
+anti-entropy repairs the loss. Pieces arrive in order. If the link is lost, both sides start again.
 
 A state is merged only when it is complete: a part has no clock of its own, so names missing from it
 would count as removed.
@@ -77,7 +76,7 @@ class LargeMessages:
         return self._sending[0][:_AHEAD] if self._sending else []
 
     def receive(self, piece: Piece) -> bytes | None:
-        """Take a piece; return the whole message after the last one. Pieces out of order are dropped."""
+        """Take a piece; return the whole message after its last piece. Pieces out of order are dropped."""
         if piece.index == 0:
             self._came, self._count = [], piece.count
         follows = piece.index == len(self._came) and piece.count == self._count

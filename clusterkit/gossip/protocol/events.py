@@ -152,7 +152,7 @@ class SetVerdict:
 
 @dataclass(frozen=True, slots=True)
 class CheckLink:
-    """This member has answered a probe only through another, so a firewall may have forgotten its connection."""
+    """Test the link to a member that answered only an indirect probe: a firewall may have forgotten the connection."""
 
     name: str
 
@@ -195,7 +195,7 @@ class StartAgain:
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """This incarnation is no longer a member: it was removed, or superseded by a later one."""
+    """This incarnation is no longer a member: it was removed, or superseded by a later incarnation."""
 
     verdict: Verdict
     is_automatic: bool = False
@@ -211,7 +211,7 @@ class ReasonChanged:
 
 @dataclass(frozen=True, slots=True)
 class JoinAgain:
-    """Join again through this member: it invites this node, which had been removed."""
+    """Join again through the member ``name``, which has invited this node after its removal."""
 
     name: str
 
@@ -253,14 +253,14 @@ class Effects:
     def __init__(self, linked: Container[str]) -> None:
         self._linked = linked
         self._effects: list[Effect] = []
-        self._last: list[Effect] = []  # those that follow all of `_effects`, whenever they were added
+        self._last: list[Effect] = []  # these follow all of `_effects`, even if they were added earlier
 
     def add(self, *effects: Effect) -> None:
         """Add effects, which are carried out in this order and before those of `add_last`."""
         self._effects += effects
 
     def add_last(self, effect: Effect) -> None:
-        """Add an effect that must come after the news of this step, because it may close the link that carries it."""
+        """Add an effect that must follow the news of this step, such as closing a link that the news still needs."""
         self._last.append(effect)
 
     def send(self, name: str, message: RingMessage) -> None:

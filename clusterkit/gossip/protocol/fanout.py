@@ -69,6 +69,7 @@ def children(members: Sequence[str], origin: str, number: int, tree: int, me: st
     >>> len(first), sum(len(children(names, "n000", 7, 1, name)) for name in names)
     (16, 299)
     """
+    # The other members fill the places of the heap in order, starting at index `turn`.
     root = _index(members, origin)
     count = len(members) - (root is not None)
     if not count:
@@ -79,6 +80,7 @@ def children(members: Sequence[str], origin: str, number: int, tree: int, me: st
         index = (place + turn) % count
         return members[index + (root is not None and index >= root)]
 
+    # The origin sends to places 0 to 15, the member at place 0 to places 16 to 31, and so on.
     if me == origin:
         heap = 0
     else:

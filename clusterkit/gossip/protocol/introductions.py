@@ -6,9 +6,9 @@ declared down. So a node has only a few first dials in progress, and the other m
 
 Rules:
 
-- The next member is chosen at random, so that the nodes do not all dial the same one, and two rarely dial each other.
+- The next member is chosen at random, so that the nodes do not all dial the same member, and rarely each other.
 - A member that connects to this node, or is reported down, stops waiting.
-- The number of simultaneous dials grows while they finish quickly, and is halved by each slow one, as in TCP.
+- The number of simultaneous dials grows while they finish quickly, and is halved by each slow dial, as in TCP.
 - A dial that neither succeeds nor fails frees its place after a while.
 - A message for a waiting member does not wait: the driver dials that member immediately. Services that greet every member wait
   for its link instead.

@@ -54,8 +54,8 @@ class LocalMember:
     def later_boot(self, full: Full) -> int | None:
         """Return the highest incarnation of this name that a seed knows, if this node must restart above it.
 
-        It must restart if the seed knows a later incarnation or has removed this one, or if the state restored from
-        disk is older than the seed's.
+        The node must restart if the seed knows a later incarnation or has removed the current incarnation, or if the
+        state restored from disk is older than the seed's. Otherwise the result is None.
         """
         me, known = self._me.incarnation, known_in(full, self._me.name)
         is_late = known.boot > me or known.fence >= me
@@ -76,7 +76,7 @@ class LeaveAcks:
         self.begun = False  # this node has announced that it leaves; never reset
         self.number = 0
         """The number of the news that announces the leave."""
-        self._missing: set[str] = set()  # the members that were alive then, and are still linked and silent
+        self._missing: set[str] = set()  # the members that were alive at the leave, and are still linked and silent
 
     def begin(self, number: int, members: Iterable[str]) -> bool:
         """Wait for these members from now on; return True if there are none."""

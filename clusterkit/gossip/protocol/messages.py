@@ -84,7 +84,7 @@ class Invite:
 
 @dataclass(frozen=True, slots=True)
 class Accusation:
-    """A claim about a member, made by ``by``: a suspicion, a verdict, or the member's own."""
+    """A claim about a member, made by ``by``: a suspicion, a verdict, or the member's claim to be alive."""
 
     name: str
     claim: Claim
@@ -115,7 +115,7 @@ class News:
 
 @dataclass(frozen=True, slots=True)
 class Got:
-    """Acknowledges the `News` with this number, whose sender asked for that."""
+    """Acknowledges the `News` with this number, whose sender has set ``wanted``."""
 
     number: int
 
@@ -162,7 +162,7 @@ class Urge:
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """Asks for everything that this clock does not cover."""
+    """Asks for all events that the sender's ``clock`` does not cover."""
 
     clock: Clock
     digests: Digests
@@ -170,14 +170,14 @@ class Pull:
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """Returns a delta."""
+    """Answers a `Pull` with a delta."""
 
     delta: Delta
 
 
 @dataclass(frozen=True, slots=True)
 class FullState:
-    """Returns the full state."""
+    """Answers a `Pull` with the full state. The state file holds this message too."""
 
     full: Full
 

@@ -1,8 +1,8 @@
 """The other members as events have described them to the program, across all of its node's stays in a ring.
 
 Each run begins with an empty view, so the view cannot show who has gone while this node was outside the ring. The end
-of a member is reported only on evidence: a fence, another incarnation, or this node's move to another ring. A name that
-is just missing may be in a state that has yet to arrive.
+of a member is reported only on evidence: a fence, another incarnation, or this node's move to another ring. It is not
+enough that a name is missing from the view, because the state that lists it may not have arrived yet.
 
 A name that is a member again is reported like any restart, and never as gone, because programs clean up by name.
 """
@@ -17,7 +17,7 @@ class ReportedMembers:
 
     def __init__(self) -> None:
         self.ring_id = ""  # the ring of the current or last run
-        self.left_behind: set[str] = set()  # the names that a move has reported as having left
+        self.left_behind: set[str] = set()  # the names reported as left because this node moved to another ring
         self._members: dict[str, tuple[Member, str]] = {}  # each with its ring, until it is reported as gone
 
     @property
@@ -26,13 +26,18 @@ class ReportedMembers:
         return {name for name, (member, _) in self._members.items() if not member.is_out}
 
     def update(self, name: str, before: Member | None, after: Member | None, fence: int) -> list[MemberEvent]:
-        """Record a change of this run's view, and return the missed event, which precedes the change's own events."""
+        """Record a change of this run's view, and return any event that the program has missed between two runs.
+
+        The caller reports that event before the events of the change itself.
+        """
         former, ring_id = self._members.pop(name, (None, ""))
         is_member = False
         if after is not None and after.state is not State.LEFT:
             self._members[name], is_member = (after, self.ring_id), True
         if former is None or former is before or (before is not None and after is None):
             return []  # the change itself says everything
+
+        # The program last heard of this member in an earlier run. Look for evidence that its incarnation has ended.
         if ring_id != self.ring_id:
             return replaced(former) if is_member else [self._leave_behind(former)]
         is_fenced = fence >= max(former.node.incarnation, 1)

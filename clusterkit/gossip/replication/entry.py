@@ -73,7 +73,7 @@ class Rank(IntEnum):
 
 
 class Claim(NamedTuple):
-    """A claim about a member's liveness; the greatest claim wins.
+    """A claim about a member's liveness. Claims are compared field by field, and the greatest wins.
 
     Only the member itself raises ``inc``: to refute an accusation, and when ``ready``
     changes. An accusation raises the rank and repeats the rest.

@@ -4,8 +4,8 @@ A `Clock` says which events a replica knows. Counts are contiguous: a count of n
 actor are known. A *floor* replaces the counts of all older incarnations (boots) of a name: their events count as known.
 The *horizon* does the same for former members, whose names are then dropped: a boot below it that has no count was removed.
 
-A `Change` is one event with everything that it depends on. A `Delta` is exact for one clock,
-its base. A `Full` is a whole state, which is also saved to the state file.
+A `Change` is one event, and names the events that it depends on. A `Delta` has exactly what a replica with a given
+clock, its *base*, lacks. A `Full` is a whole state, which is also saved to the state file.
 """
 
 from collections.abc import Mapping
@@ -48,10 +48,10 @@ class Clock:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One event: the entries of a name after it, and the events that it knew.
+    """One event about a name: the entries that the name has afterwards, and the events that its writer knew.
 
-    ``context`` has the newest known event of each actor about the name, including this one and
-    those that it replaced. ``fence`` is the highest removed boot of the name,
+    ``context`` has the newest known event of each actor about the name, including this event and
+    the events that it replaced. ``fence`` is the highest removed boot of the name,
     ``floor`` the boot below which its counts are retired.
     """
 
@@ -77,7 +77,7 @@ class DeltaItem:
 
 @dataclass(frozen=True, slots=True)
 class Delta:
-    """The changes that a replica with the clock ``base`` lacks, compared with one that has ``clock``."""
+    """The changes that a replica with the clock ``base`` lacks, from a sender whose clock is ``clock``."""
 
     base: Clock
     clock: Clock
@@ -124,7 +124,7 @@ class ChangeOutcome(Enum):
 
 
 class Verdict(Enum):
-    """The state of this process in its ring, after everything received."""
+    """Whether this process is a member of its ring, according to the state that it has received so far."""
 
     IN = "in"
     REMOVED = "removed"  # stops writing, accusing and probing

@@ -1,8 +1,8 @@
 """The members as one replica stores them: entries with their siblings, fences, and claims.
 
 The terms are those of docs/contributing/wire.md, "Ring messages". A name is *visible* while it has an
-entry. A fence is the highest removed boot of a name: entries with that boot or a lower one are deleted wherever they
-appear. It is kept until the horizon replaces it. A claim counts only if its boot is
+entry. A fence is the highest removed boot of a name: entries up to that boot are deleted wherever they
+appear. A fence is kept until the horizon replaces it. A claim counts only if its boot is
 not older than the boot of the entry.
 
 Digests, the view hash and the resolved entries are updated with every change, in
@@ -121,7 +121,7 @@ class RingMap:
         self.view ^= hashed
 
     def merge_claim(self, name: str, claim: Claim) -> bool:
-        """Store a claim if it is higher than the stored one; return whether it is."""
+        """Store a claim if it is higher than the stored claim; return whether it was stored."""
         if claim <= self._claims.get(name, _NO_CLAIM):
             return False
         self._claims[name] = claim

@@ -43,7 +43,7 @@ _Siblings = Mapping[Dot, Entry]
 
 
 def encode_meta(meta: dict[str, Any]) -> bytes:
-    """Pack metadata. Raises `UsageError` without a copy if it is far above `MAX_META`; the caller checks the rest."""
+    """Pack metadata. Raises `UsageError` early if it is far above `MAX_META`; the caller checks the exact size."""
     try:
         return encode(meta, "meta", maximum=MAX_META)
     except MessageTooLarge as error:

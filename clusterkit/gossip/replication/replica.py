@@ -7,7 +7,11 @@ R3, R4, R6, R8, R10 and R14 of docs/contributing/wire.md, "Merging states".
 
 The rule of every join: an entry stays if both sides have it, or if the other side's clock does
 not cover it. An entry whose dot is covered but missing on the other side was replaced there.
-Concurrent entries stay siblings.
+Concurrent entries stay siblings. For example, if this side has the entry with the dot (a, 1) and the other lacks it::
+
+    the other's count for a    meaning                        the entry
+    0                          it has not seen the entry      stays
+    1 or more                  it has replaced the entry      is dropped
 
 A change that arrives too early is *parked* until another event of the actor that it waits for arrives, so that each
 event retries only the changes that wait for its actor. When too many changes are parked, the oldest is
@@ -113,7 +117,7 @@ class Replica:
 
     @property
     def digest(self) -> int:
-        """64 bits over clock, fences and the dots of entries."""
+        """A 64-bit hash of the clock, the fences and the dots of all entries."""
         return self.history.digest ^ self.map.digest
 
     def known(self, name: str) -> int:
@@ -125,14 +129,18 @@ class Replica:
         return boot <= self.fence(name, boot) or boot < self.known(name)
 
     def fence(self, name: str, boot: int = 0) -> int:
-        """Return the highest removed boot of the name; 0 for none. That is ``boot`` if its removal was forgotten."""
+        """Return the highest removed boot of the name; 0 for none.
+
+        The fences of former members below the horizon are forgotten. If ``boot`` belongs to such a member, the result
+        is ``boot`` itself.
+        """
         is_forgotten = self.history.current.has_forgotten(Actor(name, boot)) and boot >= self.known(name)
         return boot if is_forgotten else self.map.fences.get(name, 0)
 
     # -- one change
 
     def deliver(self, change: Change, wall: float) -> ChangeOutcome:
-        """Incorporate, park or drop a change of another member, and then those that waited for it (R3, R10)."""
+        """Incorporate, park or drop another member's change, and then the changes that waited for it (R3, R10)."""
         ready: deque[Change] = deque()
         delivery = self._take(change, wall, ready)
         self._take_all(ready, wall)
@@ -158,8 +166,8 @@ class Replica:
     def _blocker(self, change: Change) -> Actor | None:
         """Return an actor whose event the change waits for, or None.
 
-        Only the retirement itself raises a floor, because its context has everything that
-        it retires; a later change may lack that, if the log was forgotten.
+        A change that carries a higher floor waits for the retirement that set this floor (R9). Only the retirement has
+        all retired events in its context: a later change may lack them, if the log was forgotten.
         """
         actor, n = change.dot
         if n > self.history.counts.get(actor, 0) + 1:
@@ -201,7 +209,7 @@ class Replica:
     def answer(self, clock: Clock, *, differs: bool = False) -> Delta | Full:
         """Return what a replica with that clock lacks: an exact delta if possible, or the full state (R4, R4a).
 
-        ``differs`` says that its digest differs from ours although the clocks are equal.
+        ``differs`` says that the other replica's digest differs from ours although the clocks are equal.
         """
         has_former = any(map(self.history.current.has_forgotten, clock.counts))
         if differs or has_former or clock.floors != self.history.floors or not self._has_all_removals_since(clock):
@@ -221,9 +229,11 @@ class Replica:
         self._join(full, [*full.entries, *(name for name in self.map.names() if name not in full.entries)], wall)
 
     def _join(self, state: Full, names: Iterable[str], wall: float) -> None:
+        # Join the entries first, while our clock still shows which of the other side's dots are new here.
         covers = state.clock.covers
         joined = {name: self._joined(name, state.entries.get(name, _NONE), covers, wall) for name in names}
         horizons_differ = state.clock.horizon != self.history.current.horizon
+
         self.history.join(state.clock, state.log, state.forgotten)
         for name, fence in state.fences.items():
             self.map.raise_fence(name, fence)
@@ -233,6 +243,8 @@ class Replica:
             self._drop_forgotten_names()
         for name, claim in state.claims.items():
             self.map.merge_claim(name, claim)
+
+        # The new events may be the ones that parked changes wait for.
         self._take_all(deque(self.parking.take_all()), wall)
 
     def _joined(
@@ -250,7 +262,7 @@ class Replica:
         return kept
 
     def _set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
-        """Store entries, but none of a forgotten member, which a stale peer may have copied into its own event."""
+        """Store entries, but drop any entry of a forgotten member. A stale peer may have copied it into its event."""
         if not self.history.boots(name):
             horizon = self.history.current.horizon
             siblings = {

@@ -77,12 +77,12 @@ class RingState(Replica):
 
     @property
     def ring_digest(self) -> int:
-        """64 bits over clock, fences and the dots of entries: replicas with equal state have equal digests."""
+        """A 64-bit hash of the clock, the fences and the dots of all entries. Equal states have equal digests."""
         return self.digest
 
     @property
     def claims_digest(self) -> int:
-        """64 bits over the current claims about visible names."""
+        """A 64-bit hash of the current claims about visible names."""
         return self.map.claims_digest
 
     @property
@@ -91,11 +91,11 @@ class RingState(Replica):
         return len(self.parking)
 
     def view_hash(self) -> int:
-        """Return 64 bits over the visible names with their boots, and the fences."""
+        """Return a 64-bit hash of the visible names with their boots, and of the fences."""
         return self.map.view
 
     def verdict(self) -> Verdict:
-        """Return the state of this process in the ring, after everything received (R11)."""
+        """Return whether this process is a member, according to the state that it has received so far (R11)."""
         if self.fence(self.me.name) >= self.me.boot:
             return Verdict.REMOVED
         if self.known(self.me.name) > self.me.boot:
@@ -110,7 +110,7 @@ class RingState(Replica):
     # -- writing
 
     def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int = 1) -> Change:
-        """Write this process's address. ``weight`` has the lowest stamp, so it counts only if none was ever set."""
+        """Write this process's address. ``weight`` gets the lowest stamp, so it counts only if no weight was set."""
         return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
 
     def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
@@ -122,7 +122,7 @@ class RingState(Replica):
         return self._enter(Actor(name, removed + 1), host, port, meta, wall, weight)
 
     def update(self, name: str, weight: int, wall: float) -> Change:
-        """Set the weight of a member, and leave the member's own part as it is."""
+        """Set the weight of a member, and keep its address and metadata."""
         entry = self._visible(name)
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
@@ -171,7 +171,7 @@ class RingState(Replica):
             raise UsageError(f"{self.me.name!r} was {verdict.value}: it must join again before it can change the ring")
 
     def _stamp(self, name: str, wall: float) -> WriteStamp:
-        """Return a stamp above all those that the write replaces (R2a)."""
+        """Return a stamp above the stamps of all entries that the write replaces (R2a)."""
         siblings = self.siblings(name).values()
         highest = max((max(entry.announced.time, entry.weighed.time) for entry in siblings), default=0)
         return WriteStamp(self._hlc.tick(wall, after=min(highest, _TOP_TIME - 1)), *self.me)
@@ -239,7 +239,7 @@ class RingState(Replica):
     # -- liveness
 
     def merge_claim(self, name: str, claim: Claim) -> bool:
-        """Store a claim if it is higher than the stored one (R5); return whether it is."""
+        """Store a claim if it is higher than the stored claim (R5); return whether it was stored."""
         return self.map.merge_claim(name, claim)
 
     # -- exchange
@@ -247,7 +247,7 @@ class RingState(Replica):
     def accepts(self, clock: Clock, names: int) -> bool:
         """Return whether a state with that clock and so many names may be joined.
 
-        It may not if it has events of this process that this process never wrote (a forgery or a
+        A state is refused if it has events of this process that this process never wrote (a forgery or a
         copy), or if the joined state would exceed what a frame can hold.
         """
         history = self.history
