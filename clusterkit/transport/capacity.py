@@ -41,7 +41,7 @@ def raise_file_limit() -> None:
 
 
 class Occupancy(Generic[K]):
-    """Tracks up to ``limit`` connections of a port. When it is full, an unused connection is evicted for a new one.
+    """Tracks up to ``limit`` connections of a port. When it is full, a new connection evicts an unused connection.
 
     A connection is new until its first request is complete, and then idle or busy. A busy connection is never evicted.
     New connections are evicted first once they fill a quarter of the limit, so that a flood of silent clients cannot
@@ -62,7 +62,10 @@ class Occupancy(Generic[K]):
         return len(self._new) + len(self._idle) + len(self._busy)
 
     def admit(self, connection: K) -> K | None:
-        """Add a connection, and return one that the caller must close, if any: the new one if all others are busy."""
+        """Add a connection, and return the connection that the caller must close to make room, if any.
+
+        If the port is full and all its connections are busy, the result is the new connection, which is not added.
+        """
         evicted = None
         if self.is_full:
             if (evicted := self.next_to_close) is None:
@@ -78,7 +81,7 @@ class Occupancy(Generic[K]):
 
     @property
     def next_to_close(self) -> K | None:
-        """The connection that a new one would displace; None if all are busy."""
+        """The connection that would be evicted next; None if all are busy."""
         return next(iter(self._idle if self._idle and len(self._new) <= self.limit // 4 else self._new), None)
 
     def idle(self, connection: K) -> None:
@@ -103,7 +106,7 @@ class Occupancy(Generic[K]):
 
 
 class Budget(Generic[K]):
-    """A limit on the bytes that all connections hold together. ``measure`` returns the bytes that one holds now.
+    """A limit on the bytes that all connections hold together. ``measure`` returns a connection's bytes.
 
     >>> held = {"ada": 6, "bob": 6}
     >>> budget = Budget(10, held.__getitem__)
@@ -118,14 +121,14 @@ class Budget(Generic[K]):
         self._held: OrderedDict[K, int] = OrderedDict()  # longest without progress first
 
     def update(self, connection: K) -> list[K]:
-        """Measure a connection. Return the connections that the caller must close: those stalled the longest."""
+        """Measure a connection. Above the limit, return the longest stalled connections, for the caller to close."""
         self.discard(connection)
         self._add(connection, self._measure(connection))
         evicted = []
         while self.total > self.limit:
             oldest, before = self._held.popitem(last=False)
             self.total -= before
-            if (size := self._measure(oldest)) < before:
+            if (size := self._measure(oldest)) < before:  # it has made progress, so it goes to the end of the line
                 self._add(oldest, size)
             else:
                 evicted.append(oldest)

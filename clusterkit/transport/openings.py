@@ -42,7 +42,7 @@ class Openings:
     def has_second_dial(self) -> bool:
         """Return whether another dial of ours is opening. A dial that has taken more than a second is cut instead.
 
-        Only one RESUME of ours may be in flight, because the peer could not tell which of two is older.
+        Only one RESUME of ours may be in flight, because the peer could not tell which of two RESUMEs is older.
         """
         if self.has_fresh_dial:
             return True

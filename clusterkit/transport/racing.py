@@ -1,7 +1,7 @@
 """Connects to the first of several addresses that answers (RFC 8305, "Happy Eyeballs").
 
 Some addresses of a host name may never answer, because of a broken IPv6 route or a machine that is gone. So the next
-address is tried after 250 ms, or as soon as the previous one fails. The first connection wins, and the other attempts
+address is tried after 250 ms, or as soon as an attempt fails. The first connection wins, and the other attempts
 are cancelled.
 """
 
@@ -41,20 +41,24 @@ def interleaved(addresses: Iterable[Address]) -> list[Address]:
 async def connect_first(
     addresses: list[Address], connect: Callable[[str, int], Coroutine[Any, Any, C]]
 ) -> tuple[C, list[Address]]:
-    """Return the first connection, and the untried addresses; raises the last `OSError` if all fail.
+    """Return the first connection, and the other addresses that have not failed; raises the last `OSError` if all fail.
 
     The caller sets the timeout.
     """
     if len(addresses) == 1:
         return await connect(*addresses[0]), []
+
     tasks, running = Tasks("connect", logged=False), dict[asyncio.Task[C], Address]()
     left, failure = list(addresses), OSError("no address")
     try:
         while left or running:
+            # Start one more attempt, and give it a head start over the next address.
             if left:
                 address = left.pop(0)
                 running[tasks.spawn(connect(*address), address[0])] = address
             await asyncio.wait(running, timeout=HEAD_START if left else None, return_when=asyncio.FIRST_COMPLETED)
+
+            # The winner leaves `running`, so the cleanup below does not abort it.
             for task in [task for task in running if task.done()]:
                 del running[task]
                 try:

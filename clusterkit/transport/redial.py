@@ -5,8 +5,8 @@ Rules:
 - While the peer is *wanted* and has no connection, it is dialled indefinitely, with backoff between attempts.
 - The peer is *down* when a dial is refused, when no dial has succeeded for ``timeout`` seconds, or when its connection
   is cut because it did not answer. `CallDown` is returned only once until the next `Opened`.
-- A lost connection is redialled immediately if it had lasted a second. A shorter one waits for the backoff, so that it
-  is not opened and lost in a tight loop.
+- A lost connection is redialled immediately if it had lasted a second. Otherwise the next dial waits for the backoff,
+  so that connections are not opened and lost in a tight loop.
 
 The caller carries out the effects, and steps the machine with `RedialTick` at ``next_deadline``.
 """
@@ -146,6 +146,7 @@ class Reach:
 
     def _step(self, event: Event, now: float) -> list[Effect]:
         match event:
+            # What the owner wants. An open connection stays open even if it is no longer wanted.
             case Wanted():
                 self._want(now)
             case Unwanted() if self._state is _State.OPEN:
@@ -154,6 +155,8 @@ class Reach:
                 self._rest()
             case Hurry() if self._state is _State.WAITING:
                 self._dial_at = now
+
+            # What has happened to the connection. A failed dial is ignored if the state has moved on since it began.
             case Opened():
                 self._state = _State.OPEN
                 self._since = self._dial_at = None

@@ -352,7 +352,7 @@ def covers(names: frozenset[str], name: str, ring: str, own: frozenset[str] = fr
     ``shop`` by naming its group ``shop-web``.
 
     The workers of a group on a single machine are called shop-1, shop-2 and so on. They need a certificate for this
-    machine, or the same one as the node that checks them.
+    machine, or a certificate with the same names as the checking node's certificate.
 
     >>> [covers(frozenset({"web1.example"}), name, "shop") for name in ("shop-web1-3", "shop-web2-3", "shop-web1-2-3")]
     [True, False, False]

@@ -4,7 +4,7 @@ Editors, shells and secret stores add line endings, spaces and byte-order marks,
 undoes all of that.
 
 Earlier releases used the bytes as given. A node therefore accepts that form too, and tries it when a peer refuses the
-plain one.
+plain form.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
@@ -29,7 +29,7 @@ def plain(cookie: bytes) -> bytes:
 
 
 def forms(cookie: bytes) -> tuple[bytes, ...]:
-    """Return the forms of a cookie that members may use: the plain one, then the bytes as given, if they differ.
+    """Return the forms of a cookie that members may use: the plain form, then the bytes as given, if they differ.
 
     A plain form below the minimum length is left out.
     """

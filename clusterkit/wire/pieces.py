@@ -17,12 +17,12 @@ from clusterkit.values.segments import Detached, Segments
 from clusterkit.values.wide import Wide
 from clusterkit.wire.messages import Op, check, pack, pack_large
 
-MAX_SEGMENTS = 1_024  # of one payload; one with more is announced as a single segment
+MAX_SEGMENTS = 1_024  # of one payload; a payload with more is announced as a single segment
 _MAY_BE_LARGE = (Op.CALL, Op.CAST, Op.INFO, Op.REPLY)
 
 
 class LargeMessage:
-    """A message to be sent in pieces, made of its elements.
+    """A message to be sent in pieces. ``fields`` are the elements of its array.
 
     >>> message = LargeMessage((3, "log", Detached.of([b"abc", b"de"])))
     >>> message.fields, message.sizes, [bytes(piece) for piece in message.pieces(2)]
@@ -39,10 +39,10 @@ class LargeMessage:
         self.size = len(pack(self.fields)) + sum(sum(lengths) + _longer_head(sum(lengths)) for lengths in sizes)
         """The bytes of the message if it were packed whole."""
         self.unpacked = sum(payload.unpacked for payload in payloads if isinstance(payload, Detached))
-        """If a payload is far too large: its least size, which is a part of `size`."""
+        """The minimum size of the payloads that were far too large to pack; 0 for none. `size` includes it."""
         self.size += self.unpacked
         self.refusal = next((first.refusal for first, *_ in self._payloads if type(first) is Wide), None)
-        """If a payload is wide: the error for a receiver that does not accept that."""
+        """If a payload is wide (`clusterkit.values.wide`): the error to raise if the receiver refuses such payloads."""
 
     def pieces(self, size: int) -> Iterator[memoryview]:
         """Yield the payloads in order, in pieces of at most ``size`` bytes."""
@@ -57,7 +57,7 @@ class LargeMessage:
 
 
 def _longer_head(size: int) -> int:
-    """Return by how many bytes the head of a bin of this size is longer than that of an empty one."""
+    """Return how many more bytes msgpack needs for the header of a bin of this size than for an empty bin."""
     return 0 if size < 1 << 8 else 1 if size < 1 << 16 else 3
 
 
@@ -80,7 +80,7 @@ class Assembly:
         self._reserve = reserve
         self._counts = list(map(len, sizes))  # the number of segments of each payload
         self._sizes = [size for payload in sizes for size in payload]  # the bytes of all segments, in order
-        self._segments: list[bytes] = []  # the complete ones; the next is in `_growing`
+        self._segments: list[bytes] = []  # the complete segments; the next is in `_growing`
         self._growing = BytesIO()  # unlike a bytearray, this yields its bytes without a copy
 
     @property
