@@ -13,7 +13,7 @@ Rules:
 - Time is an argument, in seconds since the Unix epoch. It may go backwards.
 
 Not promised: that stamps of different nodes are never equal (add the node to
-break ties), or that a greater stamp means knowledge of the smaller one.
+break ties), or that a greater stamp means knowledge of a smaller stamp.
 """
 
 from collections.abc import Mapping
@@ -64,8 +64,8 @@ class HybridClock:
     def tick(self, now: float, after: int = 0) -> int:
         """Return a new stamp, greater than ``after`` and than all stamps issued or followed before.
 
-        ``after`` is the greatest stamp that the new event replaces. If it is too far
-        ahead of ``now``, the new stamp still exceeds it, but the clock does not follow.
+        ``after`` is the greatest stamp that the new event replaces. If ``after`` is more than ``max_skew`` ahead of
+        ``now``, the new stamp still exceeds it, but later stamps need not.
         Raises `ConfigError` if the stamp does not fit into 64 bits.
 
         >>> clock = HybridClock()
@@ -90,8 +90,9 @@ class HybridClock:
         return drawn
 
     def observe(self, stamp: int, now: float) -> float:
-        """Follow the stamp of another node and return 0.0. If it is too far ahead, return by how many seconds.
+        """Follow the stamp of another node, so that later stamps are greater, and return 0.0.
 
+        A stamp more than ``max_skew`` ahead of ``now`` is not followed, and the result is its lead in seconds.
         Raises `TypeError` or `ConfigError` for an invalid stamp.
 
         >>> HybridClock(max_skew=60.0).observe(stamp_at(1100.0), 1000.0)

@@ -2,13 +2,13 @@
 
 libketama (Richard Jones, last.fm, 2007) hashes ``server-0``, ``server-1`` ... with
 MD5 and reads each digest as four little-endian 32-bit points. The servers have 40
-digests each on average, in proportion to their memory: ``floor(share * 40 * servers)``. A key belongs to
-the first point *not below* its hash; here it belongs to the first point *above* its
-token, so the token of a key is its hash minus one.
+digests each on average, in proportion to their memory: ``floor(share * 40 * servers)``. In libketama a
+key belongs to the first point *not below* its hash. In `HashRing` it belongs to the first point *above* its token, so
+the token of a key is its hash minus one.
 
-Use it to take over keys from such a client, but not for a new ring. 32-bit points collide, and MD5 is not allowed
-everywhere. Also, a server's points depend on its share of the total, so any change of memory moves the points of
-unrelated servers.
+Use this module to take over keys from such a client, but not for a new ring. 32-bit points collide, and MD5 is not
+allowed everywhere. Also, a server's points depend on its share of the total, so any change of memory moves the points
+of unrelated servers.
 """
 
 from collections.abc import Mapping
@@ -53,8 +53,8 @@ KETAMA = TokenScheme("ketama", 32, _key_token, _server_points)
 def ketama_ring(servers: Mapping[str, int]) -> HashRing[str]:
     """Build the ring that libketama builds from servers and their memory, in any unit.
 
-    A server whose share is below a fortieth of the mean gets no points there, and
-    is left out here. Raises `ConfigError` if a memory is not a positive int, or if one
+    A server whose share is below a fortieth of the mean gets no points in libketama, and
+    is left out of the ring. Raises `ConfigError` if a memory is not a positive int, or if one
     server would get more than 1000 digests.
 
     >>> ring = ketama_ring({"127.0.0.1:11211": 600, "127.0.0.1:11212": 400})

@@ -8,7 +8,7 @@ Its name is part of the ring's data and is checked when two rings are combined.
 Rules for a scheme:
 
 - the same arguments always give the same tokens, in every process;
-- a greater weight keeps the tokens of the smaller one and adds more, since otherwise
+- a greater weight keeps the tokens of a smaller weight and adds more, since otherwise
   raising a weight would also take keys from the node;
 - tokens may collide: the ring sorts by (token, id).
 
