@@ -73,8 +73,10 @@ class Evidence:
         if group is not None and (waiting := missing_workers(group.unmet())):
             return waiting
         seeds = self._seed_reports()
-        if (rejection := rejecting_seeds([seed for seed in seeds or () if not seed.is_late])) or self._declarations:
+        if rejection := rejecting_seeds([seed for seed in seeds or () if not seed.is_late]):
             return rejection
+        if self._declarations:
+            return ""
 
         # Rule 3 or 4. Members with the same address count as one machine, which may be why the rule fails.
         if (expected := self._kernel.config.expected_machines) is not None:

@@ -106,7 +106,8 @@ class SeedTable:
         if record.is_own or is_member:
             return report._replace(state=SeedState.MEMBER)
         if isinstance(record.refusal, AuthFailed | EncryptionRequired):
-            is_late, differs = not record.was_rejected_early, isinstance(record.refusal, EncryptionRequired)
+            is_late = not record.was_rejected_early
+            differs = isinstance(record.refusal, EncryptionRequired)
             return report._replace(state=SeedState.REJECTS, is_late=is_late, has_other_encryption=differs)
         if record.closed_until is not None and now < record.closed_until:
             return report._replace(state=SeedState.REFUSES)
@@ -168,7 +169,8 @@ class SeedTable:
     def set_outcome(self, address: SeedAddress, error: OSError | ClusterError | None) -> None:
         """Record an outcome. If the address had an outcome before, it keeps its rank."""
         record = self._records[address]
-        record.outcome, record.outcome_rank = error, record.outcome_rank or next(self._ranks)
+        record.outcome = error
+        record.outcome_rank = record.outcome_rank or next(self._ranks)
 
     def clear_outcome(self, address: SeedAddress) -> None:
         """Count an address neither as answering nor as failed."""
@@ -178,7 +180,8 @@ class SeedTable:
     def set_refusal(self, address: SeedAddress, error: JoinError, *, is_early: bool = False) -> None:
         """Record a refusal. If the address had a refusal before, it keeps its rank."""
         record = self._records[address]
-        record.refusal, record.refusal_rank = error, record.refusal_rank or next(self._ranks)
+        record.refusal = error
+        record.refusal_rank = record.refusal_rank or next(self._ranks)
         if is_early and isinstance(error, AuthFailed | EncryptionRequired):
             record.was_rejected_early = True
 

@@ -82,7 +82,9 @@ class Occupancy(Generic[K]):
     @property
     def next_to_close(self) -> K | None:
         """The connection that would be evicted next; None if all are busy."""
-        return next(iter(self._idle if self._idle and len(self._new) <= self.limit // 4 else self._new), None)
+        has_few_new = len(self._new) <= self.limit // 4
+        candidates = self._idle if self._idle and has_few_new else self._new
+        return next(iter(candidates), None)
 
     def idle(self, connection: K) -> None:
         """Note that a connection was used just now, and may be closed to make room."""

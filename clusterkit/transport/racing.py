@@ -48,8 +48,10 @@ async def connect_first(
     if len(addresses) == 1:
         return await connect(*addresses[0]), []
 
-    tasks, running = Tasks("connect", logged=False), dict[asyncio.Task[C], Address]()
-    left, failure = list(addresses), OSError("no address")
+    tasks = Tasks("connect", logged=False)
+    running: dict[asyncio.Task[C], Address] = {}
+    left = list(addresses)
+    failure = OSError("no address")
     try:
         while left or running:
             # Start one more attempt, and give it a head start over the next address.

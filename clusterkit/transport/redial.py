@@ -175,11 +175,13 @@ class Reach:
     def _want(self, now: float) -> None:
         self.wanted = True
         if self._state is _State.IDLE:
-            self._state, self._dial_at, self._since = _State.WAITING, now, now
+            self._state = _State.WAITING
+            self._since = self._dial_at = now
 
     def _rest(self) -> None:
         self.wanted = False
-        self._state, self._since, self._dial_at = _State.IDLE, None, None
+        self._state = _State.IDLE
+        self._since = self._dial_at = None
 
     def _lost(self, event: Lost, now: float) -> list[Effect]:
         self.why = event.why
@@ -188,12 +190,15 @@ class Reach:
             return self._call_down(event.why)
         was_stable = now - self._opened_at >= _STABLE_AFTER
         delay = 0.0 if event.again or was_stable else self._backoff.next()
-        self._state, self._since, self._dial_at = _State.WAITING, now, now + delay
+        self._state = _State.WAITING
+        self._since = now
+        self._dial_at = now + delay
         return self._call_down(event.why) if event.silent else []
 
     def _dial_failed(self, event: DialFailed, now: float) -> list[Effect]:
         self.why = event.why
-        self._state, self._dial_at = _State.WAITING, now + self._backoff.next()
+        self._state = _State.WAITING
+        self._dial_at = now + self._backoff.next()
         return self._call_down(event.why) if event.refused else []
 
     def _call_down(self, why: str) -> list[Effect]:

@@ -90,8 +90,12 @@ class Assembly:
 
     def add(self, piece: bytes) -> bool:
         """Append the next piece; return False if it reaches beyond the end of its segment."""
-        if self.is_complete or len(piece) > (missing := self._sizes[len(self._segments)] - self._growing.tell()):
+        if self.is_complete:
             return False
+        missing = self._sizes[len(self._segments)] - self._growing.tell()  # bytes of the current segment
+        if len(piece) > missing:
+            return False
+
         if not self._growing.tell():
             self._growing = self._reserve(missing)
         self._growing.write(piece)

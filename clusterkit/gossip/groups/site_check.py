@@ -20,9 +20,10 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
     """Raise `ConfigError` if this node must not join the nodes on its machine. Call it once the store is open."""
     assert directory.shared is not None
     site = Site(directory.shared.key, str(directory.shared.path), await in_thread(own_program))
-    group, path, deadline = directory.shared.group, site.path, now() + _HOLDER_TIMEOUT
+    group, path = directory.shared.group, site.path
 
     # If another worker holds this directory, the verdict may have to wait until that worker is admitted or refused.
+    deadline = now() + _HOLDER_TIMEOUT
     while (verdict := await _enter(file, site, directory)) is None:
         if now() > deadline:  # the holder is of an earlier release, so it has joined already
             return

@@ -177,7 +177,8 @@ class Rotation:
             del self._names[name]
             at = self._order.index(name)
             del self._order[at]
-            self._at -= at < self._at
+            if at < self._at:  # the rest of this round has moved up by one place
+                self._at -= 1
 
     def next(self, wanted: Callable[[str], bool]) -> str | None:
         """Return the next member for which ``wanted`` is true; None if a whole round has none."""
@@ -185,7 +186,8 @@ class Rotation:
             if self._at >= len(self._order):
                 self._at = 0
                 self._rng.shuffle(self._order)
+            name = self._order[self._at]
             self._at += 1
-            if wanted(name := self._order[self._at - 1]):
+            if wanted(name):
                 return name
         return None

@@ -69,9 +69,11 @@ class LargeMessages:
         """Return the pieces to send after an acknowledgement."""
         if not self._sending:
             return []
-        now = self._sending[0]
-        if got.index < len(now) - 1:
-            return now[got.index + _AHEAD :][:1]
+        pieces = self._sending[0]
+        if got.index < len(pieces) - 1:
+            return pieces[got.index + _AHEAD :][:1]  # the next unsent piece, if there is one
+
+        # That was the last piece, so the next message begins.
         self._sending.popleft()
         return self._sending[0][:_AHEAD] if self._sending else []
 
@@ -86,5 +88,6 @@ class LargeMessages:
         self._came.append(piece.body)
         if len(self._came) < self._count:
             return None
-        whole, self._came, self._count = b"".join(self._came), [], 0
+        whole = b"".join(self._came)
+        self._came, self._count = [], 0
         return whole

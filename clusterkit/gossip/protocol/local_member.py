@@ -80,7 +80,9 @@ class LeaveAcks:
 
     def begin(self, number: int, members: Iterable[str]) -> bool:
         """Wait for these members from now on; return True if there are none."""
-        self.begun, self.number, self._missing = True, number, set(members)
+        self.begun = True
+        self.number = number
+        self._missing = set(members)
         return not self._missing
 
     def received(self, name: str) -> bool:

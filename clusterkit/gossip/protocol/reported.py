@@ -33,7 +33,8 @@ class ReportedMembers:
         former, ring_id = self._members.pop(name, (None, ""))
         is_member = False
         if after is not None and after.state is not State.LEFT:
-            self._members[name], is_member = (after, self.ring_id), True
+            self._members[name] = after, self.ring_id
+            is_member = True
         if former is None or former is before or (before is not None and after is None):
             return []  # the change itself says everything
 

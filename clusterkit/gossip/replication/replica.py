@@ -176,7 +176,8 @@ class Replica:
             if other != actor and not self.history.covers(other, last):
                 return other
         retired = Actor(change.name, change.floor)
-        return retired if actor != retired and change.floor > self.history.floors.get(change.name, 0) else None
+        raises_floor = change.floor > self.history.floors.get(change.name, 0)
+        return retired if raises_floor and actor != retired else None
 
     def _incorporate(self, change: Change, wall: float) -> list[Change]:
         """Join one change; return the changes that waited for it."""

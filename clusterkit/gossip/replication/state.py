@@ -132,7 +132,8 @@ class RingState(Replica):
             raise UsageError("a member cannot remove itself: use leave()")
         self._visible(name)
         known = self.known(name)
-        return self._write(name, None, fence=min(automatic_fence(known), _TOP_BOOT) if automatic else known)
+        fence = min(automatic_fence(known), _TOP_BOOT) if automatic else known
+        return self._write(name, None, fence=fence)
 
     def leave(self) -> Change:
         """Remove this process, and claim that it has left by itself (R6b)."""
@@ -140,7 +141,8 @@ class RingState(Replica):
         self._check_may_write()
         left = self.claim(self.me.name)._replace(rank=Rank.LEFT)
         self.map.merge_claim(self.me.name, left)
-        return replace(self._write(self.me.name, None, fence=self.known(self.me.name)), claim=left)
+        removal = self._write(self.me.name, None, fence=self.known(self.me.name))
+        return replace(removal, claim=left)
 
     def own_change(self) -> Change | None:
         """Return the newest change by this process about itself, with its current claim.
@@ -155,8 +157,12 @@ class RingState(Replica):
     def _enter(
         self, who: Actor, host: str, port: int, meta: bytes, wall: float, weight: int, weighed: WriteStamp | None = None
     ) -> Change:
-        stamp, before = self._stamp(who.name, wall), self.entry(who.name)
-        weighed, weight = (weighed or stamp, weight) if before is None else (before.weighed, before.weight)
+        stamp = self._stamp(who.name, wall)
+        before = self.entry(who.name)
+        if before is None:
+            weighed = weighed or stamp
+        else:  # a new address keeps the weight
+            weighed, weight = before.weighed, before.weight
         return self._write(who.name, Entry(who.boot, stamp, host, port, meta, weighed, weight))
 
     def _visible(self, name: str) -> Entry:
