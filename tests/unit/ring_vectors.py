@@ -31,7 +31,7 @@ from clusterkit.gossip.protocol.messages import (
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Delta
 from clusterkit.gossip.replication.state import RingState
 
@@ -41,7 +41,7 @@ ALIVE = {boot: Claim(boot, 0, Rank.ALIVE, ready=True) for boot in (5, 6, 7)}
 @cache
 def ring_story() -> dict[str, bytes | int]:
     """Node b joins through a, and then a gives it a weight."""
-    a, b = RingState(Actor("a", 5)), RingState(Actor("b", 6))
+    a, b = RingState(Writer("a", 5)), RingState(Writer("b", 6))
     a.merge_claim("a", ALIVE[5])
     b.merge_claim("b", ALIVE[6])
     a.announce("10.0.0.1", 7022, b"", 1.0)
@@ -83,9 +83,9 @@ def ring_digests() -> dict[str, bytes]:
 @cache
 def ring_whole() -> RingState:
     """A state with a floor, two siblings, fences, a forgotten removal and an accusation in it."""
-    a, b, c = (RingState(Actor(*each)) for each in (("a", 5), ("b", 6), ("c", 7)))
+    a, b, c = (RingState(Writer(*each)) for each in (("a", 5), ("b", 6), ("c", 7)))
     a.announce("10.0.0.1", 7022, b"", 1.0)
-    a.deliver(RingState(Actor("c", 4)).announce("10.0.0.3", 7022, b"", 1.0), 1.0)
+    a.deliver(RingState(Writer("c", 4)).announce("10.0.0.3", 7022, b"", 1.0), 1.0)
     c.merge(a.full(), 2.0)
     a.deliver(c.announce("10.0.0.4", 7022, b"", 2.0), 2.0)
     c.report("a", a.ring_digest)
@@ -97,7 +97,7 @@ def ring_whole() -> RingState:
     one, other = a.update("c", 2, 4.0), b.update("c", 5, 4.0)
     a.deliver(other, 4.0)
     b.deliver(one, 4.0)
-    a.deliver(RingState(Actor("d", 9)).announce("10.0.0.5", 7022, b"", 5.0), 5.0)
+    a.deliver(RingState(Writer("d", 9)).announce("10.0.0.5", 7022, b"", 5.0), 5.0)
     a.remove("d")
     a.insert("e", "10.0.0.6", 7022, 5.0)
     a.remove("e")
@@ -151,20 +151,20 @@ RING_NEWS = (
     (1, "wanted: false"),
     (1, "array of 1 change"),
     (1, "a change: array of 9 elements"),
-    (9, "table: names 'a' and 'b', boots 5 and 6; so actor 0 is a, actor 1 is b"),
-    (2, "the dot: actor 0, its event 2"),
+    (9, "table: names 'a' and 'b', boots 5 and 6; so writer 0 is a, writer 1 is b"),
+    (2, "the dot: writer 0, its event 2"),
     (1, "about name 1, b"),
     (1, "array of 1 sibling"),
     (1, "a sibling: array of 11 elements"),
-    (2, "its dot: actor 0, event 2"),
+    (2, "its dot: writer 0, event 2"),
     (1, "boot 6"),
-    (6, "address written at: 2,000 ms << 16, by actor 1"),
+    (6, "address written at: 2,000 ms << 16, by writer 1"),
     (4, "host: '::1'"),
     (3, "port: 7023"),
     (2, "meta: empty"),
-    (6, "weight written at: 3,000 ms << 16, by actor 0"),
+    (6, "weight written at: 3,000 ms << 16, by writer 0"),
     (1, "weight: 3"),
-    (5, "context: actor 1 to event 1, actor 0 to event 2"),
+    (5, "context: writer 1 to event 1, writer 0 to event 2"),
     (1, "fence: 0"),
     (1, "floor: 0"),
     (5, "claim: boot 6, inc 0, alive, ready"),

@@ -13,8 +13,8 @@ _MAX_INC = (1 << 64) - 1
 class LocalMember:
     """One incarnation of this node. Only the node itself writes its address and metadata, and claims to be alive.
 
-    >>> from clusterkit.gossip.replication.entry import Actor
-    >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Actor("a", 7)), lambda: 0.0, meta=b"")
+    >>> from clusterkit.gossip.replication.entry import Writer
+    >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Writer("a", 7)), lambda: 0.0, meta=b"")
     >>> local.announce().name, local.refute(3).inc, local.set_ready(False).inc
     ('a', 3, 4)
     """

@@ -2,8 +2,7 @@
 
 The two are separate. An `Entry` records what an administrator or a join decided, and a `Claim` records what failure
 detectors believe. Each change of an entry has a `Dot`: the n-th event of one incarnation of one node. No dot is used
-twice, because each incarnation (``boot``) is a separate `Actor`. Here "actor" is the CRDT term for a writer, and has
-nothing to do with `GenServer`.
+twice, because each incarnation (``boot``) is a separate `Writer`.
 
 An entry has two parts: the member itself writes its address, administrators write its
 weight. Concurrent entries stay *siblings* and are resolved when they are read, each part
@@ -17,17 +16,17 @@ from enum import IntEnum
 from typing import NamedTuple
 
 
-class Actor(NamedTuple):
-    """A writer of the replicated state: one incarnation of one member. A restarted process is a different actor."""
+class Writer(NamedTuple):
+    """One incarnation of one member, as the author of events. A restarted process is a different writer."""
 
     name: str
     boot: int
 
 
 class Dot(NamedTuple):
-    """The n-th event of an actor, from 1."""
+    """The n-th event of a writer, from 1."""
 
-    actor: Actor
+    writer: Writer
     n: int
 
 
@@ -96,7 +95,7 @@ def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
 
     >>> moved = Entry(7, WriteStamp(5, "a", 7), "10.0.0.2", 7022, b"", WriteStamp(1, "a", 7), 1)
     >>> weighed = Entry(7, WriteStamp(1, "a", 7), "10.0.0.1", 7022, b"", WriteStamp(4, "b", 3), 9)
-    >>> read = resolve({Dot(Actor("a", 7), 2): moved, Dot(Actor("b", 3), 1): weighed})
+    >>> read = resolve({Dot(Writer("a", 7), 2): moved, Dot(Writer("b", 3), 1): weighed})
     >>> read.host, read.weight
     ('10.0.0.2', 9)
     """

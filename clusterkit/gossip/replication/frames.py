@@ -1,7 +1,7 @@
 """The frames that replicas of the ring exchange: a change, a delta, or the full state.
 
 A `Clock` says which events a replica knows. Counts are contiguous: a count of n means that events 1 to n of that
-actor are known. A *floor* replaces the counts of all older incarnations (boots) of a name: their events count as known.
+writer are known. A *floor* replaces the counts of all older boots of a name: their events count as known.
 The *horizon* does the same for former members, whose names are then dropped: a boot below it that has no count was removed.
 
 A `Change` is one event, and names the events that it depends on. A `Delta` has exactly what a replica with a given
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Writer
 
 HORIZON = "clusterkit.horizon"
 """The name whose floor is the horizon. Earlier releases store it and pass it on like any other floor."""
@@ -21,14 +21,14 @@ HORIZON = "clusterkit.horizon"
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """The known events: counts by actor, and by name the boot below which all events are known.
+    """The known events: counts by writer, and by name the boot below which all events are known.
 
-    >>> clock = Clock({Actor("a", 7): 3}, {"a": 7})
-    >>> clock.covers(Actor("a", 7), 3), clock.covers(Actor("a", 7), 4), clock.covers(Actor("a", 6), 99)
+    >>> clock = Clock({Writer("a", 7): 3}, {"a": 7})
+    >>> clock.covers(Writer("a", 7), 3), clock.covers(Writer("a", 7), 4), clock.covers(Writer("a", 6), 99)
     (True, False, True)
     """
 
-    counts: Mapping[Actor, int]
+    counts: Mapping[Writer, int]
     floors: Mapping[str, int]
 
     @property
@@ -36,21 +36,21 @@ class Clock:
         """The boot below which former members may have been forgotten; 0 if none has been."""
         return self.floors.get(HORIZON, 0)
 
-    def has_forgotten(self, actor: Actor) -> bool:
-        """Return whether an actor is below the horizon and has no count, so that it cannot be a member (R14)."""
-        return actor.boot < self.horizon and actor not in self.counts
+    def has_forgotten(self, writer: Writer) -> bool:
+        """Return whether a writer is below the horizon and has no count, so that it cannot be a member (R14)."""
+        return writer.boot < self.horizon and writer not in self.counts
 
-    def covers(self, actor: Actor, n: int) -> bool:
-        """Return whether the n-th event of the actor is known."""
-        is_counted = self.counts.get(actor, 0) >= n
-        return is_counted or actor.boot < self.floors.get(actor.name, 0) or self.has_forgotten(actor)
+    def covers(self, writer: Writer, n: int) -> bool:
+        """Return whether the n-th event of the writer is known."""
+        is_counted = self.counts.get(writer, 0) >= n
+        return is_counted or writer.boot < self.floors.get(writer.name, 0) or self.has_forgotten(writer)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
     """One event about a name: the entries that the name has afterwards, and the events that its writer knew.
 
-    ``context`` has the newest known event of each actor about the name, including this event and
+    ``context`` has the newest known event of each writer about the name, including this event and
     the events that it replaced. ``fence`` is the highest removed boot of the name,
     ``floor`` the boot below which its counts are retired.
     """
@@ -58,7 +58,7 @@ class Change:
     dot: Dot
     name: str
     siblings: Mapping[Dot, Entry]
-    context: Mapping[Actor, int]
+    context: Mapping[Writer, int]
     fence: int
     floor: int
     claim: Claim | None
@@ -66,11 +66,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class DeltaItem:
-    """One changed name in a delta: its siblings, and the last event of each actor about it."""
+    """One changed name in a delta: its siblings, and the last event of each writer about it."""
 
     name: str
     siblings: Mapping[Dot, Entry]
-    log: Mapping[Actor, int]
+    log: Mapping[Writer, int]
     fence: int
     claim: Claim | None
 
@@ -91,8 +91,8 @@ class Full:
     clock: Clock
     entries: Mapping[str, Mapping[Dot, Entry]]
     fences: Mapping[str, int]
-    log: Mapping[Actor, Mapping[str, int]]
-    forgotten: Mapping[Actor, int]
+    log: Mapping[Writer, Mapping[str, int]]
+    forgotten: Mapping[Writer, int]
     claims: Mapping[str, Claim]
 
 
@@ -108,7 +108,7 @@ def known_in(full: Full, name: str) -> Known:
     fence = full.fences.get(name, 0)
     boots = [fence, full.clock.floors.get(name, 0) - 1]
     boots += [entry.boot for entry in full.entries.get(name, {}).values()]
-    boots += [actor.boot for actor in full.clock.counts if actor.name == name]
+    boots += [writer.boot for writer in full.clock.counts if writer.name == name]
     if name in full.claims:
         boots.append(full.claims[name].boot)
     return Known(max(*boots, 0), fence)

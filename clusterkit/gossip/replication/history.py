@@ -1,6 +1,6 @@
-"""The events that a replica knows, and each actor's last event about each name.
+"""The events that a replica knows, and each writer's last event about each name.
 
-The terms are those of docs/contributing/wire.md, "Ring messages": the counts of actors; the floor of each name,
+The terms are those of docs/contributing/wire.md, "Ring messages": the counts of writers; the floor of each name,
 a boot below which all events count as known; the log, an index for deltas
 and contexts; and the frontier up to which removal records were forgotten.
 
@@ -12,10 +12,10 @@ The frontier is local and never compared. The digest covers counts and floors; u
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 
-from clusterkit.gossip.replication.entry import Actor, Dot
+from clusterkit.gossip.replication.entry import Dot, Writer
 from clusterkit.gossip.replication.frames import Clock
 
-_NOTHING: Mapping[Actor, int] = {}
+_NOTHING: Mapping[Writer, int] = {}
 
 
 def hash64(kind: str, *parts: object) -> int:
@@ -31,21 +31,21 @@ class ReplicaHistory:
     """The known events of one replica.
 
     >>> history = ReplicaHistory()
-    >>> history.record(Dot(Actor("a", 7), 1), "b")
-    >>> history.covers(Actor("a", 7), 1), history.context("b")
-    (True, {Actor(name='a', boot=7): 1})
+    >>> history.record(Dot(Writer("a", 7), 1), "b")
+    >>> history.covers(Writer("a", 7), 1), history.context("b")
+    (True, {Writer(name='a', boot=7): 1})
     """
 
     def __init__(self) -> None:
-        self.counts: dict[Actor, int] = {}  # an actor's events 1 to n are known, without gaps
+        self.counts: dict[Writer, int] = {}  # a writer's events 1 to n are known, without gaps
         self.floors: dict[str, int] = {}  # all events of a name's boots below this one count as known
         self.current = Clock(self.counts, self.floors)
         """Counts and floors as a clock that follows their changes."""
-        # the last event of each actor about each name; only actors in `counts`
-        self.log: dict[Actor, dict[str, int]] = {}
-        self.forgotten: dict[Actor, int] = {}  # the frontier: each actor's highest event dropped from the log
+        # the last event of each writer about each name; only writers in `counts`
+        self.log: dict[Writer, dict[str, int]] = {}
+        self.forgotten: dict[Writer, int] = {}  # the frontier: each writer's highest event dropped from the log
         self.digest = 0  # the XOR of a hash of each count and floor
-        self._about: dict[str, dict[Actor, int]] = {}  # the log, by name
+        self._about: dict[str, dict[Writer, int]] = {}  # the log, by name
         self._boots: dict[str, set[int]] = {}  # the keys of `counts`, by name
 
     # -- reading
@@ -54,18 +54,18 @@ class ReplicaHistory:
         """Return a copy of counts and floors."""
         return Clock(dict(self.counts), dict(self.floors))
 
-    def covers(self, actor: Actor, n: int) -> bool:
-        """Return whether the n-th event of the actor is known."""
-        return self.current.covers(actor, n)
+    def covers(self, writer: Writer, n: int) -> bool:
+        """Return whether the n-th event of the writer is known."""
+        return self.current.covers(writer, n)
 
     def covers_clock(self, clock: Clock) -> bool:
         """Return whether everything that ``clock`` covers is known."""
-        return all(self.covers(actor, n) for actor, n in clock.counts.items()) and all(
+        return all(self.covers(writer, n) for writer, n in clock.counts.items()) and all(
             self.floors.get(name, 0) >= boot for name, boot in clock.floors.items()
         )
 
-    def context(self, name: str) -> dict[Actor, int]:
-        """Return each actor's last logged event about the name."""
+    def context(self, name: str) -> dict[Writer, int]:
+        """Return each writer's last logged event about the name."""
         return dict(self._about.get(name, _NOTHING))
 
     def boots(self, name: str) -> Iterable[int]:
@@ -79,36 +79,36 @@ class ReplicaHistory:
     def unknown_to(self, clock: Clock) -> list[str]:
         """Return the names with a logged event that ``clock`` does not cover, in order.
 
-        O(log entries of the actors with such events).
+        O(log entries of the writers with such events).
         """
         names: set[str] = set()
-        for actor, n in self.counts.items():
-            if not clock.covers(actor, n):
-                known = clock.counts.get(actor, 0)
-                names.update(name for name, last in self.log.get(actor, {}).items() if last > known)
+        for writer, n in self.counts.items():
+            if not clock.covers(writer, n):
+                known = clock.counts.get(writer, 0)
+                names.update(name for name, last in self.log.get(writer, {}).items() if last > known)
         return sorted(names)
 
     # -- growing
 
     def record(self, dot: Dot, name: str) -> None:
-        """Add the next event of an actor, about a name."""
-        self._count(dot.actor, dot.n)
-        self._note(dot.actor, name, dot.n)
+        """Add the next event of a writer, about a name."""
+        self._count(dot.writer, dot.n)
+        self._note(dot.writer, name, dot.n)
 
-    def join(self, clock: Clock, log: Mapping[Actor, Mapping[str, int]], forgotten: Mapping[Actor, int]) -> None:
-        """Add all events that another replica knows, and drop the actors that it has forgotten."""
-        for actor, n in clock.counts.items():  # before the horizon rises, which would cover them
-            if not self.covers(actor, n):
-                self._count(actor, n)
+    def join(self, clock: Clock, log: Mapping[Writer, Mapping[str, int]], forgotten: Mapping[Writer, int]) -> None:
+        """Add all events that another replica knows, and drop the writers that it has forgotten."""
+        for writer, n in clock.counts.items():  # before the horizon rises, which would cover them
+            if not self.covers(writer, n):
+                self._count(writer, n)
         for name, boot in clock.floors.items():
             self.raise_floor(name, boot)
         if clock.horizon:
-            self.drop_actors(filter(clock.has_forgotten, self.counts))
-        for actor, names in log.items():
+            self.drop_writers(filter(clock.has_forgotten, self.counts))
+        for writer, names in log.items():
             for name, n in names.items():
-                self._note(actor, name, n)
-        for actor, n in forgotten.items():
-            self._forget_to(actor, n)
+                self._note(writer, name, n)
+        for writer, n in forgotten.items():
+            self._forget_to(writer, n)
 
     def raise_floor(self, name: str, boot: int) -> None:
         """Count all events of older boots of the name as known, and drop their counts."""
@@ -117,12 +117,12 @@ class ReplicaHistory:
             return
         self.floors[name] = boot
         self.digest ^= (hash64("floor", name, old) if old else 0) ^ hash64("floor", name, boot)
-        self.drop_actors(Actor(name, known) for known in self.boots(name) if known < boot)
+        self.drop_writers(Writer(name, known) for known in self.boots(name) if known < boot)
 
-    def drop_actors(self, actors: Iterable[Actor]) -> None:
-        """Drop the counts and logs of actors that a floor or the horizon covers."""
-        for actor in list(actors):
-            self._drop(actor)
+    def drop_writers(self, writers: Iterable[Writer]) -> None:
+        """Drop the counts and logs of writers that a floor or the horizon covers."""
+        for writer in list(writers):
+            self._drop(writer)
 
     def drop_name(self, name: str) -> None:
         """Drop all that is left of a name without counts."""
@@ -133,32 +133,32 @@ class ReplicaHistory:
 
     def forget(self, name: str) -> None:
         """Drop the log entries of a name, and advance the frontier past them."""
-        for actor, n in self._about.pop(name, _NOTHING).items():
-            del self.log[actor][name]
-            self._forget_to(actor, n)
+        for writer, n in self._about.pop(name, _NOTHING).items():
+            del self.log[writer][name]
+            self._forget_to(writer, n)
 
-    def _count(self, actor: Actor, n: int) -> None:
-        old = self.counts.get(actor, 0)
-        self.counts[actor] = n
-        self._boots.setdefault(actor.name, set()).add(actor.boot)
-        self.digest ^= (hash64("count", *actor, old) if old else 0) ^ hash64("count", *actor, n)
+    def _count(self, writer: Writer, n: int) -> None:
+        old = self.counts.get(writer, 0)
+        self.counts[writer] = n
+        self._boots.setdefault(writer.name, set()).add(writer.boot)
+        self.digest ^= (hash64("count", *writer, old) if old else 0) ^ hash64("count", *writer, n)
 
-    def _note(self, actor: Actor, name: str, n: int) -> None:
+    def _note(self, writer: Writer, name: str, n: int) -> None:
         about = self._about.get(name, _NOTHING)
-        if actor in self.counts and n > about.get(actor, 0):
-            self.log.setdefault(actor, {})[name] = n
-            self._about.setdefault(name, {})[actor] = n
+        if writer in self.counts and n > about.get(writer, 0):
+            self.log.setdefault(writer, {})[name] = n
+            self._about.setdefault(name, {})[writer] = n
 
-    def _forget_to(self, actor: Actor, n: int) -> None:
-        if actor in self.counts and n > self.forgotten.get(actor, 0):
-            self.forgotten[actor] = n
+    def _forget_to(self, writer: Writer, n: int) -> None:
+        if writer in self.counts and n > self.forgotten.get(writer, 0):
+            self.forgotten[writer] = n
 
-    def _drop(self, actor: Actor) -> None:
-        self._boots[actor.name].discard(actor.boot)
-        self.digest ^= hash64("count", *actor, self.counts.pop(actor))
-        self.forgotten.pop(actor, None)
-        for name in self.log.pop(actor, {}):
+    def _drop(self, writer: Writer) -> None:
+        self._boots[writer.name].discard(writer.boot)
+        self.digest ^= hash64("count", *writer, self.counts.pop(writer))
+        self.forgotten.pop(writer, None)
+        for name in self.log.pop(writer, {}):
             about = self._about[name]
-            del about[actor]
+            del about[writer]
             if not about:
                 del self._about[name]

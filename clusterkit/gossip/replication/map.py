@@ -93,7 +93,7 @@ class RingMap:
         if live.keys() == before.keys():
             return
         for dot in live.keys() ^ before.keys():
-            self.digest ^= hash64("dot", name, *dot.actor, dot.n)
+            self.digest ^= hash64("dot", name, *dot.writer, dot.n)
         self._show(name, resolve(live) if live else None)
         if live:
             self._siblings[name] = live

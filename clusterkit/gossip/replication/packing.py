@@ -1,21 +1,21 @@
 """Pack the ring's frames into plain lists for msgpack, and unpack them from untrusted input.
 
 A frame begins with its *table*: the names that occur in it, in order, each with its
-boots. The rest of the frame refers to names and actors by number, so that a full state
+boots. The rest of the frame refers to names and writers by number, so that a full state
 takes about 90 bytes per member.
 
 ::
 
     table    [names, boots]           boots: per name 0 for none, one, or a list of them
-    clock    [counts, floors]         counts: per actor of the table, 0 for none
-    pairs    [key, n, key, n ...]     numbers of names or actors, with their values
-    sibling  [actor, n, boot, time, actor, host, port, meta, time, actor, weight]
+    clock    [counts, floors]         counts: per writer of the table, 0 for none
+    pairs    [key, n, key, n ...]     numbers of names or writers, with their values
+    sibling  [writer, n, boot, time, writer, host, port, meta, time, writer, weight]
     claim    nil or [boot, inc, rank, ready]
 
     Clock    [table, clock]
-    Change   [table, actor, n, name, siblings, context, fence, floor, claim]
+    Change   [table, writer, n, name, siblings, context, fence, floor, claim]
     Delta    [table, base, clock, [[name, siblings, log, fence, claim] ...]]
-    Full     [table, clock, [[name, siblings] ...], fences, [pairs per actor], forgotten, [[name, claim] ...]]
+    Full     [table, clock, [[name, siblings] ...], fences, [pairs per writer], forgotten, [[name, claim] ...]]
 
 Unpacking accepts any object. It raises `ValueError` or `TypeError` for malformed input, does work
 linear in its size, and limits every list.
@@ -27,7 +27,7 @@ from typing import Any, TypeVar
 
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
 from clusterkit.errors import MessageTooLarge, UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.values.payload import encode
 
@@ -51,28 +51,28 @@ def encode_meta(meta: dict[str, Any]) -> bytes:
 
 
 class _Table:
-    """The numbers of the names and actors in a frame to pack."""
+    """The numbers of the names and writers in a frame to pack."""
 
-    def __init__(self, names: Iterable[str], actors: Iterable[Actor]) -> None:
+    def __init__(self, names: Iterable[str], writers: Iterable[Writer]) -> None:
         boots: dict[str, list[int]] = {name: [] for name in names}
-        for name, boot in sorted(set(actors)):
+        for name, boot in sorted(set(writers)):
             boots.setdefault(name, []).append(boot)
         self._boots = dict(sorted(boots.items()))
         self.name = {name: number for number, name in enumerate(self._boots)}
-        self.actors = [Actor(name, boot) for name, its in self._boots.items() for boot in its]
-        self.actor = {actor: number for number, actor in enumerate(self.actors)}
+        self.writers = [Writer(name, boot) for name, its in self._boots.items() for boot in its]
+        self.writer = {writer: number for number, writer in enumerate(self.writers)}
 
     def pack(self) -> list[Any]:
         return [list(self._boots), [(its[0] if its else 0) if len(its) < 2 else its for its in self._boots.values()]]
 
     def clock(self, clock: Clock) -> list[Any]:
-        return [[clock.counts.get(actor, 0) for actor in self.actors], self.by_name(clock.floors)]
+        return [[clock.counts.get(writer, 0) for writer in self.writers], self.by_name(clock.floors)]
 
     def by_name(self, pairs: Mapping[str, int]) -> list[int]:
         return [value for name, n in pairs.items() for value in (self.name[name], n)]
 
-    def by_actor(self, pairs: Mapping[Actor, int]) -> list[int]:
-        return [value for actor, n in pairs.items() for value in (self.actor[actor], n)]
+    def by_writer(self, pairs: Mapping[Writer, int]) -> list[int]:
+        return [value for writer, n in pairs.items() for value in (self.writer[writer], n)]
 
     def siblings(self, siblings: _Siblings) -> list[list[Any]]:
         return [self._sibling(dot, entry) for dot, entry in siblings.items()]
@@ -80,17 +80,17 @@ class _Table:
     def _sibling(self, dot: Dot, entry: Entry) -> list[Any]:
         announced, weighed = self._stamp(entry.announced), self._stamp(entry.weighed)
         own = (entry.boot, *announced, entry.host, entry.port, entry.meta)
-        return [self.actor[dot.actor], dot.n, *own, *weighed, entry.weight]
+        return [self.writer[dot.writer], dot.n, *own, *weighed, entry.weight]
 
     def _stamp(self, stamp: WriteStamp) -> tuple[int, int]:
-        return stamp.time, self.actor[Actor(stamp.name, stamp.boot)]
+        return stamp.time, self.writer[Writer(stamp.name, stamp.boot)]
 
 
-def _actors_of(siblings: _Siblings) -> Iterator[Actor]:
+def _writers_of(siblings: _Siblings) -> Iterator[Writer]:
     for dot, entry in siblings.items():
-        yield dot.actor
-        yield Actor(entry.announced.name, entry.announced.boot)
-        yield Actor(entry.weighed.name, entry.weighed.boot)
+        yield dot.writer
+        yield Writer(entry.announced.name, entry.announced.boot)
+        yield Writer(entry.weighed.name, entry.weighed.boot)
 
 
 def pack_claim(claim: Claim | None) -> list[Any] | None:
@@ -105,7 +105,7 @@ def pack_claim(claim: Claim | None) -> list[Any] | None:
 def pack_clock(clock: Clock) -> list[Any]:
     """Pack a clock.
 
-    >>> pack_clock(Clock({Actor("a", 7): 3}, {"a": 7}))
+    >>> pack_clock(Clock({Writer("a", 7): 3}, {"a": 7}))
     [[['a'], [7]], [[3], [0, 7]]]
     """
     table = _Table(clock.floors, clock.counts)
@@ -114,14 +114,14 @@ def pack_clock(clock: Clock) -> list[Any]:
 
 def pack_change(change: Change) -> list[Any]:
     """Pack a change: about 110 bytes with names and hosts of common length."""
-    table = _Table([change.name], [change.dot.actor, *change.context, *_actors_of(change.siblings)])
+    table = _Table([change.name], [change.dot.writer, *change.context, *_writers_of(change.siblings)])
     return [
         table.pack(),
-        table.actor[change.dot.actor],
+        table.writer[change.dot.writer],
         change.dot.n,
         table.name[change.name],
         table.siblings(change.siblings),
-        table.by_actor(change.context),
+        table.by_writer(change.context),
         change.fence,
         change.floor,
         pack_claim(change.claim),
@@ -133,7 +133,7 @@ def pack_delta(delta: Delta) -> list[Any]:
     items = delta.items
     names = [*delta.base.floors, *delta.clock.floors, *(item.name for item in items)]
     used = [*delta.base.counts, *delta.clock.counts, *chain.from_iterable(item.log for item in items)]
-    table = _Table(names, [*used, *chain.from_iterable(_actors_of(item.siblings) for item in items)])
+    table = _Table(names, [*used, *chain.from_iterable(_writers_of(item.siblings) for item in items)])
     return [
         table.pack(),
         table.clock(delta.base),
@@ -143,7 +143,7 @@ def pack_delta(delta: Delta) -> list[Any]:
 
 
 def _pack_item(item: DeltaItem, table: _Table) -> list[Any]:
-    siblings, log = table.siblings(item.siblings), table.by_actor(item.log)
+    siblings, log = table.siblings(item.siblings), table.by_writer(item.log)
     return [table.name[item.name], siblings, log, item.fence, pack_claim(item.claim)]
 
 
@@ -151,14 +151,14 @@ def pack_full(full: Full) -> list[Any]:
     """Pack a full state."""
     names = [*full.clock.floors, *full.entries, *full.fences, *full.claims, *chain.from_iterable(full.log.values())]
     used = [*full.clock.counts, *full.log, *full.forgotten]
-    table = _Table(names, [*used, *chain.from_iterable(map(_actors_of, full.entries.values()))])
+    table = _Table(names, [*used, *chain.from_iterable(map(_writers_of, full.entries.values()))])
     return [
         table.pack(),
         table.clock(full.clock),
         [[table.name[name], table.siblings(siblings)] for name, siblings in full.entries.items()],
         table.by_name(full.fences),
-        [table.by_name(full.log.get(actor, {})) for actor in table.actors],
-        table.by_actor(full.forgotten),
+        [table.by_name(full.log.get(writer, {})) for writer in table.writers],
+        table.by_writer(full.forgotten),
         [[table.name[name], pack_claim(claim)] for name, claim in full.claims.items()],
     ]
 
@@ -186,53 +186,53 @@ def _int(value: Any, minimum: int = 0, maximum: int = _U64) -> int:
 
 
 class _Tables:
-    """The names and actors of a frame to unpack, by their numbers."""
+    """The names and writers of a frame to unpack, by their numbers."""
 
     def __init__(self, body: Any) -> None:
         names, boots = _fields(body, 2)
         self.names = [check_name(name) for name in _list(names)]
-        self.actors = [
-            Actor(name, _int(boot, 1))
+        self.writers = [
+            Writer(name, _int(boot, 1))
             for name, its in zip(self.names, _list(boots), strict=True)
             for boot in (_list(its) if type(its) is list else [its] if its else [])
         ]
-        if len(self.actors) > _MAX_ITEMS or len(set(self.names)) < len(names):
-            raise ValueError("the table has too many actors, or a name twice")
+        if len(self.writers) > _MAX_ITEMS or len(set(self.names)) < len(names):
+            raise ValueError("the table has too many writers, or a name twice")
 
     def name(self, number: Any) -> str:
         return self.names[_int(number, 0, len(self.names) - 1)]
 
-    def actor(self, number: Any) -> Actor:
-        return self.actors[_int(number, 0, len(self.actors) - 1)]
+    def writer(self, number: Any) -> Writer:
+        return self.writers[_int(number, 0, len(self.writers) - 1)]
 
     def clock(self, body: Any) -> Clock:
         counts, floors = _fields(body, 2)
-        pairs = zip(self.actors, _list(counts), strict=True)
-        return Clock({actor: n for actor, n in pairs if _int(n)}, self.by_name(floors))
+        pairs = zip(self.writers, _list(counts), strict=True)
+        return Clock({writer: n for writer, n in pairs if _int(n)}, self.by_name(floors))
 
     def by_name(self, body: Any) -> dict[str, int]:
         return _pairs(body, self.name)
 
-    def by_actor(self, body: Any) -> dict[Actor, int]:
-        return _pairs(body, self.actor)
+    def by_writer(self, body: Any) -> dict[Writer, int]:
+        return _pairs(body, self.writer)
 
     def siblings(self, body: Any) -> dict[Dot, Entry]:
         return dict(self._sibling(*_fields(sibling, 11)) for sibling in _list(body))
 
-    def _sibling(self, actor: Any, n: Any, boot: Any, *parts: Any) -> tuple[Dot, Entry]:
-        time, writer, host, port, meta, weighed, weigher, weight = parts
+    def _sibling(self, writer: Any, n: Any, boot: Any, *parts: Any) -> tuple[Dot, Entry]:
+        time, announcer, host, port, meta, weighed, weigher, weight = parts
         if type(host) is not str or type(meta) is not bytes or len(meta) > MAX_META:
             raise TypeError("invalid host or metadata of an entry")
         parse_host_port(format_host_port(host, _int(port, 1, 65_535)))
-        own = (_int(boot, 1), self._stamp(time, writer), host, port, meta)
+        own = (_int(boot, 1), self._stamp(time, announcer), host, port, meta)
         entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MAX_WEIGHT))
-        return Dot(self.actor(actor), _int(n, 1)), entry
+        return Dot(self.writer(writer), _int(n, 1)), entry
 
     def _stamp(self, time: Any, writer: Any) -> WriteStamp:
-        return WriteStamp(_int(time, 0, _MAX_TIME), *self.actor(writer))
+        return WriteStamp(_int(time, 0, _MAX_TIME), *self.writer(writer))
 
     def item(self, name: Any, siblings: Any, log: Any, fence: Any, claim: Any) -> DeltaItem:
-        entries, known = self.siblings(siblings), self.by_actor(log)
+        entries, known = self.siblings(siblings), self.by_writer(log)
         return DeltaItem(self.name(name), entries, known, _int(fence), unpack_claim(claim))
 
 
@@ -259,13 +259,13 @@ def unpack_clock(body: Any) -> Clock:
 
 def unpack_change(body: Any) -> Change:
     """Unpack a change."""
-    table, actor, n, name, siblings, context, fence, floor, claim = _fields(body, 9)
+    table, writer, n, name, siblings, context, fence, floor, claim = _fields(body, 9)
     read = _Tables(table)
     return Change(
-        Dot(read.actor(actor), _int(n, 1)),
+        Dot(read.writer(writer), _int(n, 1)),
         read.name(name),
         read.siblings(siblings),
-        read.by_actor(context),
+        read.by_writer(context),
         _int(fence),
         _int(floor),
         unpack_claim(claim),
@@ -285,12 +285,12 @@ def unpack_full(body: Any) -> Full:
     read = _Tables(table)
     entry_pairs = (_fields(pair, 2) for pair in _list(entries))
     claim_pairs = (_fields(pair, 2) for pair in _list(claims))
-    logs = zip(read.actors, _list(log), strict=True)
+    logs = zip(read.writers, _list(log), strict=True)
     return Full(
         read.clock(clock),
         {read.name(name): read.siblings(siblings) for name, siblings in entry_pairs},
         read.by_name(fences),
-        {actor: read.by_name(pairs) for actor, pairs in logs if pairs},
-        read.by_actor(forgotten),
+        {writer: read.by_name(pairs) for writer, pairs in logs if pairs},
+        read.by_writer(forgotten),
         {read.name(name): claim for name, body in claim_pairs if (claim := unpack_claim(body)) is not None},
     )

@@ -13,8 +13,8 @@ Concurrent entries stay siblings. For example, if this side has the entry with t
     0                          it has not seen the entry      stays
     1 or more                  it has replaced the entry      is dropped
 
-A change that arrives too early is *parked* until another event of the actor that it waits for arrives, so that each
-event retries only the changes that wait for its actor. When too many changes are parked, the oldest is
+A change that arrives too early is *parked* until another event of the writer that it waits for arrives, so that each
+event retries only the changes that wait for its writer. When too many changes are parked, the oldest is
 dropped, and anti-entropy fetches it again.
 """
 
@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from clusterkit.clocks.hybrid import HybridClock
-from clusterkit.gossip.replication.entry import Actor, Dot, Entry
+from clusterkit.gossip.replication.entry import Dot, Entry, Writer
 from clusterkit.gossip.replication.frames import (
     HORIZON,
     Change,
@@ -44,25 +44,25 @@ class Parking:
     """The parked changes of one replica, by their dots."""
 
     def __init__(self) -> None:
-        self._waits_for: dict[Dot, Actor] = {}  # the actor that each change waits for, oldest first
-        self._waiting: dict[Actor, dict[Dot, Change]] = {}  # the same changes, by that actor
+        self._waits_for: dict[Dot, Writer] = {}  # the writer that each change waits for, oldest first
+        self._waiting: dict[Writer, dict[Dot, Change]] = {}  # the same changes, by that writer
         self._parts = 0  # the sum of `_parts` over all changes, at most `_MAX_PARTS`
 
     def __len__(self) -> int:
         return len(self._waits_for)
 
-    def park(self, change: Change, actor: Actor) -> None:
-        """Park a change until an event of the actor arrives."""
+    def park(self, change: Change, writer: Writer) -> None:
+        """Park a change until an event of the writer arrives."""
         self._drop(change.dot)
-        self._waits_for[change.dot] = actor
-        self._waiting.setdefault(actor, {})[change.dot] = change
+        self._waits_for[change.dot] = writer
+        self._waiting.setdefault(writer, {})[change.dot] = change
         self._parts += _parts(change)
         while len(self._waits_for) > PARKED or self._parts > _MAX_PARTS:
             self._drop(next(iter(self._waits_for)))
 
-    def take(self, actor: Actor) -> list[Change]:
-        """Remove and return the changes that wait for the actor, in the order in which they were parked."""
-        changes = self._waiting.pop(actor, {})
+    def take(self, writer: Writer) -> list[Change]:
+        """Remove and return the changes that wait for the writer, in the order in which they were parked."""
+        changes = self._waiting.pop(writer, {})
         for dot, change in changes.items():
             del self._waits_for[dot]
             self._parts -= _parts(change)
@@ -70,18 +70,18 @@ class Parking:
 
     def take_all(self) -> list[Change]:
         """Remove and return all changes, in the order in which they were parked."""
-        changes = [self._waiting[actor][dot] for dot, actor in self._waits_for.items()]
+        changes = [self._waiting[writer][dot] for dot, writer in self._waits_for.items()]
         self._waits_for.clear()
         self._waiting.clear()
         self._parts = 0
         return changes
 
     def _drop(self, dot: Dot) -> None:
-        actor = self._waits_for.pop(dot, None)
-        if actor is not None:
-            self._parts -= _parts(self._waiting[actor].pop(dot))
-            if not self._waiting[actor]:
-                del self._waiting[actor]
+        writer = self._waits_for.pop(dot, None)
+        if writer is not None:
+            self._parts -= _parts(self._waiting[writer].pop(dot))
+            if not self._waiting[writer]:
+                del self._waiting[writer]
 
 
 def _parts(change: Change) -> int:
@@ -99,9 +99,9 @@ class Replica:
 
     >>> from clusterkit.gossip.replication.entry import WriteStamp
     >>> one, two = (Replica(HybridClock(), Safeguards()) for _ in range(2))
-    >>> dot, stamp = Dot(Actor("a", 7), 1), WriteStamp(5, "a", 7)
+    >>> dot, stamp = Dot(Writer("a", 7), 1), WriteStamp(5, "a", 7)
     >>> entry = Entry(7, stamp, "10.0.0.1", 7022, b"", stamp, 1)
-    >>> one.deliver(Change(dot, "a", {dot: entry}, {dot.actor: 1}, 0, 0, None), wall=0.0)
+    >>> one.deliver(Change(dot, "a", {dot: entry}, {dot.writer: 1}, 0, 0, None), wall=0.0)
     <ChangeOutcome.NEW: 'new'>
     >>> two.apply(one.answer(two.history.clock()), wall=0.0), two.digest == one.digest
     (True, True)
@@ -134,7 +134,7 @@ class Replica:
         The fences of former members below the horizon are forgotten. If ``boot`` belongs to such a member, the result
         is ``boot`` itself.
         """
-        is_forgotten = self.history.current.has_forgotten(Actor(name, boot)) and boot >= self.known(name)
+        is_forgotten = self.history.current.has_forgotten(Writer(name, boot)) and boot >= self.known(name)
         return boot if is_forgotten else self.map.fences.get(name, 0)
 
     # -- one change
@@ -154,7 +154,7 @@ class Replica:
         """Incorporate, park or drop one change (R3, R10); add to ``ready`` the changes that can follow."""
         if self.history.covers(*change.dot):
             return ChangeOutcome.KNOWN
-        if self._safe.closed_boots and self.closed(*change.dot.actor):
+        if self._safe.closed_boots and self.closed(*change.dot.writer):
             return ChangeOutcome.CLOSED
         blocker = self._blocker(change) if self._safe.causal_wait else None
         if blocker is not None:
@@ -163,26 +163,26 @@ class Replica:
         ready.extend(self._incorporate(change, wall))
         return ChangeOutcome.NEW
 
-    def _blocker(self, change: Change) -> Actor | None:
-        """Return an actor whose event the change waits for, or None.
+    def _blocker(self, change: Change) -> Writer | None:
+        """Return a writer whose event the change waits for, or None.
 
         A change that carries a higher floor waits for the retirement that set this floor (R9). Only the retirement has
         all retired events in its context: a later change may lack them, if the log was forgotten.
         """
-        actor, n = change.dot
-        if n > self.history.counts.get(actor, 0) + 1:
-            return actor
+        writer, n = change.dot
+        if n > self.history.counts.get(writer, 0) + 1:
+            return writer
         for other, last in change.context.items():
-            if other != actor and not self.history.covers(other, last):
+            if other != writer and not self.history.covers(other, last):
                 return other
-        retired = Actor(change.name, change.floor)
+        retired = Writer(change.name, change.floor)
         raises_floor = change.floor > self.history.floors.get(change.name, 0)
-        return retired if raises_floor and actor != retired else None
+        return retired if raises_floor and writer != retired else None
 
     def _incorporate(self, change: Change, wall: float) -> list[Change]:
         """Join one change; return the changes that waited for it."""
         name, context = change.name, change.context
-        siblings = self._joined(name, change.siblings, lambda actor, n: context.get(actor, 0) >= n, wall)
+        siblings = self._joined(name, change.siblings, lambda writer, n: context.get(writer, 0) >= n, wall)
         risen = change.floor > self.history.floors.get(name, 0)
         self.history.record(change.dot, name)
         self.map.raise_fence(name, change.fence)
@@ -190,7 +190,7 @@ class Replica:
         self._set_siblings(name, siblings)
         if change.claim is not None:
             self.map.merge_claim(name, change.claim)
-        return self.parking.take_all() if risen else self.parking.take(change.dot.actor)
+        return self.parking.take_all() if risen else self.parking.take(change.dot.writer)
 
     # -- deltas and full states
 
@@ -202,7 +202,7 @@ class Replica:
             self.history.clock(),
             {name: self.map.siblings(name) for name in names},
             dict(self.map.fences),
-            {actor: dict(log) for actor, log in self.history.log.items() if log},
+            {writer: dict(log) for writer, log in self.history.log.items() if log},
             dict(self.history.forgotten),
             {name: claim for name, claim in claims.items() if claim is not None},
         )
@@ -249,7 +249,7 @@ class Replica:
         self._take_all(deque(self.parking.take_all()), wall)
 
     def _joined(
-        self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Actor, int], bool], wall: float
+        self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Writer, int], bool], wall: float
     ) -> Mapping[Dot, Entry]:
         """Join our siblings of a name with the other side's, whose known events are given by ``covers``."""
         ours = self.map.siblings(name)
@@ -292,7 +292,7 @@ class Replica:
         """Raise the horizon above some former members, and drop all records of them (R14)."""
         horizon = 1 + max(self.history.current.horizon, *map(self.known, names))
         self.history.raise_floor(HORIZON, horizon)
-        self.history.drop_actors(Actor(name, boot) for name in names for boot in self.history.boots(name))
+        self.history.drop_writers(Writer(name, boot) for name in names for boot in self.history.boots(name))
         self._drop_forgotten_names()
 
     def _drop_forgotten_names(self) -> None:
@@ -306,7 +306,7 @@ class Replica:
     def _has_all_removals_since(self, clock: Clock) -> bool:
         if not self._safe.removal_frontier:
             return True
-        return all(clock.covers(actor, n) for actor, n in self.history.forgotten.items())
+        return all(clock.covers(writer, n) for writer, n in self.history.forgotten.items())
 
     def _item(self, name: str) -> DeltaItem:
         fence = self.map.fences.get(name, 0)
@@ -315,10 +315,10 @@ class Replica:
 
 def _as_state(delta: Delta) -> Full:
     """Return a delta as a state that has only the changed names."""
-    log: dict[Actor, dict[str, int]] = {}
+    log: dict[Writer, dict[str, int]] = {}
     for item in delta.items:
-        for actor, n in item.log.items():
-            log.setdefault(actor, {})[item.name] = n
+        for writer, n in item.log.items():
+            log.setdefault(writer, {})[item.name] = n
     return Full(
         delta.clock,
         {item.name: item.siblings for item in delta.items},

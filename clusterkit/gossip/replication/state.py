@@ -7,7 +7,7 @@ they follow. tests/simulation/membership/ring_model.py lists the invariants.
 - A write is applied immediately and returned as a `Change` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.
 - A process that was removed, or superseded by a later boot of its name, writes nothing.
-- An incarnation (boot) is never resumed: each one is a separate `Actor` with its own counts.
+- An incarnation (boot) is never resumed: each one is a separate `Writer` with its own counts.
 
 ``wall`` is Unix time in seconds; it only decides between concurrent updates of one entry.
 Updating digests costs O(1) per change, a change O(siblings + writers of the
@@ -20,21 +20,21 @@ from dataclasses import replace
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.core.identity import automatic_fence
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Full, Safeguards, Verdict
 from clusterkit.gossip.replication.replica import Replica
 
 _TOP_BOOT = (1 << 64) - 1
 _TOP_TIME = (1 << 64) - (1 << 32)  # of a stamp that others accept
-MAX_NAMES = 65_536  # names or actors in one frame
+MAX_NAMES = 65_536  # names or writers in one frame
 _SAFE = Safeguards()
-_NOTHING: Mapping[Actor, int] = {}
+_NOTHING: Mapping[Writer, int] = {}
 
 
 class RingState(Replica):
     """One member's `Replica` of the ring, with what that member reads and writes. It is empty at first.
 
-    >>> a, b = RingState(Actor("a", 7)), RingState(Actor("b", 8))
+    >>> a, b = RingState(Writer("a", 7)), RingState(Writer("b", 8))
     >>> b.deliver(a.announce("10.0.0.1", 7022, b"", wall=1000.0), wall=1000.0)
     <ChangeOutcome.NEW: 'new'>
     >>> b.deliver(a.insert("c", "10.0.0.3", 7022, wall=1001.0), wall=1001.0)
@@ -43,7 +43,7 @@ class RingState(Replica):
     (['a', 'c'], True)
     """
 
-    def __init__(self, me: Actor, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
+    def __init__(self, me: Writer, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
         super().__init__(HybridClock() if clock is None else clock, safeguards)
         self.me = me
         self._reported: set[str] = set()  # the other members that have reported the same digest as ours
@@ -119,7 +119,7 @@ class RingState(Replica):
             raise UsageError(f"{name!r} is already a member")
         if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_BOOT:
             raise UsageError(f"{name!r} cannot be inserted again: no incarnation is higher than the removed one")
-        return self._enter(Actor(name, removed + 1), host, port, meta, wall, weight)
+        return self._enter(Writer(name, removed + 1), host, port, meta, wall, weight)
 
     def update(self, name: str, weight: int, wall: float) -> Change:
         """Set the weight of a member, and keep its address and metadata."""
@@ -155,7 +155,14 @@ class RingState(Replica):
         return replace(self._own_change, claim=self.map.stored_claim(self.me.name))
 
     def _enter(
-        self, who: Actor, host: str, port: int, meta: bytes, wall: float, weight: int, weighed: WriteStamp | None = None
+        self,
+        who: Writer,
+        host: str,
+        port: int,
+        meta: bytes,
+        wall: float,
+        weight: int,
+        weighed: WriteStamp | None = None,
     ) -> Change:
         stamp = self._stamp(who.name, wall)
         before = self.entry(who.name)
@@ -182,15 +189,15 @@ class RingState(Replica):
         highest = max((max(entry.announced.time, entry.weighed.time) for entry in siblings), default=0)
         return WriteStamp(self._hlc.tick(wall, after=min(highest, _TOP_TIME - 1)), *self.me)
 
-    def _context(self, name: str) -> dict[Actor, int]:
-        """Return each actor's newest event about the name, including the writers of its entries (R3)."""
+    def _context(self, name: str) -> dict[Writer, int]:
+        """Return each writer's newest event about the name, including the dots of its entries (R3)."""
         context = self.history.context(name)
-        for actor, n in self.siblings(name):
-            context[actor] = max(n, context.get(actor, 0))
+        for writer, n in self.siblings(name):
+            context[writer] = max(n, context.get(writer, 0))
         return context
 
     def _write(
-        self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Actor, int] = _NOTHING
+        self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Writer, int] = _NOTHING
     ) -> Change:
         """Replace all entries of a name. All events of this process come from here."""
         self._check_may_write()
@@ -206,7 +213,7 @@ class RingState(Replica):
             self._own_change = change
         return change
 
-    def _change(self, dot: Dot, name: str, context: Mapping[Actor, int]) -> Change:
+    def _change(self, dot: Dot, name: str, context: Mapping[Writer, int]) -> Change:
         floor = self.history.floors.get(name, 0)
         return Change(dot, name, self.siblings(name), context, self.fence(name), floor, self.map.stored_claim(name))
 
@@ -219,11 +226,11 @@ class RingState(Replica):
         those boots that only that member knows would otherwise be lost.
         """
         name, boot = self.me
-        old = [Actor(name, known) for known in self.history.boots(name) if known < boot]
+        old = [Writer(name, known) for known in self.history.boots(name) if known < boot]
         entry = self.entry(name)
         if not old or entry is None or self.verdict() is not Verdict.IN or not self._all_reported():
             return None
-        return self._write(name, entry, retired={actor: self.history.counts[actor] for actor in old})
+        return self._write(name, entry, retired={writer: self.history.counts[writer] for writer in old})
 
     def report(self, name: str, ring_digest: int) -> None:
         """Record a member's ring digest: if it equals ours, the member has the same events and the same view.
@@ -257,20 +264,20 @@ class RingState(Replica):
         copy), or if the joined state would exceed what a frame can hold.
         """
         history = self.history
-        actors = len(history.counts) + sum(actor not in history.counts for actor in clock.counts)
+        writers = len(history.counts) + sum(writer not in history.counts for writer in clock.counts)
         known = len(self.map) + len(self.map.fences) + len(history.floors) + len(history.logged())
         added = 4 * names + len(clock.floors)
         is_true = clock.counts.get(self.me, 0) <= history.counts.get(self.me, 0)
-        return is_true and actors <= MAX_NAMES and known + added <= 8 * MAX_NAMES
+        return is_true and writers <= MAX_NAMES and known + added <= 8 * MAX_NAMES
 
-    def full_for(self, joining: Actor, change: Change | None) -> Full:
+    def full_for(self, joining: Writer, change: Change | None) -> Full:
         """Return the full state for a node that joins with that change about itself.
 
         If its boot is below the horizon, or it has restored the state of a forgotten boot, the state gets a fence for it.
         A node of any release then starts again above the fence, without what it has restored (R12).
         """
         full, clock = self.full(), self.history.current
-        boots = [joining, *(actor for actor in (change.context if change else ()) if actor.name == joining.name)]
+        boots = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]
         if not any(map(clock.has_forgotten, boots)):
             return full
         return replace(full, fences={**full.fences, joining.name: max(clock.horizon, self.fence(joining.name))})

@@ -16,7 +16,7 @@ from typing import Any, Self
 from clusterkit import GenServer, Node, call, cast
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.protocol.messages import Hello, pack
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.base import Stream
@@ -41,7 +41,7 @@ SLOW = replace(
 
 def hello_message(node: NodeId) -> bytes:
     """Return the packed Hello that makes ``node`` a member."""
-    ring = RingState(Actor(node.name, node.incarnation))
+    ring = RingState(Writer(node.name, node.incarnation))
     change = ring.announce(node.host, node.port, b"", 0.0)
     claim = Claim(node.incarnation, 0, Rank.ALIVE, True)
     ring.merge_claim(node.name, claim)

@@ -9,7 +9,7 @@ import pytest
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AddressError, InvalidChecksum, JoinError, ProtocolError
 from clusterkit.gossip.protocol.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.values.payload import PayloadError, decode, encode
@@ -151,7 +151,7 @@ MESSAGES = [
 DATA = part(Kind.ACK, bytes(8)) + part(Kind.DATA, b"\x95" + b"".join(MESSAGES)) + part(Kind.PING, bytes(8))
 PAYLOADS = [encode(value) for value in ([1, "two", {"three": [4.0, None, b"5"]}], {"a": {"b": [True] * 20}}, "x" * 99)]
 HELLO, NODE = NodeId("a", "127.0.0.1", 7022, 5), NodeId("b", "::1", 7023, 2**64 - 1)
-RING = RingState(Actor("a", 5))
+RING = RingState(Writer("a", 5))
 ANNOUNCED = RING.announce("127.0.0.1", 7022, encode({"zone": "z"}), 0.0)
 INSERTED = RING.insert("b", "::1", 7023, 0.0, weight=3)
 CLAIM = Claim(5, 1, Rank.SUSPECT, True)

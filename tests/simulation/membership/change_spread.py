@@ -17,7 +17,7 @@ from clusterkit.gossip.protocol.events import Event, MessageReceived, Send, SetW
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.protocol.messages import FullState, News, RingMessage, Update, pack
 from clusterkit.gossip.protocol.sync import Peer
-from clusterkit.gossip.replication.entry import Actor
+from clusterkit.gossip.replication.entry import Writer
 from clusterkit.gossip.replication.state import RingState
 
 LATENCY = (0.0002, 0.001)  # seconds: the minimum, and the random addition
@@ -68,7 +68,7 @@ class Spread:
 
     def _introduce(self) -> None:
         """Make all members know each other and have links to each other, as if they had joined."""
-        everything = RingState(Actor("nobody", 1))
+        everything = RingState(Writer("nobody", 1))
         for machine in self.machines.values():
             everything.merge(machine.ring.full(), _WALL)
         full = everything.full()

@@ -37,7 +37,7 @@ def running(world: World) -> list[Process]:
 
 def state_of(process: Process) -> tuple[object, ...]:
     state = process.state
-    return process.number, process.actor, process.out, state.ring_digest, state.claims_digest, state.verdict()
+    return process.number, process.writer, process.out, state.ring_digest, state.claims_digest, state.verdict()
 
 
 def one_round(world: World, turn: int) -> None:
@@ -75,16 +75,16 @@ def check_rest(world: World) -> None:
         state, entry = process.state, process.state.entry(process.name)
         insist(state.verdict() is Verdict.IN, f"rest: {process.name} is {state.verdict()}")
         insist(
-            entry is not None and (entry.boot, entry.port) == (process.actor.boot, process.port),
+            entry is not None and (entry.boot, entry.port) == (process.writer.boot, process.port),
             f"rest: {process.name} is in the ring with another boot or address",
         )
         check_alike(process, there[0])
         claim = state.claim(process.name)
-        insist(claim == (process.actor.boot, claim.inc, Rank.ALIVE, process.ready), f"rest: {claim} is wrong")
+        insist(claim == (process.writer.boot, claim.inc, Rank.ALIVE, process.ready), f"rest: {claim} is wrong")
     insist(len({each.name for each in there}) == len(there), "rest: two processes of one name")
     if there and set(there[0].state.names) == {each.name for each in there}:
         counts = there[0].state.clock().counts
-        old = [actor for actor in counts if actor.name in there[0].state]
+        old = [writer for writer in counts if writer.name in there[0].state]
         insist(len(old) == len(there), f"floor: counts of old boots are left at rest: {sorted(old)}")
 
 

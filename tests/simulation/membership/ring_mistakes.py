@@ -12,7 +12,7 @@ import pytest
 
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication import map as ring_map
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Safeguards
 from clusterkit.gossip.replication.history import ReplicaHistory
 from clusterkit.gossip.replication.map import RingMap
@@ -120,11 +120,11 @@ def fence_dropped_by_gc(patch: pytest.MonkeyPatch) -> Safeguards:
     return SAFE
 
 
-def one_actor_over_restarts(patch: pytest.MonkeyPatch) -> Safeguards:
-    """Section 1: a restarted process keeps counting under its former actor id."""
+def one_writer_over_restarts(patch: pytest.MonkeyPatch) -> Safeguards:
+    """Section 1: a restarted process keeps counting under its former writer id."""
 
-    def draw(self: World, process: Process, after: int = 0) -> Actor:
-        return Actor(process.name, (after or 7 << 22) | 1)
+    def draw(self: World, process: Process, after: int = 0) -> Writer:
+        return Writer(process.name, (after or 7 << 22) | 1)
 
     patch.setattr(World, "draw", draw)
     return SAFE
@@ -139,8 +139,8 @@ def stamp_not_above_what_it_replaces(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def floors_cover_nothing(patch: pytest.MonkeyPatch) -> Safeguards:
     """Section 1: events of retired boots count as unknown."""
-    patch.setattr(ReplicaHistory, "covers", lambda self, actor, n: self.counts.get(actor, 0) >= n)
-    patch.setattr(Clock, "covers", lambda self, actor, n: self.counts.get(actor, 0) >= n)
+    patch.setattr(ReplicaHistory, "covers", lambda self, writer, n: self.counts.get(writer, 0) >= n)
+    patch.setattr(Clock, "covers", lambda self, writer, n: self.counts.get(writer, 0) >= n)
     return SAFE
 
 
@@ -178,8 +178,8 @@ def insert_under_a_removed_boot(patch: pytest.MonkeyPatch) -> Safeguards:
     """R6a: an insert takes the removed boot again."""
     enter = RingState._enter
 
-    def low(self: RingState, who: Actor, *its: Any) -> Change:
-        return enter(self, Actor(who.name, who.boot - 1 or 1) if who.name != self.me.name else who, *its)
+    def low(self: RingState, who: Writer, *its: Any) -> Change:
+        return enter(self, Writer(who.name, who.boot - 1 or 1) if who.name != self.me.name else who, *its)
 
     patch.setattr(RingState, "_enter", low)
     return SAFE
@@ -226,9 +226,9 @@ def retirement_without_its_context(patch: pytest.MonkeyPatch) -> Safeguards:
     """R9: a retirement does not name the counts that it retires."""
     write = RingState._write
 
-    def bare(self: RingState, *its: Any, retired: Mapping[Actor, int] = {}, **how: Any) -> Change:
+    def bare(self: RingState, *its: Any, retired: Mapping[Writer, int] = {}, **how: Any) -> Change:
         change = write(self, *its, retired=retired, **how)
-        return replace(change, context={actor: n for actor, n in change.context.items() if actor not in retired})
+        return replace(change, context={writer: n for writer, n in change.context.items() if writer not in retired})
 
     patch.setattr(RingState, "_write", bare)
     return SAFE
@@ -236,7 +236,7 @@ def retirement_without_its_context(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def removal_forgets_without_a_frontier(patch: pytest.MonkeyPatch) -> Safeguards:
     """R8: dropping a record leaves no trace."""
-    patch.setattr(ReplicaHistory, "_forget_to", lambda self, actor, n: None)
+    patch.setattr(ReplicaHistory, "_forget_to", lambda self, writer, n: None)
     return SAFE
 
 

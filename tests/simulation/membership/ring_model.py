@@ -24,7 +24,7 @@ from collections.abc import Callable
 from random import Random
 
 from clusterkit.clocks.hybrid import HybridClock
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import (
     Change,
     ChangeOutcome,
@@ -58,7 +58,7 @@ class World:
         self.brought = 0  # events that somebody from outside brought into a view
         self.network: list[Told] = []
         self.processes: list[Process] = []
-        self.boots: set[Actor] = set()
+        self.boots: set[Writer] = set()
         self.retirements = 0
         self.acts = self.restarts if self.chance.random() < 0.6 else self.changes
         self.islands = 2 if self.chance.random() < 0.3 else 1
@@ -70,7 +70,7 @@ class World:
     def begin(self, name: str) -> None:
         """A new process starts, and joins what it finds."""
         skew = self.chance.choice([0.0, 0.0, HOUR, -HOUR])
-        process = Process(len(self.processes), name, skew, RingState(Actor(name, 1)))
+        process = Process(len(self.processes), name, skew, RingState(Writer(name, 1)))
         self.processes.append(process)
         self.start(process, None)
 
@@ -78,13 +78,13 @@ class World:
         self.time += self.chance.choice([0.0, 0.001, 1.0])
         return self.time + process.skew
 
-    def draw(self, process: Process, after: int = 0) -> Actor:
+    def draw(self, process: Process, after: int = 0) -> Writer:
         """Return a boot number above all known ones, with the time in the high bits and random low bits."""
         high = max(int((self.wall(process) - 1_750_000_000) * 10), (after >> 22) + 1)
         low = (self.chance.getrandbits(12) << 10) | len(self.boots)  # chance alone would meet itself when it shrinks
-        actor = Actor(process.name, (high << 22) | low)
-        self.boots.add(actor)
-        return actor
+        writer = Writer(process.name, (high << 22) | low)
+        self.boots.add(writer)
+        return writer
 
     def start(self, process: Process, file: File | None) -> None:
         """A run of a process begins, with this file or none, at another address."""
@@ -93,8 +93,8 @@ class World:
         process.running, process.out, process.ready = True, False, False
         process.island = self.chance.randrange(self.islands)
         after = max((each.boot for each in process.files), default=0) if self.chance.random() < 0.5 else 0
-        actor = self.draw(process, max(after, file.boot if file else 0))
-        self.new_state(process, actor, HybridClock())
+        writer = self.draw(process, max(after, file.boot if file else 0))
+        self.new_state(process, writer, HybridClock())
         process.had = 0
         process.heard = {}
         if file is not None:
@@ -103,9 +103,9 @@ class World:
             process.brought = file.had & self.brought
         self.join(process, file)
 
-    def new_state(self, process: Process, actor: Actor, clock: HybridClock) -> None:
+    def new_state(self, process: Process, writer: Writer, clock: HybridClock) -> None:
         """Give a process an empty state, and record each change that this state incorporates."""
-        process.state = RingState(actor, clock=clock, safeguards=self.safeguards)
+        process.state = RingState(writer, clock=clock, safeguards=self.safeguards)
         incorporate = process.state._incorporate
 
         def recorded(change: Change, wall: float) -> list[Change]:
@@ -133,21 +133,21 @@ class World:
             full = seed.state.full()
             known = known_in(full, process.name)
             self.settle_boot(process, known, file)
-            self.absorb(process, full, seed.had, seed.actor)
-            self.absorb(seed, process.state.full(), process.had, process.actor)
+            self.absorb(process, full, seed.had, seed.writer)
+            self.absorb(seed, process.state.full(), process.had, process.writer)
         self.stand_up(process)
         if seeds and self.chance.random() < 0.8:
             self.push(seed, process.state.own_change() if process.state.verdict() is Verdict.IN else None, seed.had)
 
     def settle_boot(self, process: Process, known: Known, file: File | None) -> None:
         stale = file is not None and self.is_stale(file, known)
-        refused = known.boot > process.actor.boot or known.fence >= process.actor.boot
+        refused = known.boot > process.writer.boot or known.fence >= process.writer.boot
         if not stale and not refused:
             return
         kept = process.state.full()
         self.new_state(
             process,
-            self.draw(process, max(known.boot, process.actor.boot)) if refused else process.actor,
+            self.draw(process, max(known.boot, process.writer.boot)) if refused else process.writer,
             process.state._hlc,
         )
         process.heard = {}
@@ -167,7 +167,7 @@ class World:
             wall = self.wall(process)
             self.write(process, process.name, lambda: process.state.announce("10.0.0.1", process.port, b"", wall))
             insist(process.name in process.state, "fence: an announcement is not visible to its writer")
-            self.believe(process, process.name, Claim(process.actor.boot, 0, Rank.ALIVE, process.ready))
+            self.believe(process, process.name, Claim(process.writer.boot, 0, Rank.ALIVE, process.ready))
         elif verdict is not Verdict.IN:
             process.out = True
 
@@ -200,7 +200,7 @@ class World:
             return
         for other in self.others(process):
             for _ in range(self.chance.choice([0, 1, 1, 1, 2])):
-                self.network.append(Told(other, process.actor, change, had))
+                self.network.append(Told(other, process.writer, change, had))
 
     def check(self, process: Process) -> None:
         """Check the invariants of one process, if anything changed."""
@@ -212,7 +212,7 @@ class World:
 
     # -- exchange
 
-    def absorb(self, process: Process, state: Full | Delta, had: int, sender: Actor) -> None:
+    def absorb(self, process: Process, state: Full | Delta, had: int, sender: Writer) -> None:
         """Take a delta or a whole state of another, unless that one is closed here (R10)."""
         if self.is_closed(process, sender):
             return
@@ -229,7 +229,7 @@ class World:
         process.had |= had
         self.taken(process)
 
-    def is_closed(self, process: Process, sender: Actor) -> bool:
+    def is_closed(self, process: Process, sender: Writer) -> bool:
         return process.state.closed(*sender)
 
     def taken(self, process: Process) -> None:
@@ -272,7 +272,7 @@ class World:
         if not self.is_closed(process, told.sender):
             differs = told.frame == process.state.clock() and told.asked.state.ring_digest != process.state.ring_digest
             answer = process.state.answer(told.frame, differs=differs)
-            self.network.append(Told(told.asked, process.actor, answer, process.had))
+            self.network.append(Told(told.asked, process.writer, answer, process.had))
 
     # -- liveness
 
@@ -291,11 +291,11 @@ class World:
         claim = process.state.claim(name)
         for other in self.others(process):
             if self.chance.random() < 0.7:
-                self.network.append(Told(other, process.actor, (name, claim), 0))
+                self.network.append(Told(other, process.writer, (name, claim), 0))
 
     def refute(self, process: Process) -> None:
         claim = process.state.claim(process.name)
-        if claim.boot == process.actor.boot and (claim.rank is not Rank.ALIVE or claim.ready != process.ready):
+        if claim.boot == process.writer.boot and (claim.rank is not Rank.ALIVE or claim.ready != process.ready):
             self.believe(process, process.name, Claim(claim.boot, claim.inc + 1, Rank.ALIVE, process.ready))
             self.tell_claim(process, process.name)
 
@@ -311,7 +311,7 @@ class World:
         self.record.retired(event, had)
         for other in self.processes:
             seen = view.get(other.name)
-            if other.running and seen is not None and seen.boot == other.actor.boot and not other.out:
+            if other.running and seen is not None and seen.boot == other.writer.boot and not other.out:
                 stolen = other.had & event.forsaken & ~other.brought
                 insist(not stolen, f"floor: {name} retires an event which only {other.name} has")
 
@@ -375,7 +375,7 @@ class World:
         process.running = False
 
     def save(self, process: Process) -> None:
-        process.files.append(File(process.actor.boot, process.state.full(), process.had))
+        process.files.append(File(process.writer.boot, process.state.full(), process.had))
 
     def forget(self, process: Process) -> None:
         removed = process.state.removed()
@@ -386,7 +386,7 @@ class World:
     def ask(self, process: Process) -> None:
         if others := self.others(process):
             other = self.chance.choice(others)
-            self.network.append(Told(other, process.actor, process.state.clock(), 0, process))
+            self.network.append(Told(other, process.writer, process.state.clock(), 0, process))
 
     def report(self, process: Process) -> None:
         for other in self.others(process):
@@ -438,11 +438,11 @@ class World:
 
     def pull(self, process: Process, other: Process) -> None:
         mine, theirs = process.state, other.state
-        if process.out or other.out or self.is_closed(other, process.actor) or self.is_closed(process, other.actor):
-            process.out |= self.is_closed(other, process.actor)
+        if process.out or other.out or self.is_closed(other, process.writer) or self.is_closed(process, other.writer):
+            process.out |= self.is_closed(other, process.writer)
             return
         if (mine.ring_digest, mine.claims_digest) != (theirs.ring_digest, theirs.claims_digest):
             clock = mine.clock()
             answer = theirs.answer(clock, differs=clock == theirs.clock())
-            self.absorb(process, answer, other.had, other.actor)
+            self.absorb(process, answer, other.had, other.writer)
             self.stand_up(process)

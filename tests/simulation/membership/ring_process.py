@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from clusterkit.gossip.replication.entry import Actor, Claim
+from clusterkit.gossip.replication.entry import Claim, Writer
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full
 from clusterkit.gossip.replication.state import RingState
 
@@ -38,7 +38,7 @@ class Process:
     incorporated: list[Change] = field(default_factory=list)  # changes that are not in `had` yet
 
     @property
-    def actor(self) -> Actor:
+    def writer(self) -> Writer:
         return self.state.me
 
 
@@ -46,7 +46,7 @@ class Told(NamedTuple):
     """A frame in transit, and what the record knows about it."""
 
     to: Process
-    sender: Actor
+    sender: Writer
     frame: Change | Delta | Full | Clock | tuple[str, Claim]
     had: int
     asked: Process | None = None

@@ -70,7 +70,7 @@ class Record:
         bit, fence = 1 << len(self.events), 0 if entry else change.fence
         event = Event(bit, change.dot, change.name, entry, replaced, fence)
         for each in self.events:
-            if each.name == event.dot.actor.name and event.dot.actor.boot < each.floor:
+            if each.name == event.dot.writer.name and event.dot.writer.boot < each.floor:
                 each.forsaken |= event.bit  # a second process of the name, unknown to the first
         self.events.append(event)
         self.by_dot[change.dot] = event
@@ -81,13 +81,13 @@ class Record:
 
     def retired(self, event: Event, had: int) -> None:
         """Record that an event retired the older boots of its writer, and which events the writer had."""
-        name, event.floor = event.dot.actor
-        old = [each for each in self.events if each.dot.actor.name == name and each.dot.actor.boot < event.floor]
+        name, event.floor = event.dot.writer
+        old = [each for each in self.events if each.dot.writer.name == name and each.dot.writer.boot < event.floor]
         event.forsaken = sum(each.bit for each in old) & ~had
 
     @staticmethod
     def check_stamps(event: Event, entry: Entry) -> None:
-        mine = [stamp for stamp in (entry.announced, entry.weighed) if (stamp.name, stamp.boot) == event.dot.actor]
+        mine = [stamp for stamp in (entry.announced, entry.weighed) if (stamp.name, stamp.boot) == event.dot.writer]
         old = [stamp for each in event.replaced if each.entry for stamp in (each.entry.announced, each.entry.weighed)]
         written = [stamp for stamp in mine if stamp not in old]
         insist(

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Delta, Safeguards
 from clusterkit.gossip.replication.state import RingState
 from tests.simulation.membership import ring_mistakes
@@ -38,7 +38,7 @@ def test_no_update_is_lost_or_resurrected_in_a_hundred_thousand_runs(first: int)
 
 
 def announced(name: str, boot: int, safeguards: Safeguards) -> RingState:
-    made = RingState(Actor(name, boot), safeguards=safeguards)
+    made = RingState(Writer(name, boot), safeguards=safeguards)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
 
@@ -51,7 +51,7 @@ def agree(*states: RingState) -> None:
 
 def began_anew(state: RingState, name: str, boot: int, safe: Safeguards) -> RingState:
     """A process comes back with this state: its own file, or a seed's."""
-    made = RingState(Actor(name, boot), safeguards=safe)
+    made = RingState(Writer(name, boot), safeguards=safe)
     made.merge(state.full(), NOW)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
@@ -82,7 +82,7 @@ def a_member_returns_after_its_report(safe: Safeguards) -> bool:
     a, b, c = announced("a", 7, safe), announced("b", 8, safe), announced("c", 9, safe)
     agree(a, b, c)
     insert = a.insert("d", "10.0.0.4", 7022, NOW)
-    aside = RingState(Actor("b", 20), safeguards=safe)  # the other island has the insert
+    aside = RingState(Writer("b", 20), safeguards=safe)  # the other island has the insert
     aside.merge(b.full(), NOW)
     aside.deliver(insert, NOW)
     a = began_anew(c, "a", 10, safe)
@@ -97,7 +97,7 @@ def a_member_returns_after_its_report(safe: Safeguards) -> bool:
 
 def a_delta_over_a_retirement(safe: Safeguards) -> bool:
     """An absent member asks with its clock. Meanwhile a boot has retired, one of whose changes it lacks."""
-    a, b, away = announced("a", 7, safe), announced("b", 8, safe), RingState(Actor("c", 9), safeguards=safe)
+    a, b, away = announced("a", 7, safe), announced("b", 8, safe), RingState(Writer("c", 9), safeguards=safe)
     agree(a, b, away)
     a.update("b", 5, NOW)
     agree(a, b)
@@ -116,7 +116,7 @@ def a_delta_over_a_retirement(safe: Safeguards) -> bool:
 def a_floor_comes_without_what_it_retires(safe: Safeguards) -> bool:
     """A name is retired, removed, forgotten and inserted again, and the insert reaches a member that was absent."""
     a, b, c = announced("a", 7, safe), announced("b", 8, safe), announced("c", 9, safe)
-    away = RingState(Actor("e", 11), safeguards=safe)
+    away = RingState(Writer("e", 11), safeguards=safe)
     agree(b, c, away)
     agree(a, b, c)
     a.update("b", 5, NOW)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Change, Delta, Full
 from clusterkit.gossip.replication.packing import (
     pack_change,
@@ -49,14 +49,14 @@ def write(state: RingState, name: str, kind: int) -> Change | None:
 
 
 def restart(state: RingState) -> RingState:
-    made = RingState(Actor(state.me.name, state.me.boot + 100))
+    made = RingState(Writer(state.me.name, state.me.boot + 100))
     made.merge(state.full(), NOW)
     return made
 
 
 def replicas(history: list[tuple[int, int, int, set[int]]]) -> list[RingState]:
     """Four replicas after such a history; what is not passed on at once comes by merges."""
-    states = [RingState(Actor(f"w{number}", 7)) for number in range(4)]
+    states = [RingState(Writer(f"w{number}", 7)) for number in range(4)]
     for state in states:
         state.announce("10.0.0.1", 7022, b"", NOW)
     for writer, name, kind, hearers in history:
@@ -82,7 +82,7 @@ def digests(state: RingState) -> tuple[int, int, int]:
 
 
 def copy(state: RingState) -> RingState:
-    made = RingState(Actor("copy", 1))
+    made = RingState(Writer("copy", 1))
     made.merge(state.full(), NOW)
     return made
 
@@ -131,7 +131,7 @@ def test_digests_are_equal_exactly_when_the_states_are_equal(history: list[tuple
 @given(steps, st.randoms(use_true_random=False))
 def test_changes_in_any_order_end_in_one_state(history: list[tuple[int, int, int, set[int]]], chance: Any) -> None:
     """Every change delivered in any order, some twice, then a delta: all equal."""
-    writers = [RingState(Actor(f"w{number}", 7)) for number in range(4)]
+    writers = [RingState(Writer(f"w{number}", 7)) for number in range(4)]
     changes = [state.announce("10.0.0.1", 7022, b"", NOW) for state in writers]
     for writer, name, kind, hearers in history:
         if (change := write(writers[writer], NAMES[name], kind)) is not None:

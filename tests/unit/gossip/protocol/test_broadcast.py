@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from clusterkit.gossip.protocol.broadcast import Broadcast
 from clusterkit.gossip.protocol.messages import Accusation, Refusal
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank
+from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer
 from clusterkit.gossip.replication.frames import Change
 
-CHANGE = Change(Dot(Actor("a", 1), 1), "a", {}, {Actor("a", 1): 1}, 0, 0, None)
+CHANGE = Change(Dot(Writer("a", 1), 1), "a", {}, {Writer("a", 1): 1}, 0, 0, None)
 CLAIM = Claim(7, 0, Rank.SUSPECT, True)
 
 
@@ -55,7 +55,7 @@ def test_direct_news_is_not_forwarded_and_a_duplicate_is_recognised() -> None:
 
 def test_earlier_news_has_the_recent_own_changes_without_the_last():
     broadcast = Broadcast("a", 1)
-    first, second, third = (replace(CHANGE, dot=Dot(Actor("a", 1), number)) for number in (1, 2, 3))
+    first, second, third = (replace(CHANGE, dot=Dot(Writer("a", 1), number)) for number in (1, 2, 3))
     broadcast.add_own_change(first, 0.0)
     assert broadcast.earlier_news(0.0) is None
     broadcast.add_own_change(second, 100.0)

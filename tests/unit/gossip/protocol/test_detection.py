@@ -8,7 +8,7 @@ from clusterkit.gossip.protocol.broadcast import Broadcast
 from clusterkit.gossip.protocol.detection import STALL_KEY, Detection
 from clusterkit.gossip.protocol.messages import Ask, Asked, News, Probe, RingMessage, Urge
 from clusterkit.gossip.protocol.sync import AntiEntropy
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.values.payload import encode
 
@@ -19,7 +19,7 @@ class Watcher:
     """Member "a" of "abcd", its detector, and the messages that it sends."""
 
     def __init__(self) -> None:
-        self.ring = RingState(Actor("a", 10))
+        self.ring = RingState(Writer("a", 10))
         self.sent: list[tuple[str, RingMessage]] = []
         self.refuted: list[int] = []
         self.news = Broadcast("a", 10)
@@ -149,7 +149,7 @@ def test_a_member_that_has_announced_stalls_is_suspected_for_longer() -> None:
 
 def test_only_a_small_ring_probes_on_the_beat():
     def delay_in(members: int) -> float:
-        ring = RingState(Actor("a", 10))
+        ring = RingState(Writer("a", 10))
         sync = AntiEntropy(ring, {}, lambda: 0.0, print)
         detection = Detection(ring, sync, Broadcast("a", 10), Random(1), TIMERS, print, print)
         detection.on_beat = lambda _: 0.125

@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.protocol.local_member import LeaveAcks, LocalMember
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Full
 from clusterkit.gossip.replication.state import RingState
 
@@ -12,14 +12,14 @@ TOP = (1 << 64) - 1
 
 
 def member(boot: int = 10) -> tuple[LocalMember, RingState]:
-    ring = RingState(Actor("a", boot))
+    ring = RingState(Writer("a", boot))
     return LocalMember(NodeId("a", "10.0.0.1", 7022, boot), ring, lambda: 0.0, b""), ring
 
 
 def ring_with(boot: int, *, removed: bool = False) -> Full:
     """The state of a seed that knows an incarnation of "a"."""
-    ring = RingState(Actor("a", boot))
-    seed = RingState(Actor("b", 5))
+    ring = RingState(Writer("a", boot))
+    seed = RingState(Writer("b", 5))
     seed.deliver(ring.announce("10.0.0.1", 7022, b"", 0.0), 0.0)
     if removed:
         seed.remove("a")

@@ -40,7 +40,7 @@ def come_and_go(mesh: Mesh, count: int, boot: int = 100) -> None:
 def remembered(mesh: Mesh, name: str) -> set[str]:
     """Return every name that occurs in the state of a member."""
     full = mesh[name].ring.full()
-    names = {*full.entries, *full.fences, *full.clock.floors, *(actor.name for actor in full.clock.counts)}
+    names = {*full.entries, *full.fences, *full.clock.floors, *(writer.name for writer in full.clock.counts)}
     return names.union(*full.log.values()) - {"clusterkit.horizon"}
 
 

@@ -30,18 +30,18 @@ from clusterkit.gossip.protocol.messages import (
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.values.payload import encode
 
-ACTOR = Actor("a", 7)
+WRITER = Writer("a", 7)
 STAMP = WriteStamp(5, "a", 7)
 ENTRY = Entry(7, STAMP, "10.0.0.1", 7022, b"", STAMP, 1)
-SIBLINGS = {Dot(ACTOR, 1): ENTRY}
+SIBLINGS = {Dot(WRITER, 1): ENTRY}
 CLAIM = Claim(7, 1, Rank.SUSPECT, True)
-CHANGE = Change(Dot(ACTOR, 1), "a", SIBLINGS, {ACTOR: 1}, 3, 0, CLAIM)
-CLOCK = Clock({ACTOR: 3}, {"a": 7})
-FULL = Full(CLOCK, {"a": SIBLINGS}, {"b": 3}, {ACTOR: {"a": 1}}, {ACTOR: 1}, {"a": CLAIM})
+CHANGE = Change(Dot(WRITER, 1), "a", SIBLINGS, {WRITER: 1}, 3, 0, CLAIM)
+CLOCK = Clock({WRITER: 3}, {"a": 7})
+FULL = Full(CLOCK, {"a": SIBLINGS}, {"b": 3}, {WRITER: {"a": 1}}, {WRITER: 1}, {"a": CLAIM})
 NODE = NodeId("a", "::1", 7022, 7)
 TOP = (1 << 64) - 1
 
@@ -62,7 +62,7 @@ MESSAGES: list[RingMessage] = [
     Asked(1, "b", False),
     Urge("b"),
     Pull(CLOCK, (2, 3)),
-    Update(Delta(CLOCK, CLOCK, (DeltaItem("a", SIBLINGS, {ACTOR: 1}, 3, None),))),
+    Update(Delta(CLOCK, CLOCK, (DeltaItem("a", SIBLINGS, {WRITER: 1}, 3, None),))),
     FullState(FULL),
     Claims((("a", CLAIM), ("b", CLAIM)), True),
     Piece(1, 4, b"part"),

@@ -8,7 +8,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.protocol.messages import Claims, FullState, Pull, RingMessage, Update
 from clusterkit.gossip.protocol.sync import AntiEntropy, Peer, Peers, PullSchedule
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta
 from clusterkit.gossip.replication.state import RingState
 
@@ -19,7 +19,7 @@ class Side:
     """One member and the messages that it sends."""
 
     def __init__(self, name: str) -> None:
-        self.ring = RingState(Actor(name, 10))
+        self.ring = RingState(Writer(name, 10))
         self.sent: list[RingMessage] = []
         self.peers: Peers = {each: Peer() for each in "ab" if each != name}
         self.sync = AntiEntropy(self.ring, self.peers, lambda: 0.0, lambda _, message: self.sent.append(message))
@@ -123,7 +123,7 @@ def test_parked_change_triggers_a_pull_after_a_delay() -> None:
 
 def test_delta_with_an_unknown_base_triggers_a_new_pull() -> None:
     one, other = pair()
-    delta = other.ring.answer(Clock({Actor("z", 9): 4}, {}))
+    delta = other.ring.answer(Clock({Writer("z", 9): 4}, {}))
     assert isinstance(delta, Delta)
     one.sync.apply("b", delta)
     assert one.takes() == [Pull(one.ring.clock(), one.sync.digests)]

@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.gossip.protocol.upkeep import Upkeep
 from clusterkit.gossip.protocol.view import MemberView
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 
 NOW = 100.0
@@ -14,7 +14,7 @@ class Home:
     """A member "b", the others that it knows, and its upkeep."""
 
     def __init__(self, others: str = "ac", ttl: float = 60.0, auto: float | None = None) -> None:
-        self.ring = RingState(Actor("b", 10))
+        self.ring = RingState(Writer("b", 10))
         self.view = MemberView(self.ring)
         self.keeping = Upkeep(self.ring, self.view, ttl, auto)
         self.ring.announce("10.0.0.2", 7022, b"", 0.0)
@@ -55,7 +55,7 @@ def test_records_of_removals_are_forgotten_when_they_are_old() -> None:
 
 @pytest.mark.parametrize(("settled", "retired"), [(True, 1), (False, 0)])
 def test_only_a_settled_member_retires_its_earlier_boots(settled: bool, retired: int) -> None:
-    earlier = RingState(Actor("b", 9))
+    earlier = RingState(Writer("b", 9))
     earlier.announce("10.0.0.2", 7022, b"", 0.0)
     home = Home(others="")
     home.ring.merge(earlier.full(), 0.0)

@@ -3,7 +3,7 @@
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.protocol.view import MemberView
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 
 WALL = 1_700_000_000.0
@@ -12,7 +12,7 @@ UP = Claim(7, 0, Rank.ALIVE, True)
 
 def ring_with_b(meta: bytes = b"") -> RingState:
     """The ring of a, which b has joined."""
-    ring, b = RingState(Actor("a", 5)), RingState(Actor("b", 7))
+    ring, b = RingState(Writer("a", 5)), RingState(Writer("b", 7))
     ring.deliver(b.announce("10.0.0.2", 7022, meta, WALL, weight=3), WALL)
     ring.merge_claim("b", UP)
     return ring
@@ -34,7 +34,7 @@ def test_unreadable_metadata_is_treated_as_empty() -> None:
 
 
 def test_manually_inserted_member_has_no_incarnation_yet() -> None:
-    ring = RingState(Actor("a", 5))
+    ring = RingState(Writer("a", 5))
     ring.insert("c", "10.0.0.3", 7022, WALL)
     _, member = MemberView(ring).update("c", 10.0)
     assert member == Member(NodeId("c", "10.0.0.3", 7022, 0), State.ALIVE, ready=False)
@@ -101,7 +101,7 @@ def test_reinserted_member_is_not_reported_as_gone() -> None:
 
 
 def test_member_that_left_has_the_state_left() -> None:
-    ring, b = RingState(Actor("a", 5)), RingState(Actor("b", 7))
+    ring, b = RingState(Writer("a", 5)), RingState(Writer("b", 7))
     view = MemberView(ring)
     ring.deliver(b.announce("10.0.0.2", 7022, b"", WALL), WALL)
     view.update("b", 10.0)

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp, resolve
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp, resolve
 
-A, B = Actor("a", 7), Actor("b", 8)
+A, B = Writer("a", 7), Writer("b", 8)
 ENTRY = Entry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
 
 
@@ -32,4 +32,4 @@ def test_siblings_resolve_to_the_newest_address_and_the_newest_weight() -> None:
 
 def test_address_of_the_higher_boot_wins_regardless_of_stamps() -> None:
     later = replace(ENTRY, boot=9, announced=WriteStamp(1, "a", 9), host="10.0.0.9")
-    assert resolve({Dot(A, 1): ENTRY, Dot(Actor("a", 9), 1): later}).host == "10.0.0.9"
+    assert resolve({Dot(A, 1): ENTRY, Dot(Writer("a", 9), 1): later}).host == "10.0.0.9"

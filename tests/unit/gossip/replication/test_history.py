@@ -1,16 +1,16 @@
 """Counts, floors, the log and the frontier of one replica."""
 
-from clusterkit.gossip.replication.entry import Actor, Dot
+from clusterkit.gossip.replication.entry import Dot, Writer
 from clusterkit.gossip.replication.frames import Clock
 from clusterkit.gossip.replication.history import ReplicaHistory, hash64
 
-A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
+A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 
 
-def history(*events: tuple[Actor, int, str]) -> ReplicaHistory:
+def history(*events: tuple[Writer, int, str]) -> ReplicaHistory:
     made = ReplicaHistory()
-    for actor, n, name in events:
-        made.record(Dot(actor, n), name)
+    for writer, n, name in events:
+        made.record(Dot(writer, n), name)
     return made
 
 
@@ -41,7 +41,7 @@ def test_unknown_to_lists_the_names_with_events_that_a_clock_lacks() -> None:
 def test_a_clock_is_covered_with_all_its_counts_and_floors() -> None:
     its = history((A, 1, "a"))
     its.raise_floor("b", 5)
-    assert its.covers_clock(Clock({A: 1, Actor("b", 4): 77}, {"b": 5}))
+    assert its.covers_clock(Clock({A: 1, Writer("b", 4): 77}, {"b": 5}))
     assert not its.covers_clock(Clock({A: 2}, {}))
     assert not its.covers_clock(Clock({}, {"b": 6}))
 
@@ -81,7 +81,7 @@ def test_join_takes_the_maximum_of_counts_floors_and_logs() -> None:
     two.raise_floor("a", 9)
     two.forget("a")
     two.record(Dot(A2, 2), "a")
-    clock, log, forgotten = one.clock(), {actor: dict(names) for actor, names in one.log.items()}, dict(one.forgotten)
+    clock, log, forgotten = one.clock(), {writer: dict(names) for writer, names in one.log.items()}, dict(one.forgotten)
     one.join(two.clock(), two.log, two.forgotten)
     two.join(clock, log, forgotten)
     two.join(Clock({}, {}), {A: {"b": 2}, B: {"b": 1}}, {A: 2, B: 0})

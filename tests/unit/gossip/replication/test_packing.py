@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.gossip.replication.packing import (
     encode_meta,
@@ -25,7 +25,7 @@ from clusterkit.gossip.replication.packing import (
 )
 from clusterkit.gossip.replication.state import RingState
 
-A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
+A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 CLAIM = Claim(9, 3, Rank.DOWN, ready=True)
 ENTRY = Entry(9, WriteStamp(5, *A2), "::1", 7022, b"\x80", WriteStamp(6, "z", 1), 1_000)
 CLOCK = Clock({A: 3, A2: 1}, {"b": 8, "c": 2})
@@ -56,10 +56,10 @@ def test_equal_frames_pack_alike() -> None:
 
 
 def test_packed_frames_stay_within_their_size_budgets() -> None:
-    seed, members = RingState(Actor("node0", 1 << 60)), 100
+    seed, members = RingState(Writer("node0", 1 << 60)), 100
     change = seed.announce("10.0.0.100", 7022, b"", 1.7e9)
     for number in range(1, members):
-        other = RingState(Actor(f"node{number}", (1 << 60) + number))
+        other = RingState(Writer(f"node{number}", (1 << 60) + number))
         seed.deliver(other.announce("10.0.0.100", 7022, b"", 1.7e9), 1.7e9)
         seed.merge_claim(f"node{number}", Claim((1 << 60) + number, 0, Rank.ALIVE, ready=True))
     assert len(msgpack.packb(pack_change(change))) <= 110

@@ -6,13 +6,13 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Delta, Full, Safeguards
 from clusterkit.gossip.replication.replica import PARKED, Parking, Replica
 
 NOW = 1_700_000_000.0
 SAFE = Safeguards()
-A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
+A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 ALIVE = Claim(7, 0, Rank.ALIVE, ready=True)
 
 
@@ -34,10 +34,10 @@ def entry(boot: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> En
     return Entry(boot, WriteStamp(time, "a", boot), "10.0.0.1", 7022, b"", WriteStamp(weighed, "a", boot), weight)
 
 
-def change(actor: Actor, n: int, name: str, boot: int = 7, after: dict[Actor, int] | None = None) -> Change:
+def change(writer: Writer, n: int, name: str, boot: int = 7, after: dict[Writer, int] | None = None) -> Change:
     """An event that gives a name an entry; a boot of 0 removes it."""
-    siblings = {Dot(actor, n): entry(boot)} if boot else {}
-    return Change(Dot(actor, n), name, siblings, {**(after or {}), actor: n}, 0 if boot else 7, 0, None)
+    siblings = {Dot(writer, n): entry(boot)} if boot else {}
+    return Change(Dot(writer, n), name, siblings, {**(after or {}), writer: n}, 0 if boot else 7, 0, None)
 
 
 def delivered(*changes: Change, safeguards: Safeguards = SAFE) -> Replica:
@@ -131,7 +131,7 @@ def test_known_returns_the_highest_boot_of_a_name() -> None:
 # -- retirement
 
 
-def retirement(known: dict[Actor, int]) -> Change:
+def retirement(known: dict[Writer, int]) -> Change:
     return Change(Dot(A2, 1), "a", {Dot(A2, 1): entry(9)}, {**known, A2: 1}, 0, 9, None)
 
 
@@ -228,7 +228,7 @@ def test_different_floor_or_digest_is_answered_with_the_full_state() -> None:
 
 
 def test_merge_keeps_concurrent_entries_and_drops_replaced_entries() -> None:
-    one, two = delivered(A1, A_2, B1, GONE), delivered(A1, A_2, change(Actor("d", 3), 1, "d", 3))
+    one, two = delivered(A1, A_2, B1, GONE), delivered(A1, A_2, change(Writer("d", 3), 1, "d", 3))
     one.map.merge_claim("a", ALIVE)
     before = one.full()
     one.merge(two.full(), NOW)
@@ -255,11 +255,11 @@ def test_hybrid_clock_follows_received_stamps_up_to_a_minute_ahead() -> None:
     assert its.skew == pytest.approx(3600)
 
 
-def empty_change(actor: Actor, n: int) -> Change:
-    return Change(Dot(actor, n), "a", {}, {actor: n}, 0, 0, None)
+def empty_change(writer: Writer, n: int) -> Change:
+    return Change(Dot(writer, n), "a", {}, {writer: n}, 0, 0, None)
 
 
-def test_parked_changes_are_taken_by_awaited_actor_in_parking_order() -> None:
+def test_parked_changes_are_taken_by_awaited_writer_in_parking_order() -> None:
     parking = Parking()
     for n in (3, 2):
         parking.park(empty_change(A, n), A)
@@ -271,7 +271,7 @@ def test_parked_changes_are_taken_by_awaited_actor_in_parking_order() -> None:
     assert len(parking) == 0
 
 
-def test_change_parked_again_waits_only_for_the_new_actor() -> None:
+def test_change_parked_again_waits_only_for_the_new_writer() -> None:
     parking = Parking()
     parking.park(empty_change(A, 3), A)
     parking.park(empty_change(A, 2), A)
@@ -291,11 +291,11 @@ def test_full_parking_evicts_the_oldest_change() -> None:
 
 def test_large_parked_changes_count_by_size_against_the_limit() -> None:
     parking = Parking()
-    context = {Actor(f"x{number}", 1): 1 for number in range(30_000)}
+    context = {Writer(f"x{number}", 1): 1 for number in range(30_000)}
     for n in (2, 3, 4):
         parking.park(Change(Dot(A, n), "a", {}, context, 0, 0, None), A)
     assert [each.dot.n for each in parking.take(A)] == [3, 4]
-    more = {Actor(f"x{number}", 1): 1 for number in range(70_000)}
+    more = {Writer(f"x{number}", 1): 1 for number in range(70_000)}
     parking.park(empty_change(A, 2), A)
     parking.park(Change(Dot(A, 5), "a", {}, more, 0, 0, None), A)
     assert len(parking) == 0

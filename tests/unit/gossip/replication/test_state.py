@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full, Safeguards, Verdict
 from clusterkit.gossip.replication.state import RingState
 
@@ -16,7 +16,7 @@ SAFE = Safeguards()
 
 
 def announced(name: str, boot: int, safeguards: Safeguards = SAFE) -> RingState:
-    made = RingState(Actor(name, boot), safeguards=safeguards)
+    made = RingState(Writer(name, boot), safeguards=safeguards)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
 
@@ -38,7 +38,7 @@ def reports(to: RingState, *others: RingState) -> None:
 
 
 def test_empty_ring_state_returns_defaults() -> None:
-    state = RingState(Actor("a", 7))
+    state = RingState(Writer("a", 7))
     assert (state.names, len(state), "a" in state, state.entry("a"), dict(state.siblings("a"))) == (
         [],
         0,
@@ -98,7 +98,7 @@ def test_an_announcement_keeps_the_weight_that_was_set() -> None:
 
 
 def test_the_configured_weight_is_for_the_first_announcement() -> None:
-    state = RingState(Actor("a", 7))
+    state = RingState(Writer("a", 7))
     state.announce("10.0.0.1", 7022, b"", NOW, weight=4)
     entry = state.entry("a")
     assert entry is not None
@@ -106,7 +106,7 @@ def test_the_configured_weight_is_for_the_first_announcement() -> None:
 
 
 def test_write_is_stamped_later_than_the_value_it_replaces() -> None:
-    ahead, behind = announced("a", 7), RingState(Actor("b", 8), clock=HybridClock())
+    ahead, behind = announced("a", 7), RingState(Writer("b", 8), clock=HybridClock())
     ahead.update("a", 2, NOW + 3600)
     behind.merge(ahead.full(), NOW)
     assert behind.skew == pytest.approx(3600)
@@ -170,7 +170,7 @@ def test_invalid_write_raises_usage_error(write: Callable[[RingState], object], 
 
 
 def test_process_is_unannounced_until_it_announces_itself() -> None:
-    state = RingState(Actor("a", 7))
+    state = RingState(Writer("a", 7))
     assert state.verdict() is Verdict.UNANNOUNCED
     state.announce("10.0.0.1", 7022, b"", NOW)
     assert state.verdict() is Verdict.IN
@@ -216,7 +216,7 @@ def test_own_change_repeats_the_original_announcement() -> None:
     again = state.own_change()
     assert again is not None
     assert again.claim == Claim(7, 0, Rank.ALIVE, ready=True)
-    assert RingState(Actor("c", 1)).deliver(again, NOW) is ChangeOutcome.NEW
+    assert RingState(Writer("c", 1)).deliver(again, NOW) is ChangeOutcome.NEW
 
 
 def test_own_change_replaces_siblings_written_by_retired_boots() -> None:
@@ -224,7 +224,7 @@ def test_own_change_replaces_siblings_written_by_retired_boots() -> None:
     agree(a, b)
     a.update("b", 5, NOW)
     agree(a, b)
-    a, late = restarted(a, 9), RingState(Actor("c", 3))
+    a, late = restarted(a, 9), RingState(Writer("c", 3))
     agree(a, b)
     reports(a, b)
     assert a.retire() is not None
@@ -240,7 +240,7 @@ def test_own_change_replaces_siblings_written_by_retired_boots() -> None:
 
 
 def restarted(state: RingState, boot: int, safeguards: Safeguards = SAFE) -> RingState:
-    made = RingState(Actor(state.me.name, boot), safeguards=safeguards)
+    made = RingState(Writer(state.me.name, boot), safeguards=safeguards)
     made.merge(state.full(), NOW)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
@@ -262,7 +262,7 @@ def test_old_boots_retire_when_all_have_reported() -> None:
     change = a.retire()
     assert change is not None
     assert change.floor == 9
-    assert a.clock() == Clock({Actor("a", 9): 2, Actor("b", 8): 1}, {"a": 9})
+    assert a.clock() == Clock({Writer("a", 9): 2, Writer("b", 8): 1}, {"a": 9})
     assert b.deliver(change, NOW) is ChangeOutcome.NEW
     assert b.ring_digest == a.ring_digest
     assert a.retire() is None
@@ -314,7 +314,7 @@ def test_only_a_current_member_retires_boots_and_only_its_own() -> None:
     a.merge(announced("a", 11).full(), NOW)
     assert a.retire() is None
     assert a.verdict() is Verdict.SUPERSEDED
-    lonely = RingState(Actor("a", 12))
+    lonely = RingState(Writer("a", 12))
     lonely.merge(announced("a", 7).full(), NOW)
     assert lonely.retire() is None
     assert lonely.verdict() is Verdict.UNANNOUNCED
@@ -330,16 +330,16 @@ def test_without_the_reports_old_boots_retire_at_once() -> None:
 
 def test_clock_with_own_events_that_were_never_written_is_rejected() -> None:
     state = announced("a", 7)
-    assert state.accepts(Clock({Actor("a", 7): 1}, {}), 1)
-    assert not state.accepts(Clock({Actor("a", 7): 2}, {}), 1)
-    assert state.accepts(Clock({Actor("a", 6): 9}, {}), 1)
+    assert state.accepts(Clock({Writer("a", 7): 1}, {}), 1)
+    assert not state.accepts(Clock({Writer("a", 7): 2}, {}), 1)
+    assert state.accepts(Clock({Writer("a", 6): 9}, {}), 1)
 
 
 def test_state_too_large_for_a_frame_is_rejected() -> None:
     state = announced("a", 7)
-    counts = {Actor(f"x{number}", 1): 1 for number in range(65_535)}
+    counts = {Writer(f"x{number}", 1): 1 for number in range(65_535)}
     assert state.accepts(Clock(counts, {}), 1)
-    assert not state.accepts(Clock({**counts, Actor("y", 1): 1}, {}), 1)
+    assert not state.accepts(Clock({**counts, Writer("y", 1): 1}, {}), 1)
     assert state.accepts(Clock({}, {}), 100_000)
     assert not state.accepts(Clock({}, {}), 140_000)
 
@@ -351,6 +351,6 @@ def test_write_over_the_highest_stamp_does_not_overflow() -> None:
     [entry] = change.siblings.values()
     high = replace(entry, weighed=WriteStamp(top, "a", 7))
     b.merge(a.full(), NOW)
-    b.deliver(replace(change, dot=Dot(Actor("a", 7), 3), siblings={Dot(Actor("a", 7), 3): high}), NOW)
+    b.deliver(replace(change, dot=Dot(Writer("a", 7), 3), siblings={Dot(Writer("a", 7), 3): high}), NOW)
     [written] = b.update("a", 3, NOW).siblings.values()
     assert written.weighed.time == top
