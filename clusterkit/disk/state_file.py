@@ -65,7 +65,7 @@ class Saved:
     """The saved ring: its ID, this node's incarnation in it, and its packed state."""
 
     ring_id: str
-    boot: int
+    incarnation: int
     state: bytes
 
 
@@ -75,7 +75,7 @@ class StateFile:
     def __init__(self, directory: Path, name: str, file: SqliteFile) -> None:
         self.directory = directory
         self.name = name
-        self.boot = 0
+        self.incarnation = 0
         """The latest incarnation, or 0 if there is none yet."""
         self.saved: Saved | None = None
         """The values of the last `save`, in this run or an earlier one, or None after `clear`."""
@@ -125,20 +125,20 @@ class StateFile:
 
         For ``wall_ms`` and ``chance``, see `clusterkit.core.identity.draw_incarnation`.
         """
-        boot = draw_incarnation(wall_ms, chance, max(self.boot, after))
-        self._write(boot, self.saved)
-        return boot
+        incarnation = draw_incarnation(wall_ms, chance, max(self.incarnation, after))
+        self._write(incarnation, self.saved)
+        return incarnation
 
-    def save(self, ring_id: str, boot: int, state: bytes) -> None:
+    def save(self, ring_id: str, incarnation: int, state: bytes) -> None:
         """Replace the saved ring. It is on disk when this returns. Saving the same values again does no I/O."""
-        saved = Saved(ring_id, boot, bytes(state))
+        saved = Saved(ring_id, incarnation, bytes(state))
         if saved != self.saved or self._file.closed:
-            self._write(self.boot, saved)
+            self._write(self.incarnation, saved)
 
     def clear(self) -> None:
         """Remove the saved ring but keep the incarnation, after the node has left the ring or was removed from it."""
         if self.saved is not None or self._file.closed:
-            self._write(self.boot, None)
+            self._write(self.incarnation, None)
 
     def note_left(self, ring_id: str) -> None:
         """Record that the node has left a ring."""
@@ -189,13 +189,17 @@ class StateFile:
 
     # -- the file
 
-    def _write(self, boot: int, saved: Saved | None) -> None:
+    def _write(self, incarnation: int, saved: Saved | None) -> None:
         self._check_open()
-        row = [self.name, str(boot), *((saved.ring_id, str(saved.boot), saved.state) if saved else (None, None, None))]
+        row = [
+            self.name,
+            str(incarnation),
+            *((saved.ring_id, str(saved.incarnation), saved.state) if saved else (None, None, None)),
+        ]
         with _explained(self.directory), self._busy:
             self._check_open()
             self._db.execute(_WRITE, [*row, _digest(row)])  # one statement is one transaction
-        self.boot, self.saved = boot, saved
+        self.incarnation, self.saved = incarnation, saved
 
     def _check_open(self) -> None:
         if self._file.closed:
@@ -244,11 +248,11 @@ class StateFile:
         rows = self._db.execute(_READ).fetchall()
         if len(rows) != 1 or rows[0][-1] != _digest(rows[0][:-1]):
             raise _damaged(self.directory, "its content does not match its digest")
-        name, boot, ring, ring_boot, state, _ = rows[0]
+        name, incarnation, ring, ring_incarnation, state, _ = rows[0]
         if name != self.name and not (accepts is not None and accepts(name)):
             raise StateError(f"the state directory {self.directory} belongs to node {name!r}, not to {self.name!r}")
-        self.name, self.boot = name, int(boot)
-        self.saved = None if ring is None else Saved(ring, int(ring_boot), state)
+        self.name, self.incarnation = name, int(incarnation)
+        self.saved = None if ring is None else Saved(ring, int(ring_incarnation), state)
         if self._file.value("SELECT count(*) FROM sqlite_master WHERE name = 'left_ring'"):
             self.left = {left for (left,) in self._db.execute("SELECT ring FROM left_ring")}
 

@@ -1,4 +1,4 @@
-"""The ring messages shown in docs/contributing/wire.md, made by the real state machines with simple boots and times."""
+"""The ring messages shown in docs/contributing/wire.md, made by the real state machines with simple numbers."""
 
 import textwrap
 from functools import cache
@@ -35,7 +35,7 @@ from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import Delta
 from clusterkit.gossip.replication.state import RingState
 
-ALIVE = {boot: Claim(boot, 0, Rank.ALIVE, ready=True) for boot in (5, 6, 7)}
+ALIVE = {incarnation: Claim(incarnation, 0, Rank.ALIVE, ready=True) for incarnation in (5, 6, 7)}
 
 
 @cache

@@ -1,6 +1,6 @@
 """The events and effects of `FailureDetector`.
 
-Events are in the past tense, effects are imperatives. A member's incarnation (``boot``) is in its `Claim`. Events
+Events are in the past tense, effects are imperatives. A member's incarnation is in its `Claim`. Events
 that can outlive an incarnation (a refused dial, an accusation) name the incarnation that they refer to.
 """
 
@@ -43,11 +43,11 @@ class LinkLost:
 class DialRefused:
     """Nothing listens at a member's address. Other failed dials prove nothing.
 
-    ``boot`` comes from the ring entry whose address was dialled, because a later incarnation may listen elsewhere.
+    ``incarnation`` comes from the entry whose address was dialled, because a later incarnation may listen elsewhere.
     """
 
     name: str
-    boot: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +129,7 @@ class RefusalReported:
     """Another observer's dial was refused; see `DialRefused`."""
 
     name: str
-    boot: int
+    incarnation: int
     by: str
 
 
@@ -212,7 +212,7 @@ class ReportRefusal:
     """Report a refused dial to all members."""
 
     name: str
-    boot: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)

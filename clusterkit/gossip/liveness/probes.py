@@ -26,7 +26,7 @@ class ActiveProbe:
     number: int
     target: str
     of: tuple[int, int]
-    """The (boot, inc) of the target when the probe began. A failure says nothing about a later pair."""
+    """The (incarnation, inc) of the target when the probe began. A failure says nothing about a later pair."""
     sent: float
     due: float
     accuses: bool = True

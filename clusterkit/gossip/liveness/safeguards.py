@@ -33,7 +33,7 @@ class LivenessSafeguards:
     """A single refused dial is not a verdict while other members could confirm it."""
     refusal_window: bool = True
     """A refused dial is forgotten after a while."""
-    boots: bool = True
+    incarnations: bool = True
     """A refused dial counts only against the incarnation that was dialled."""
     tellers: bool = True
     """Only a few members report a verdict that all have reached."""

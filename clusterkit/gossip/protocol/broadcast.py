@@ -23,9 +23,9 @@ class Broadcast:
     []
     """
 
-    def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
+    def __init__(self, me: str, incarnation: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._spread = Fanout(me, boot, direct)  # numbers the news, and chooses its recipients
+        self._spread = Fanout(me, incarnation, direct)  # numbers the news, and chooses its recipients
         self._changes: list[Change] = []  # this list and the next two are emptied by `take`
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
@@ -46,9 +46,9 @@ class Broadcast:
         """Add a claim about a member, made by this node or by ``by``."""
         self._accusations.append(Accusation(name, claim, by or self._me))
 
-    def add_refusal(self, name: str, boot: int) -> None:
+    def add_refusal(self, name: str, incarnation: int) -> None:
         """Add a report that a member's address refused this node's connection."""
-        self._refusals.append(Refusal(name, boot, self._me))
+        self._refusals.append(Refusal(name, incarnation, self._me))
 
     # -- sending
 

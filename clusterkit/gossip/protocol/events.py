@@ -45,16 +45,16 @@ class GoodbyeReceived:
     """A node said goodbye: it ``left`` the ring, or only stopped."""
 
     name: str
-    boot: int
+    incarnation: int
     left: bool
 
 
 @dataclass(frozen=True, slots=True)
 class MessageReceived:
-    """A message arrived from the incarnation ``boot`` of a node."""
+    """A message arrived from this incarnation of the node ``name``."""
 
     name: str
-    boot: int
+    incarnation: int
     message: RingMessage
 
 

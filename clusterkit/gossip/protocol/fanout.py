@@ -33,9 +33,9 @@ class Fanout:
     [('b', 0), ('c', 0)]
     """
 
-    def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
+    def __init__(self, me: str, incarnation: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._number = boot  # so that two incarnations use different numbers
+        self._number = incarnation  # so that two incarnations use different numbers
         self._direct = direct
         self._seen: dict[tuple[str, int, int], None] = {}  # the origin, number and tree of recent news, oldest first
 

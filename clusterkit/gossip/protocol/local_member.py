@@ -26,12 +26,12 @@ class LocalMember:
         self._ring = ring
         self._wall = wall
         self._meta = meta
-        self._saved_boot = 0  # the highest incarnation of this name in the restored state; 0 without one
+        self._saved_incarnation = 0  # the highest incarnation of this name in the restored state; 0 without one
 
     def restore(self, saved: Full) -> None:
         """Merge the state that an earlier incarnation saved."""
         self._ring.merge(saved, self._wall())
-        self._saved_boot = known_in(saved, self._me.name).boot
+        self._saved_incarnation = known_in(saved, self._me.name).incarnation
 
     def announce(self, meta: bytes | None = None) -> Change:
         """Write this node's address and metadata into the ring."""
@@ -51,17 +51,17 @@ class LocalMember:
         self._ring.merge_claim(self._me.name, self.claim)
         return self.claim
 
-    def later_boot(self, full: Full) -> int | None:
+    def later_incarnation(self, full: Full) -> int | None:
         """Return the highest incarnation of this name that a seed knows, if this node must restart above it.
 
         The node must restart if the seed knows a later incarnation or has removed the current incarnation, or if the
         state restored from disk is older than the seed's. Otherwise the result is None.
         """
         me, known = self._me.incarnation, known_in(full, self._me.name)
-        is_late = known.boot > me or known.fence >= me
-        has_run_since_saving = known.boot != me and known.boot > self._saved_boot
-        is_stale = self._saved_boot != 0 and (has_run_since_saving or known.fence >= self._saved_boot)
-        return max(known.boot, known.fence) if is_late or is_stale else None
+        is_late = known.incarnation > me or known.fence >= me
+        has_run_since_saving = known.incarnation != me and known.incarnation > self._saved_incarnation
+        is_stale = self._saved_incarnation != 0 and (has_run_since_saving or known.fence >= self._saved_incarnation)
+        return max(known.incarnation, known.fence) if is_late or is_stale else None
 
 
 class LeaveAcks:

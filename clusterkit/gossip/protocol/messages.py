@@ -4,7 +4,7 @@
 
     HELLO      [0, name, boot, host, port, settled, change | nil, claim, about | nil, digests]
     HELLO_ACK  [1, full | nil]              accepted; with the state if the digests differ and the caller is not settled
-    CLOSED     [2, fence, known]            your boot is over: removed up to fence, or known up to known
+    CLOSED     [2, fence, known]            your incarnation is over: removed up to fence, or known up to known
     ABSENT     [3, boot, removed]           this run was removed or superseded, and has not joined again
     INVITE     [4]                          you were inserted again: join through me
     NEWS       [5, origin, number, tree, wanted, changes, accusations, refusals]
@@ -21,8 +21,8 @@
     PIECE      [16, index, count, bytes]    a part of a message that is too large for one record
     GOT_PIECE  [17, index]
 
-``digests`` are two 64-bit numbers, one of the ring and one of the claims about its
-members. docs/contributing/wire.md, "Ring messages".
+``boot`` is the sender's incarnation. ``digests`` are two 64-bit numbers, one of the ring and one of the claims about
+its members. See docs/contributing/wire.md, "Ring messages".
 """
 
 from collections.abc import Callable
@@ -73,7 +73,7 @@ class Closed:
 class Absent:
     """The answer of a former member. It was either ``removed``, and may be invited again, or superseded."""
 
-    boot: int
+    incarnation: int
     removed: bool
 
 
@@ -93,10 +93,10 @@ class Accusation:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The member ``by`` dialled the incarnation ``boot`` of a member, and nothing listens at its address."""
+    """The member ``by`` dialled this incarnation of the member ``name``, and nothing listens at its address."""
 
     name: str
-    boot: int
+    incarnation: int
     by: str
 
 
@@ -273,8 +273,8 @@ def _accusation(value: Any) -> Accusation:
 
 
 def _refusal(value: Any) -> Refusal:
-    name, boot, by = value
-    return Refusal(check_name(name), _u64(boot), check_name(by))
+    name, incarnation, by = value
+    return Refusal(check_name(name), _u64(incarnation), check_name(by))
 
 
 def _same(value: Any) -> Any:
@@ -308,7 +308,7 @@ _SHAPES: dict[int, tuple[type, tuple[_Field, ...]]] = {
             _FLAG,
             (_each(packing.pack_change), _many(packing.unpack_change)),
             (_each(lambda item: [item.name, packing.pack_claim(item.claim), item.by]), _many(_accusation)),
-            (_each(lambda item: [item.name, item.boot, item.by]), _many(_refusal)),
+            (_each(lambda item: [item.name, item.incarnation, item.by]), _many(_refusal)),
         ),
     ),
     6: (Got, (_NUMBER,)),
@@ -372,9 +372,9 @@ def _pack_hello(hello: Hello) -> list[Any]:
 
 
 def _unpack_hello(values: list[Any]) -> Hello:
-    name, boot, host, port, settled, change, claim, about, digests = values
-    node = NodeId(check_name(name), host, port, _u64(boot))
-    if type(port) is not int or parse_host_port(node.address) != (host, port) or not boot or not port:
+    name, incarnation, host, port, settled, change, claim, about, digests = values
+    node = NodeId(check_name(name), host, port, _u64(incarnation))
+    if type(port) is not int or parse_host_port(node.address) != (host, port) or not incarnation or not port:
         raise ValueError(f"invalid address of a node: {host!r}, {port!r}")
     return Hello(
         node, _flag(settled), _CHANGE[1](change), _claim(claim), packing.unpack_claim(about), _digests(digests)

@@ -2,11 +2,11 @@
 
 The two are separate. An `Entry` records what an administrator or a join decided, and a `Claim` records what failure
 detectors believe. Each change of an entry has a `Dot`: the n-th event of one incarnation of one node. No dot is used
-twice, because each incarnation (``boot``) is a separate `Writer`.
+twice, because each incarnation is a separate `Writer`.
 
 An entry has two parts: the member itself writes its address, administrators write its
 weight. Concurrent entries stay *siblings* and are resolved when they are read, each part
-separately: the address of the highest boot, the weight with the highest stamp. If whole entries
+separately: the address of the highest incarnation, the weight with the highest stamp. If whole entries
 competed, a new address could lose to a new weight, or the other way round.
 """
 
@@ -20,7 +20,7 @@ class Writer(NamedTuple):
     """One incarnation of one member, as the author of events. A restarted process is a different writer."""
 
     name: str
-    boot: int
+    incarnation: int
 
 
 class Dot(NamedTuple):
@@ -39,21 +39,21 @@ class WriteStamp(NamedTuple):
 
     time: int
     name: str
-    boot: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
     """The stored record of a member.
 
-    The member writes ``boot``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or
+    The member writes ``incarnation``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or
     empty); administrators write ``weighed`` and ``weight`` (1 to 1,000).
 
     >>> Entry(7, WriteStamp(1, "a", 7), "127.0.0.1", 7022, b"", WriteStamp(1, "a", 7), 1).port
     7022
     """
 
-    boot: int
+    incarnation: int
     announced: WriteStamp
     host: str
     port: int
@@ -63,7 +63,7 @@ class Entry:
 
 
 class Rank(IntEnum):
-    """How far an accusation has progressed. Of two claims with the same boot and ``inc``, the higher rank wins."""
+    """How far an accusation has progressed. For the same incarnation and ``inc``, the higher rank wins."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -74,21 +74,21 @@ class Rank(IntEnum):
 class Claim(NamedTuple):
     """A claim about a member's liveness. Claims are compared field by field, and the greatest wins.
 
-    Only the member itself raises ``inc``: to refute an accusation, and when ``ready``
-    changes. An accusation raises the rank and repeats the rest.
+    ``inc`` is a counter within one incarnation. Only the member itself raises it: to refute an accusation, and when
+    ``ready`` changes. An accusation raises the rank and repeats the rest.
 
     >>> max(Claim(7, 0, Rank.DOWN, False), Claim(7, 1, Rank.ALIVE, True)).rank
     <Rank.ALIVE: 0>
     """
 
-    boot: int
+    incarnation: int
     inc: int
     rank: Rank
     ready: bool
 
 
 def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
-    """Resolve concurrent entries: the newest address of the highest boot, and the newest weight.
+    """Resolve concurrent entries: the newest address of the highest incarnation, and the newest weight.
 
     No local clock is involved, so all replicas read equal siblings the same way. There must be
     at least one sibling.
@@ -100,6 +100,6 @@ def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
     ('10.0.0.2', 9)
     """
     entries = siblings.values()
-    node = max(entries, key=lambda entry: (entry.boot, entry.announced))
+    node = max(entries, key=lambda entry: (entry.incarnation, entry.announced))
     weight = max(entries, key=lambda entry: entry.weighed)
     return node if node.weighed == weight.weighed else replace(node, weighed=weight.weighed, weight=weight.weight)

@@ -1,8 +1,9 @@
 """The frames that replicas of the ring exchange: a change, a delta, or the full state.
 
 A `Clock` says which events a replica knows. Counts are contiguous: a count of n means that events 1 to n of that
-writer are known. A *floor* replaces the counts of all older boots of a name: their events count as known.
-The *horizon* does the same for former members, whose names are then dropped: a boot below it that has no count was removed.
+writer are known. A *floor* replaces the counts of all older incarnations of a name: their events count as known.
+The *horizon* does the same for former members, whose names are then dropped: an incarnation below it that has no count
+was removed.
 
 A `Change` is one event, and names the events that it depends on. A `Delta` has exactly what a replica with a given
 clock, its *base*, lacks. A `Full` is a whole state, which is also saved to the state file.
@@ -21,7 +22,7 @@ HORIZON = "clusterkit.horizon"
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """The known events: counts by writer, and by name the boot below which all events are known.
+    """The known events: counts by writer, and by name the incarnation below which all events are known.
 
     >>> clock = Clock({Writer("a", 7): 3}, {"a": 7})
     >>> clock.covers(Writer("a", 7), 3), clock.covers(Writer("a", 7), 4), clock.covers(Writer("a", 6), 99)
@@ -33,17 +34,17 @@ class Clock:
 
     @property
     def horizon(self) -> int:
-        """The boot below which former members may have been forgotten; 0 if none has been."""
+        """The incarnation below which former members may have been forgotten; 0 if none has been."""
         return self.floors.get(HORIZON, 0)
 
     def has_forgotten(self, writer: Writer) -> bool:
         """Return whether a writer is below the horizon and has no count, so that it cannot be a member (R14)."""
-        return writer.boot < self.horizon and writer not in self.counts
+        return writer.incarnation < self.horizon and writer not in self.counts
 
     def covers(self, writer: Writer, n: int) -> bool:
         """Return whether the n-th event of the writer is known."""
         is_counted = self.counts.get(writer, 0) >= n
-        return is_counted or writer.boot < self.floors.get(writer.name, 0) or self.has_forgotten(writer)
+        return is_counted or writer.incarnation < self.floors.get(writer.name, 0) or self.has_forgotten(writer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +52,8 @@ class Change:
     """One event about a name: the entries that the name has afterwards, and the events that its writer knew.
 
     ``context`` has the newest known event of each writer about the name, including this event and
-    the events that it replaced. ``fence`` is the highest removed boot of the name,
-    ``floor`` the boot below which its counts are retired.
+    the events that it replaced. ``fence`` is the highest removed incarnation of the name,
+    ``floor`` the incarnation below which its counts are retired.
     """
 
     dot: Dot
@@ -97,21 +98,21 @@ class Full:
 
 
 class Known(NamedTuple):
-    """The highest known boot of a name, and the highest removed one; 0 for none."""
+    """The highest known incarnation of a name, and the highest removed one; 0 for none."""
 
-    boot: int
+    incarnation: int
     fence: int
 
 
 def known_in(full: Full, name: str) -> Known:
     """Return what a received state knows of a name, without what this node knows itself."""
     fence = full.fences.get(name, 0)
-    boots = [fence, full.clock.floors.get(name, 0) - 1]
-    boots += [entry.boot for entry in full.entries.get(name, {}).values()]
-    boots += [writer.boot for writer in full.clock.counts if writer.name == name]
+    incarnations = [fence, full.clock.floors.get(name, 0) - 1]
+    incarnations += [entry.incarnation for entry in full.entries.get(name, {}).values()]
+    incarnations += [writer.incarnation for writer in full.clock.counts if writer.name == name]
     if name in full.claims:
-        boots.append(full.claims[name].boot)
-    return Known(max(*boots, 0), fence)
+        incarnations.append(full.claims[name].incarnation)
+    return Known(max(*incarnations, 0), fence)
 
 
 class ChangeOutcome(Enum):
@@ -120,7 +121,7 @@ class ChangeOutcome(Enum):
     NEW = "new"  # incorporated, with the parked changes that waited for it
     KNOWN = "known"  # incorporated before
     PARKED = "parked"  # depends on a missing change
-    CLOSED = "closed"  # dropped: its boot was removed or superseded
+    CLOSED = "closed"  # dropped: its incarnation was removed or superseded
 
 
 class Verdict(Enum):
@@ -128,7 +129,7 @@ class Verdict(Enum):
 
     IN = "in"
     REMOVED = "removed"  # stops writing, accusing and probing
-    SUPERSEDED = "superseded"  # a later boot of this name is known; stops as well
+    SUPERSEDED = "superseded"  # a later incarnation of this name is known; stops as well
     UNANNOUNCED = "unannounced"  # announces itself again
 
 
@@ -139,6 +140,6 @@ class Safeguards:
     causal_wait: bool = True  # a change waits for those that it depends on
     removal_frontier: bool = True  # a replica that lacks a forgotten removal gets the full state
     delta_base: bool = True  # a delta is applied only if its base clock is covered
-    fences: bool = True  # entries of removed boots are deleted wherever they appear
-    closed_boots: bool = True  # changes by removed or superseded boots are dropped
+    fences: bool = True  # entries of removed incarnations are deleted wherever they appear
+    closed_incarnations: bool = True  # changes by removed or superseded incarnations are dropped
     full_reports: bool = True  # old counts are retired only when all members have confirmed that they know them

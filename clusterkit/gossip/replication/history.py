@@ -1,11 +1,11 @@
 """The events that a replica knows, and each writer's last event about each name.
 
 The terms are those of docs/contributing/wire.md, "Ring messages": the counts of writers; the floor of each name,
-a boot below which all events count as known; the log, an index for deltas
+an incarnation below which all events count as known; the log, an index for deltas
 and contexts; and the frontier up to which removal records were forgotten.
 
 Counts only grow, by one event or by a join with another replica. A floor only rises, and drops the
-counts and log entries of older boots. Only for a former member below the horizon are all of these dropped.
+counts and log entries of older incarnations. Only for a former member below the horizon are all of these dropped.
 The frontier is local and never compared. The digest covers counts and floors; updating it is O(1).
 """
 
@@ -33,12 +33,12 @@ class ReplicaHistory:
     >>> history = ReplicaHistory()
     >>> history.record(Dot(Writer("a", 7), 1), "b")
     >>> history.covers(Writer("a", 7), 1), history.context("b")
-    (True, {Writer(name='a', boot=7): 1})
+    (True, {Writer(name='a', incarnation=7): 1})
     """
 
     def __init__(self) -> None:
         self.counts: dict[Writer, int] = {}  # a writer's events 1 to n are known, without gaps
-        self.floors: dict[str, int] = {}  # all events of a name's boots below this one count as known
+        self.floors: dict[str, int] = {}  # all events of a name's incarnations below this one count as known
         self.current = Clock(self.counts, self.floors)
         """Counts and floors as a clock that follows their changes."""
         # the last event of each writer about each name; only writers in `counts`
@@ -46,7 +46,7 @@ class ReplicaHistory:
         self.forgotten: dict[Writer, int] = {}  # the frontier: each writer's highest event dropped from the log
         self.digest = 0  # the XOR of a hash of each count and floor
         self._about: dict[str, dict[Writer, int]] = {}  # the log, by name
-        self._boots: dict[str, set[int]] = {}  # the keys of `counts`, by name
+        self._incarnations: dict[str, set[int]] = {}  # the keys of `counts`, by name
 
     # -- reading
 
@@ -61,16 +61,16 @@ class ReplicaHistory:
     def covers_clock(self, clock: Clock) -> bool:
         """Return whether everything that ``clock`` covers is known."""
         return all(self.covers(writer, n) for writer, n in clock.counts.items()) and all(
-            self.floors.get(name, 0) >= boot for name, boot in clock.floors.items()
+            self.floors.get(name, 0) >= incarnation for name, incarnation in clock.floors.items()
         )
 
     def context(self, name: str) -> dict[Writer, int]:
         """Return each writer's last logged event about the name."""
         return dict(self._about.get(name, _NOTHING))
 
-    def boots(self, name: str) -> Iterable[int]:
-        """Return the boots of the name that have a count."""
-        return self._boots.get(name, ())
+    def incarnations(self, name: str) -> Iterable[int]:
+        """Return the incarnations of the name that have a count."""
+        return self._incarnations.get(name, ())
 
     def logged(self) -> Collection[str]:
         """Return the names that have log entries."""
@@ -100,8 +100,8 @@ class ReplicaHistory:
         for writer, n in clock.counts.items():  # before the horizon rises, which would cover them
             if not self.covers(writer, n):
                 self._count(writer, n)
-        for name, boot in clock.floors.items():
-            self.raise_floor(name, boot)
+        for name, incarnation in clock.floors.items():
+            self.raise_floor(name, incarnation)
         if clock.horizon:
             self.drop_writers(filter(clock.has_forgotten, self.counts))
         for writer, names in log.items():
@@ -110,14 +110,14 @@ class ReplicaHistory:
         for writer, n in forgotten.items():
             self._forget_to(writer, n)
 
-    def raise_floor(self, name: str, boot: int) -> None:
-        """Count all events of older boots of the name as known, and drop their counts."""
+    def raise_floor(self, name: str, incarnation: int) -> None:
+        """Count all events of older incarnations of the name as known, and drop their counts."""
         old = self.floors.get(name, 0)
-        if boot <= old:
+        if incarnation <= old:
             return
-        self.floors[name] = boot
-        self.digest ^= (hash64("floor", name, old) if old else 0) ^ hash64("floor", name, boot)
-        self.drop_writers(Writer(name, known) for known in self.boots(name) if known < boot)
+        self.floors[name] = incarnation
+        self.digest ^= (hash64("floor", name, old) if old else 0) ^ hash64("floor", name, incarnation)
+        self.drop_writers(Writer(name, known) for known in self.incarnations(name) if known < incarnation)
 
     def drop_writers(self, writers: Iterable[Writer]) -> None:
         """Drop the counts and logs of writers that a floor or the horizon covers."""
@@ -127,7 +127,7 @@ class ReplicaHistory:
     def drop_name(self, name: str) -> None:
         """Drop all that is left of a name without counts."""
         self.forget(name)
-        self._boots.pop(name, None)
+        self._incarnations.pop(name, None)
         if floor := self.floors.pop(name, 0):
             self.digest ^= hash64("floor", name, floor)
 
@@ -140,7 +140,7 @@ class ReplicaHistory:
     def _count(self, writer: Writer, n: int) -> None:
         old = self.counts.get(writer, 0)
         self.counts[writer] = n
-        self._boots.setdefault(writer.name, set()).add(writer.boot)
+        self._incarnations.setdefault(writer.name, set()).add(writer.incarnation)
         self.digest ^= (hash64("count", *writer, old) if old else 0) ^ hash64("count", *writer, n)
 
     def _note(self, writer: Writer, name: str, n: int) -> None:
@@ -154,7 +154,7 @@ class ReplicaHistory:
             self.forgotten[writer] = n
 
     def _drop(self, writer: Writer) -> None:
-        self._boots[writer.name].discard(writer.boot)
+        self._incarnations[writer.name].discard(writer.incarnation)
         self.digest ^= hash64("count", *writer, self.counts.pop(writer))
         self.forgotten.pop(writer, None)
         for name in self.log.pop(writer, {}):

@@ -1,9 +1,9 @@
 """The members as one replica stores them: entries with their siblings, fences, and claims.
 
 The terms are those of docs/contributing/wire.md, "Ring messages". A name is *visible* while it has an
-entry. A fence is the highest removed boot of a name: entries up to that boot are deleted wherever they
-appear. A fence is kept until the horizon replaces it. A claim counts only if its boot is
-not older than the boot of the entry.
+entry. A fence is the highest removed incarnation of a name: entries up to that incarnation are deleted wherever they
+appear. A fence is kept until the horizon replaces it. A claim counts only if its incarnation is
+not older than the incarnation of the entry.
 
 Digests, the view hash and the resolved entries are updated with every change, in
 O(1) and O(siblings); names are listed in order.
@@ -25,7 +25,7 @@ _NO_CLAIM = Claim(0, 0, Rank.ALIVE, ready=False)
 class RingMap:
     """Entries, fences and claims of all names.
 
-    ``view`` is a hash of the boots of visible names and of all fences. Members must agree on it to
+    ``view`` is a hash of the incarnations of visible names and of all fences. Members must agree on it to
     retire old counts.
     """
 
@@ -37,7 +37,7 @@ class RingMap:
         """In the order in which this replica learned of the removals."""
         self._siblings: SortedDict[str, Mapping[Dot, Entry]] = SortedDict()  # only visible names; no value is empty
         self._entries: dict[str, Entry] = {}  # the resolved entry of each name in `_siblings`
-        self._claims: dict[str, Claim] = {}  # the highest claim about each name, even if its boot is outdated
+        self._claims: dict[str, Claim] = {}  # the highest claim about each name, even if its incarnation is outdated
         self._counted: dict[str, Claim] = {}  # the claims in the digest, as `claim` returns them, of visible names
         self._strangers: dict[str, None] = {}  # names with a claim that are not visible, the oldest first
         self._changed: dict[str, None] = {}  # the names that `take_changed` will return
@@ -64,19 +64,21 @@ class RingMap:
         return self._siblings.get(name, _NONE)
 
     def claim(self, name: str) -> Claim:
-        """Return the current claim about a name: alive and not ready, if there is none about its boot."""
+        """Return the current claim about a name: alive and not ready, if there is none about its incarnation."""
         stored, entry = self._claims.get(name, _NO_CLAIM), self._entries.get(name)
-        return stored if entry is None or stored.boot >= entry.boot else Claim(entry.boot, 0, Rank.ALIVE, ready=False)
+        if entry is None or stored.incarnation >= entry.incarnation:
+            return stored
+        return Claim(entry.incarnation, 0, Rank.ALIVE, ready=False)
 
     def stored_claim(self, name: str) -> Claim | None:
-        """Return the stored claim about a name; None if its boot is older than the entry's."""
+        """Return the stored claim about a name; None if its incarnation is older than the entry's."""
         entry, stored = self._entries.get(name), self._claims.get(name)
-        return None if stored is None or (entry is not None and stored.boot < entry.boot) else stored
+        return None if stored is None or (entry is not None and stored.incarnation < entry.incarnation) else stored
 
-    def boot(self, name: str) -> int:
-        """Return the highest boot of a name in its fence, entries and claim; 0 for none."""
-        boots = [entry.boot for entry in self.siblings(name).values()]
-        return max(self.fences.get(name, 0), self._claims.get(name, _NO_CLAIM).boot, *boots, 0)
+    def incarnation(self, name: str) -> int:
+        """Return the highest incarnation of a name in its fence, entries and claim; 0 for none."""
+        incarnations = [entry.incarnation for entry in self.siblings(name).values()]
+        return max(self.fences.get(name, 0), self._claims.get(name, _NO_CLAIM).incarnation, *incarnations, 0)
 
     def take_changed(self) -> list[str]:
         """Return and reset the names that changed since the last call, in the order of their first change."""
@@ -86,9 +88,9 @@ class RingMap:
     # -- writing
 
     def set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
-        """Replace the entries of a name; entries of removed boots are dropped."""
+        """Replace the entries of a name; entries of removed incarnations are dropped."""
         fence = self.fences.get(name, 0) if self._fenced else 0
-        live = {dot: entry for dot, entry in siblings.items() if entry.boot > fence}
+        live = {dot: entry for dot, entry in siblings.items() if entry.incarnation > fence}
         before = self.siblings(name)
         if live.keys() == before.keys():
             return
@@ -101,22 +103,22 @@ class RingMap:
             del self._siblings[name]
         self._changed[name] = None
 
-    def raise_fence(self, name: str, boot: int) -> None:
-        """Count the boots of the name up to this one as removed."""
-        if boot > self.fences.get(name, 0):
+    def raise_fence(self, name: str, incarnation: int) -> None:
+        """Count the incarnations of the name up to this one as removed."""
+        if incarnation > self.fences.get(name, 0):
             self.drop_fence(name)
-            self.fences[name] = boot
-            self._toggle_fence(name, boot)
+            self.fences[name] = incarnation
+            self._toggle_fence(name, incarnation)
             self._changed[name] = None
             self.set_siblings(name, self.siblings(name))
 
     def drop_fence(self, name: str) -> None:
-        """Forget that boots of the name were removed."""
-        if boot := self.fences.pop(name, 0):
-            self._toggle_fence(name, boot)
+        """Forget that incarnations of the name were removed."""
+        if incarnation := self.fences.pop(name, 0):
+            self._toggle_fence(name, incarnation)
 
-    def _toggle_fence(self, name: str, boot: int) -> None:
-        hashed = hash64("fence", name, boot)
+    def _toggle_fence(self, name: str, incarnation: int) -> None:
+        hashed = hash64("fence", name, incarnation)
         self.digest ^= hashed
         self.view ^= hashed
 
@@ -134,9 +136,9 @@ class RingMap:
         before = self._entries.pop(name, None)
         if entry is not None:
             self._entries[name] = entry
-        boot, old = (0 if version is None else version.boot for version in (entry, before))
-        if boot != old:
-            self.view ^= (hash64("boot", name, old) if old else 0) ^ (hash64("boot", name, boot) if boot else 0)
+        new, old = (0 if version is None else version.incarnation for version in (entry, before))
+        if new != old:
+            self.view ^= (hash64("boot", name, old) if old else 0) ^ (hash64("boot", name, new) if new else 0)
         self._read_claim(name)
 
     def _read_claim(self, name: str) -> None:

@@ -1,8 +1,8 @@
 """Pack the ring's frames into plain lists for msgpack, and unpack them from untrusted input.
 
 A frame begins with its *table*: the names that occur in it, in order, each with its
-boots. The rest of the frame refers to names and writers by number, so that a full state
-takes about 90 bytes per member.
+incarnations. The rest of the frame refers to names and writers by number, so that a full state
+takes about 90 bytes per member. As in docs/contributing/wire.md, a field that holds an incarnation is called ``boot``.
 
 ::
 
@@ -54,16 +54,19 @@ class _Table:
     """The numbers of the names and writers in a frame to pack."""
 
     def __init__(self, names: Iterable[str], writers: Iterable[Writer]) -> None:
-        boots: dict[str, list[int]] = {name: [] for name in names}
-        for name, boot in sorted(set(writers)):
-            boots.setdefault(name, []).append(boot)
-        self._boots = dict(sorted(boots.items()))
-        self.name = {name: number for number, name in enumerate(self._boots)}
-        self.writers = [Writer(name, boot) for name, its in self._boots.items() for boot in its]
+        incarnations: dict[str, list[int]] = {name: [] for name in names}
+        for name, incarnation in sorted(set(writers)):
+            incarnations.setdefault(name, []).append(incarnation)
+        self._incarnations = dict(sorted(incarnations.items()))
+        self.name = {name: number for number, name in enumerate(self._incarnations)}
+        self.writers = [Writer(name, incarnation) for name, its in self._incarnations.items() for incarnation in its]
         self.writer = {writer: number for number, writer in enumerate(self.writers)}
 
     def pack(self) -> list[Any]:
-        return [list(self._boots), [(its[0] if its else 0) if len(its) < 2 else its for its in self._boots.values()]]
+        return [
+            list(self._incarnations),
+            [(its[0] if its else 0) if len(its) < 2 else its for its in self._incarnations.values()],
+        ]
 
     def clock(self, clock: Clock) -> list[Any]:
         return [[clock.counts.get(writer, 0) for writer in self.writers], self.by_name(clock.floors)]
@@ -79,18 +82,18 @@ class _Table:
 
     def _sibling(self, dot: Dot, entry: Entry) -> list[Any]:
         announced, weighed = self._stamp(entry.announced), self._stamp(entry.weighed)
-        own = (entry.boot, *announced, entry.host, entry.port, entry.meta)
+        own = (entry.incarnation, *announced, entry.host, entry.port, entry.meta)
         return [self.writer[dot.writer], dot.n, *own, *weighed, entry.weight]
 
     def _stamp(self, stamp: WriteStamp) -> tuple[int, int]:
-        return stamp.time, self.writer[Writer(stamp.name, stamp.boot)]
+        return stamp.time, self.writer[Writer(stamp.name, stamp.incarnation)]
 
 
 def _writers_of(siblings: _Siblings) -> Iterator[Writer]:
     for dot, entry in siblings.items():
         yield dot.writer
-        yield Writer(entry.announced.name, entry.announced.boot)
-        yield Writer(entry.weighed.name, entry.weighed.boot)
+        yield Writer(entry.announced.name, entry.announced.incarnation)
+        yield Writer(entry.weighed.name, entry.weighed.incarnation)
 
 
 def pack_claim(claim: Claim | None) -> list[Any] | None:
@@ -99,7 +102,7 @@ def pack_claim(claim: Claim | None) -> list[Any] | None:
     >>> pack_claim(Claim(7, 1, Rank.DOWN, False))
     [7, 1, 2, False]
     """
-    return None if claim is None else [claim.boot, claim.inc, int(claim.rank), claim.ready]
+    return None if claim is None else [claim.incarnation, claim.inc, int(claim.rank), claim.ready]
 
 
 def pack_clock(clock: Clock) -> list[Any]:
@@ -189,12 +192,12 @@ class _Tables:
     """The names and writers of a frame to unpack, by their numbers."""
 
     def __init__(self, body: Any) -> None:
-        names, boots = _fields(body, 2)
+        names, incarnations = _fields(body, 2)
         self.names = [check_name(name) for name in _list(names)]
         self.writers = [
-            Writer(name, _int(boot, 1))
-            for name, its in zip(self.names, _list(boots), strict=True)
-            for boot in (_list(its) if type(its) is list else [its] if its else [])
+            Writer(name, _int(incarnation, 1))
+            for name, its in zip(self.names, _list(incarnations), strict=True)
+            for incarnation in (_list(its) if type(its) is list else [its] if its else [])
         ]
         if len(self.writers) > _MAX_ITEMS or len(set(self.names)) < len(names):
             raise ValueError("the table has too many writers, or a name twice")
@@ -219,12 +222,12 @@ class _Tables:
     def siblings(self, body: Any) -> dict[Dot, Entry]:
         return dict(self._sibling(*_fields(sibling, 11)) for sibling in _list(body))
 
-    def _sibling(self, writer: Any, n: Any, boot: Any, *parts: Any) -> tuple[Dot, Entry]:
+    def _sibling(self, writer: Any, n: Any, incarnation: Any, *parts: Any) -> tuple[Dot, Entry]:
         time, announcer, host, port, meta, weighed, weigher, weight = parts
         if type(host) is not str or type(meta) is not bytes or len(meta) > MAX_META:
             raise TypeError("invalid host or metadata of an entry")
         parse_host_port(format_host_port(host, _int(port, 1, 65_535)))
-        own = (_int(boot, 1), self._stamp(time, announcer), host, port, meta)
+        own = (_int(incarnation, 1), self._stamp(time, announcer), host, port, meta)
         entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MAX_WEIGHT))
         return Dot(self.writer(writer), _int(n, 1)), entry
 
@@ -245,10 +248,10 @@ def unpack_claim(body: Any) -> Claim | None:
     """Unpack a claim."""
     if body is None:
         return None
-    boot, inc, rank, ready = _fields(body, 4)
+    incarnation, inc, rank, ready = _fields(body, 4)
     if type(ready) is not bool:
         raise TypeError("ready must be true or false")
-    return Claim(_int(boot, 1), _int(inc), Rank(_int(rank)), ready)
+    return Claim(_int(incarnation, 1), _int(inc), Rank(_int(rank)), ready)
 
 
 def unpack_clock(body: Any) -> Clock:

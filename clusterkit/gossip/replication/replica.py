@@ -121,21 +121,21 @@ class Replica:
         return self.history.digest ^ self.map.digest
 
     def known(self, name: str) -> int:
-        """Return the highest boot of the name that is known in any way; 0 for none."""
-        return max(self.map.boot(name), self.history.floors.get(name, 0) - 1, *self.history.boots(name))
+        """Return the highest incarnation of the name that is known in any way; 0 for none."""
+        return max(self.map.incarnation(name), self.history.floors.get(name, 0) - 1, *self.history.incarnations(name))
 
-    def closed(self, name: str, boot: int) -> bool:
-        """Return whether that boot was removed or superseded: its messages are ignored (R10)."""
-        return boot <= self.fence(name, boot) or boot < self.known(name)
+    def closed(self, name: str, incarnation: int) -> bool:
+        """Return whether that incarnation was removed or superseded: its messages are ignored (R10)."""
+        return incarnation <= self.fence(name, incarnation) or incarnation < self.known(name)
 
-    def fence(self, name: str, boot: int = 0) -> int:
-        """Return the highest removed boot of the name; 0 for none.
+    def fence(self, name: str, incarnation: int = 0) -> int:
+        """Return the highest removed incarnation of the name; 0 for none.
 
-        The fences of former members below the horizon are forgotten. If ``boot`` belongs to such a member, the result
-        is ``boot`` itself.
+        The fences of former members below the horizon are forgotten. If ``incarnation`` belongs to such a member, the
+        result is ``incarnation`` itself.
         """
-        is_forgotten = self.history.current.has_forgotten(Writer(name, boot)) and boot >= self.known(name)
-        return boot if is_forgotten else self.map.fences.get(name, 0)
+        is_forgotten = self.history.current.has_forgotten(Writer(name, incarnation)) and incarnation >= self.known(name)
+        return incarnation if is_forgotten else self.map.fences.get(name, 0)
 
     # -- one change
 
@@ -154,7 +154,7 @@ class Replica:
         """Incorporate, park or drop one change (R3, R10); add to ``ready`` the changes that can follow."""
         if self.history.covers(*change.dot):
             return ChangeOutcome.KNOWN
-        if self._safe.closed_boots and self.closed(*change.dot.writer):
+        if self._safe.closed_incarnations and self.closed(*change.dot.writer):
             return ChangeOutcome.CLOSED
         blocker = self._blocker(change) if self._safe.causal_wait else None
         if blocker is not None:
@@ -264,10 +264,12 @@ class Replica:
 
     def _set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
         """Store entries, but drop any entry of a forgotten member. A stale peer may have copied it into its event."""
-        if not self.history.boots(name):
+        if not self.history.incarnations(name):
             horizon = self.history.current.horizon
             siblings = {
-                dot: entry for dot, entry in siblings.items() if entry.boot >= horizon or entry.announced.name != name
+                dot: entry
+                for dot, entry in siblings.items()
+                if entry.incarnation >= horizon or entry.announced.name != name
             }
         self.map.set_siblings(name, siblings)
 
@@ -292,14 +294,16 @@ class Replica:
         """Raise the horizon above some former members, and drop all records of them (R14)."""
         horizon = 1 + max(self.history.current.horizon, *map(self.known, names))
         self.history.raise_floor(HORIZON, horizon)
-        self.history.drop_writers(Writer(name, boot) for name in names for boot in self.history.boots(name))
+        self.history.drop_writers(
+            Writer(name, incarnation) for name in names for incarnation in self.history.incarnations(name)
+        )
         self._drop_forgotten_names()
 
     def _drop_forgotten_names(self) -> None:
         history, fences = self.history, self.map.fences
         for name in sorted({*fences, *history.floors, *history.logged()}):
             is_old = max(fences.get(name, 0), history.floors.get(name, 0)) < history.current.horizon
-            if is_old and name not in self.map and not history.boots(name):
+            if is_old and name not in self.map and not history.incarnations(name):
                 history.drop_name(name)
                 self.map.drop_fence(name)
 

@@ -6,8 +6,8 @@ they follow. tests/simulation/membership/ring_model.py lists the invariants.
 
 - A write is applied immediately and returned as a `Change` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.
-- A process that was removed, or superseded by a later boot of its name, writes nothing.
-- An incarnation (boot) is never resumed: each one is a separate `Writer` with its own counts.
+- A process that was removed, or superseded by a later incarnation of its name, writes nothing.
+- An incarnation is never resumed: each one is a separate `Writer` with its own counts.
 
 ``wall`` is Unix time in seconds; it only decides between concurrent updates of one entry.
 Updating digests costs O(1) per change, a change O(siblings + writers of the
@@ -24,7 +24,7 @@ from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer,
 from clusterkit.gossip.replication.frames import Change, Clock, Full, Safeguards, Verdict
 from clusterkit.gossip.replication.replica import Replica
 
-_TOP_BOOT = (1 << 64) - 1
+_TOP_INCARNATION = (1 << 64) - 1
 _TOP_TIME = (1 << 64) - (1 << 32)  # of a stamp that others accept
 MAX_NAMES = 65_536  # names or writers in one frame
 _SAFE = Safeguards()
@@ -72,7 +72,7 @@ class RingState(Replica):
         return self.map.siblings(name)
 
     def claim(self, name: str) -> Claim:
-        """Return the current claim about a name (R5a): alive and not ready, if there is none about its boot."""
+        """Return the current claim about a name (R5a): alive and not ready, if there is none about its incarnation."""
         return self.map.claim(name)
 
     @property
@@ -91,17 +91,17 @@ class RingState(Replica):
         return len(self.parking)
 
     def view_hash(self) -> int:
-        """Return a 64-bit hash of the visible names with their boots, and of the fences."""
+        """Return a 64-bit hash of the visible names with their incarnations, and of the fences."""
         return self.map.view
 
     def verdict(self) -> Verdict:
         """Return whether this process is a member, according to the state that it has received so far (R11)."""
-        if self.fence(self.me.name) >= self.me.boot:
+        if self.fence(self.me.name) >= self.me.incarnation:
             return Verdict.REMOVED
-        if self.known(self.me.name) > self.me.boot:
+        if self.known(self.me.name) > self.me.incarnation:
             return Verdict.SUPERSEDED
         own = self.siblings(self.me.name).values()
-        return Verdict.IN if any(entry.boot == self.me.boot for entry in own) else Verdict.UNANNOUNCED
+        return Verdict.IN if any(entry.incarnation == self.me.incarnation for entry in own) else Verdict.UNANNOUNCED
 
     def take_changed(self) -> list[str]:
         """Return and reset the names whose entry, fence or claim changed since the last call, in order, each once."""
@@ -114,10 +114,10 @@ class RingState(Replica):
         return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
 
     def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
-        """Add a node on a user's request, with a boot below any incarnation that will join (R6a)."""
+        """Add a node on a user's request, with a lower incarnation than any process that will join (R6a)."""
         if name in self:
             raise UsageError(f"{name!r} is already a member")
-        if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_BOOT:
+        if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_INCARNATION:
             raise UsageError(f"{name!r} cannot be inserted again: no incarnation is higher than the removed one")
         return self._enter(Writer(name, removed + 1), host, port, meta, wall, weight)
 
@@ -127,12 +127,12 @@ class RingState(Replica):
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
     def remove(self, name: str, *, automatic: bool = False) -> Change:
-        """Remove a member, with all its known boots (R6). The fence tells whether the removal was ``automatic``."""
+        """Remove all known incarnations of a member (R6). The fence tells whether the removal was ``automatic``."""
         if name == self.me.name:
             raise UsageError("a member cannot remove itself: use leave()")
         self._visible(name)
         known = self.known(name)
-        fence = min(automatic_fence(known), _TOP_BOOT) if automatic else known
+        fence = min(automatic_fence(known), _TOP_INCARNATION) if automatic else known
         return self._write(name, None, fence=fence)
 
     def leave(self) -> Change:
@@ -148,7 +148,7 @@ class RingState(Replica):
         """Return the newest change by this process about itself, with its current claim.
 
         None if this process is not in the ring. The change is kept rather than made again from the
-        current entry, because the boots that it replaced may be retired and in no log.
+        current entry, because the incarnations that it replaced may be retired and in no log.
         """
         if self._own_change is None or self.verdict() is not Verdict.IN:
             return None
@@ -170,7 +170,7 @@ class RingState(Replica):
             weighed = weighed or stamp
         else:  # a new address keeps the weight
             weighed, weight = before.weighed, before.weight
-        return self._write(who.name, Entry(who.boot, stamp, host, port, meta, weighed, weight))
+        return self._write(who.name, Entry(who.incarnation, stamp, host, port, meta, weighed, weight))
 
     def _visible(self, name: str) -> Entry:
         entry = self.entry(name)
@@ -206,7 +206,7 @@ class RingState(Replica):
         self.history.record(dot, name)
         self.map.raise_fence(name, fence)
         if retired:
-            self.history.raise_floor(name, self.me.boot)
+            self.history.raise_floor(name, self.me.incarnation)
         self.map.set_siblings(name, {} if entry is None else {dot: entry})
         change = self._change(dot, name, context)
         if name == self.me.name:
@@ -220,13 +220,13 @@ class RingState(Replica):
     # -- agreement on retirement (R9)
 
     def retire(self) -> Change | None:
-        """Retire the counts of this name's older boots.
+        """Retire the counts of this name's older incarnations.
 
         Returns None if there are none, or if some member has not reported since the view last changed. Events of
-        those boots that only that member knows would otherwise be lost.
+        those incarnations that only that member knows would otherwise be lost.
         """
-        name, boot = self.me
-        old = [Writer(name, known) for known in self.history.boots(name) if known < boot]
+        name, incarnation = self.me
+        old = [Writer(name, known) for known in self.history.incarnations(name) if known < incarnation]
         entry = self.entry(name)
         if not old or entry is None or self.verdict() is not Verdict.IN or not self._all_reported():
             return None
@@ -273,12 +273,13 @@ class RingState(Replica):
     def full_for(self, joining: Writer, change: Change | None) -> Full:
         """Return the full state for a node that joins with that change about itself.
 
-        If its boot is below the horizon, or it has restored the state of a forgotten boot, the state gets a fence for it.
-        A node of any release then starts again above the fence, without what it has restored (R12).
+        If its incarnation is below the horizon, or it has restored the state of a forgotten incarnation, the state
+        gets a fence for it. A node of any release then starts again above the fence, without what it has restored
+        (R12).
         """
         full, clock = self.full(), self.history.current
-        boots = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]
-        if not any(map(clock.has_forgotten, boots)):
+        writers = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]
+        if not any(map(clock.has_forgotten, writers)):
             return full
         return replace(full, fences={**full.fences, joining.name: max(clock.horizon, self.fence(joining.name))})
 

@@ -167,7 +167,7 @@ async def test_an_outdated_seed_fails_the_join_without_changing_the_joiner_id(st
     a = await start_node("a")
     b = await start_node("b", ring=None)
     before = b.id
-    b.kernel.links.learn_boot("a", a.id.incarnation + 1)
+    b.kernel.links.learn_incarnation("a", a.id.incarnation + 1)
     with pytest.raises(OldIncarnation, match="earlier incarnation of 'a'"):
         await b.ring.join("test", seeds=[a.id.address], timeout=30)
     assert b.id == before
@@ -177,7 +177,7 @@ async def test_a_joiner_whose_clock_went_back_takes_a_greater_incarnation(start_
     a = await start_node("a")
     b = await start_node("b", ring=None)
     later = b.id.incarnation + (1 << 40)
-    a.kernel.links.learn_boot("b", later)
+    a.kernel.links.learn_incarnation("b", later)
     await b.ring.join("test", seeds=[a.id.address], timeout=30)
     assert b.id.incarnation > later
     await eventually(lambda: a.ring.get("b") == b.id)

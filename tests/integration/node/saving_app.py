@@ -10,7 +10,7 @@ from pathlib import Path
 from clusterkit.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
 
-WALL = 1_767_225_600_000  # ms; the clock stands still, so that boots differ by the file alone
+WALL = 1_767_225_600_000  # ms; the clock stands still, so that incarnations differ by the file alone
 SIZE = 400_000
 
 
@@ -31,13 +31,13 @@ def save(state: StateFile) -> None:
     number = int(state.saved.state[:10]) if state.saved else 0
     while True:
         number += 1
-        state.save("demo", state.boot, content(number))
+        state.save("demo", state.incarnation, content(number))
         tell(number)
 
 
 def hold(state: StateFile) -> None:
     """Do nothing until stdin ends."""
-    tell(state.boot)
+    tell(state.incarnation)
     sys.stdin.read()
 
 
@@ -51,14 +51,14 @@ def fill(state: StateFile) -> None:
     unlimited = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (SIZE * 3, unlimited[1]))
     try:
-        state.save("demo", state.boot, content(2) * 8)
+        state.save("demo", state.incarnation, content(2) * 8)
     except StateError as error:
         tell(error)
-    tell(state.saved == Saved("demo", state.boot, content(1)))
-    state.save("demo", state.boot, content(3))
+    tell(state.saved == Saved("demo", state.incarnation, content(1)))
+    state.save("demo", state.incarnation, content(3))
     resource.setrlimit(resource.RLIMIT_FSIZE, unlimited)
-    state.save("demo", state.boot, content(4) * 4)
-    tell(state.saved == Saved("demo", state.boot, content(4) * 4))
+    state.save("demo", state.incarnation, content(4) * 4)
+    tell(state.saved == Saved("demo", state.incarnation, content(4) * 4))
 
 
 TASKS: dict[str, Callable[[StateFile], None]] = {"save": save, "hold": hold, "fill": fill}

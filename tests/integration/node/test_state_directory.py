@@ -105,10 +105,10 @@ def test_exactly_one_of_several_concurrent_processes_gets_the_directory(tmp_path
 @pytest.mark.slow
 def test_a_kill_during_a_save_leaves_the_old_or_the_new_state(tmp_path: Path) -> None:
     directory, rng = tmp_path / "state", random.Random(6)
-    boots, saved, amid = [0], Saved("", 0, content(0)), 0
+    incarnations, saved, amid = [0], Saved("", 0, content(0)), 0
     for kill in range(KILLS):
         with process(directory, "save") as child:
-            boots.append(int(line(child)))
+            incarnations.append(int(line(child)))
             told = [int(line(child)) for _ in range(rng.randrange(4))]
             if kill % 2:
                 wait_until_hot(directory)
@@ -117,10 +117,10 @@ def test_a_kill_during_a_save_leaves_the_old_or_the_new_state(tmp_path: Path) ->
         amid += is_hot(directory)
         last = told[-1] if told else number_of(saved)
         with StateFile.open(directory, "a") as state:
-            assert state.boot == boots[-1] == draw_incarnation(WALL, 0, after=boots[-2])
+            assert state.incarnation == incarnations[-1] == draw_incarnation(WALL, 0, after=incarnations[-2])
             found = state.saved or saved
         assert number_of(found) in (last, last + 1)
-        assert found == saved or found == Saved("demo", boots[-1], content(number_of(found)))
+        assert found == saved or found == Saved("demo", incarnations[-1], content(number_of(found)))
         saved = found
     assert amid > KILLS // 10, "hardly a kill hit a save: this test showed nothing"
 
@@ -167,7 +167,7 @@ def test_a_full_disk_fails_the_save_and_keeps_the_previous_state(tmp_path: Path)
     assert told[0].startswith(f"cannot use the state directory {tmp_path}: ")
     assert told[1:] == ["True", "True"]
     with StateFile.open(tmp_path, "a") as state:
-        assert state.saved == Saved("demo", state.boot, content(4) * 4)
+        assert state.saved == Saved("demo", state.incarnation, content(4) * 4)
         assert len(state.saved.state) == SIZE * 4
 
 
@@ -181,4 +181,4 @@ def test_a_copy_of_a_locked_idle_directory_is_complete(tmp_path: Path) -> None:
         with process(tmp_path / "state", "hold") as child:
             assert f"in use by process {os.getpid()} on" in line(child)
         with StateFile.open(tmp_path / "copy", "a") as copy:
-            assert (copy.boot, copy.saved) == (state.boot, state.saved)
+            assert (copy.incarnation, copy.saved) == (state.incarnation, state.saved)

@@ -70,7 +70,9 @@ class End:
         nonce, encryption = rng.randbytes(32), _encryption(rng) if encrypts else None
         return cls(
             me,
-            Initiator(me, cookie, nonce, expected=expected, known_boot=lambda name: 0, now=0.0, encryption=encryption),
+            Initiator(
+                me, cookie, nonce, expected=expected, known_incarnation=lambda name: 0, now=0.0, encryption=encryption
+            ),
         )
 
     @classmethod
@@ -129,7 +131,7 @@ class End:
                     out += self._step(Admitted())
                 case Judge(caller=caller):
                     self.status = judge(caller, Here(self.me, encryption=self._machine._encryption))
-                    out += self._step(Judged(self.status, self.me.boot))
+                    out += self._step(Judged(self.status, self.me.incarnation))
                 case Proven(peer=peer, keys=keys):
                     self.peer, self.keys = peer, keys
                     out += self._prove(keys)

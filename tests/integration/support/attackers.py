@@ -236,14 +236,14 @@ class Liar:
         name: str = "liar",
         *,
         role: Role = Role.NODE,
-        boot: int = 1 << 60,
+        incarnation: int = 1 << 60,
         resume: Resume | None = None,
     ) -> Self:
         """Authenticate to a node and open a link. Raises the handshake's error if the node refuses."""
-        me = Party(name, boot, "test", role)
+        me = Party(name, incarnation, "test", role)
         stream = await TcpNetwork().connect(node.id.host, node.id.port)
         key = prepare_cookies(COOKIE)[0]
-        machine = Initiator(me, key, os.urandom(32), expected=None, known_boot=lambda _: 0, now=now())
+        machine = Initiator(me, key, os.urandom(32), expected=None, known_incarnation=lambda _: 0, now=now())
         try:
             proven = await initiate(stream, machine, me, lambda: None)
         except BaseException:

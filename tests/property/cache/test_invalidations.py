@@ -50,7 +50,7 @@ class Everything:
         """Whether it says nothing new: its maker was heard of the same place before, as late or later."""
         return any(
             (each.name, each.kind, each.text) == (what.name, what.kind, what.text)
-            and (each.boot, each.number) >= (what.boot, what.number)
+            and (each.incarnation, each.number) >= (what.incarnation, what.number)
             for _, _, each in self.heard
             if each is not None
         )
@@ -66,7 +66,7 @@ def is_covered(what: Invalidation, told: list[Invalidation]) -> bool:
     """Whether applying ``told`` makes ``what`` redundant."""
     return any(
         (each.name, each.kind, each.text, True)
-        == (what.name, what.kind, what.text, (each.boot, each.number) >= (what.boot, what.number))
+        == (what.name, what.kind, what.text, (each.incarnation, each.number) >= (what.incarnation, what.number))
         or (each.name == "me" and each.kind == ALL)
         for each in told
     )
@@ -89,7 +89,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(what=told_by_others)
     def apply(self, what: Invalidation) -> None:
-        own = (what.name, what.boot) == ("me", 5)
+        own = (what.name, what.incarnation) == ("me", 5)
         known = own or self.all.knows(what)
         before = self.log.seq
         is_news = self.log.apply(what, self.now)
@@ -234,7 +234,9 @@ def test_received_invalidations_are_decoded_completely_or_refused(told: Any) -> 
 
 
 invalidations = st.builds(
-    lambda name, boot, number, kind, text: Invalidation(name, boot, number, kind, "" if kind == ALL else text),
+    lambda name, incarnation, number, kind, text: Invalidation(
+        name, incarnation, number, kind, "" if kind == ALL else text
+    ),
     st.text(max_size=3),
     st.integers(0, 2**64 - 1),
     st.integers(1),

@@ -22,16 +22,16 @@ SECTIONS = 24  # so that each part of the file, the headers of its pages too, is
 
 @cache
 def whole() -> bytes:
-    """A good file of node a: three pages of state, and one boot after it."""
+    """A good file of node a: three pages of state, and one incarnation after it."""
     with tempfile.TemporaryDirectory() as name:
         with StateFile.open(name, "a") as state:
             state.begin(NOW, 5)
-            state.save(SAVED.ring_id, SAVED.boot, SAVED.state)
+            state.save(SAVED.ring_id, SAVED.incarnation, SAVED.state)
             state.begin(NOW, 6)
         return Path(name, FILE).read_bytes()
 
 
-BOOT = draw_incarnation(NOW, 6, after=SAVED.boot)
+INCARNATION = draw_incarnation(NOW, 6, after=SAVED.incarnation)
 
 
 class Wound(NamedTuple):
@@ -73,8 +73,8 @@ def test_a_damaged_file_is_read_as_it_was_or_refused(wounded: list[Wound]) -> No
             assert Path(name, FILE).read_bytes() == content
         else:
             with state:
-                assert (state.boot, state.saved) == (BOOT, SAVED)
-                assert state.begin(NOW, 6) > BOOT
+                assert (state.incarnation, state.saved) == (INCARNATION, SAVED)
+                assert state.begin(NOW, 6) > INCARNATION
 
 
 @pytest.mark.long
@@ -89,33 +89,33 @@ def test_every_changed_byte_is_detected_or_harmless() -> None:
                 file.write_bytes(Wound(at, "flip", bytes([mask])).applied(content))
                 try:
                     with StateFile.open(name, "a") as state:
-                        assert (state.boot, state.saved) == (BOOT, SAVED), at
+                        assert (state.incarnation, state.saved) == (INCARNATION, SAVED), at
                 except StateError:
                     noticed += 1
     assert noticed > len(SAVED.state) * 3
 
 
 class StateDirectory(RuleBasedStateMachine):
-    """A model of the directory: the last boot, the last save, and runs that begin and end."""
+    """A model of the directory: the last incarnation, the last save, and runs that begin and end."""
 
     @initialize()
     def first_start(self) -> None:
         self.temporary = tempfile.TemporaryDirectory()
         self.directory = Path(self.temporary.name, "0")
-        self.boots = [0]
+        self.incarnations = [0]
         self.saved: Saved | None = None
         self.state = StateFile.open(self.directory, "a")
 
     @rule(wall=st.integers(0, NOW * 2), chance=st.integers(0, 2**32), after=st.integers(0, 1 << 63))
     def begin(self, wall: int, chance: int, after: int) -> None:
-        boot = self.state.begin(wall, chance, after)
-        assert boot > max(after >> 22 << 22, self.boots[-1])
-        self.boots.append(boot)
+        incarnation = self.state.begin(wall, chance, after)
+        assert incarnation > max(after >> 22 << 22, self.incarnations[-1])
+        self.incarnations.append(incarnation)
 
-    @rule(ring=st.text(st.characters(codec="utf-8")), boot=st.integers(0, 2**64 - 1), packed=st.binary())
-    def save(self, ring: str, boot: int, packed: bytes) -> None:
-        self.state.save(ring, boot, packed)
-        self.saved = Saved(ring, boot, packed)
+    @rule(ring=st.text(st.characters(codec="utf-8")), incarnation=st.integers(0, 2**64 - 1), packed=st.binary())
+    def save(self, ring: str, incarnation: int, packed: bytes) -> None:
+        self.state.save(ring, incarnation, packed)
+        self.saved = Saved(ring, incarnation, packed)
 
     @rule()
     def clear(self) -> None:
@@ -138,7 +138,7 @@ class StateDirectory(RuleBasedStateMachine):
 
     @invariant()
     def it_knows_what_was_written(self) -> None:
-        assert (self.state.boot, self.state.saved) == (self.boots[-1], self.saved)
+        assert (self.state.incarnation, self.state.saved) == (self.incarnations[-1], self.saved)
 
     def teardown(self) -> None:
         if hasattr(self, "state"):

@@ -42,10 +42,10 @@ def test_a_relay_in_one_tree_is_a_leaf_in_the_other(names: list[str], number: in
 
 @given(member_lists, numbers, st.integers(0, 130), st.data())
 def test_the_targets_are_the_tree_children_or_all_members_of_a_small_ring(
-    names: list[str], boot: int, direct: int, data: st.DataObject
+    names: list[str], incarnation: int, direct: int, data: st.DataObject
 ) -> None:
     me = data.draw(st.sampled_from(names))
-    spread = Fanout(me, boot, direct)
+    spread = Fanout(me, incarnation, direct)
     number = spread.next_number()
     targets = spread.targets(names, number)
     assert me not in dict(targets)

@@ -20,7 +20,7 @@ from clusterkit.gossip.protocol.events import (
     Tick,
 )
 from clusterkit.gossip.protocol.messages import RingMessage
-from tests.property.gossip.replication.strategies import boots, from_one, messages, names
+from tests.property.gossip.replication.strategies import from_one, incarnations, messages, names
 from tests.unit.gossip.memberships import Mesh, node_of
 
 acts: st.SearchStrategy[Event] = st.one_of(
@@ -38,14 +38,14 @@ acts: st.SearchStrategy[Event] = st.one_of(
 
 
 @pytest.mark.slow
-@given(st.lists(st.one_of(st.tuples(boots, messages), acts, st.sampled_from([0.05, 0.6, 6.0])), max_size=12))
+@given(st.lists(st.one_of(st.tuples(incarnations, messages), acts, st.sampled_from([0.05, 0.6, 6.0])), max_size=12))
 def test_no_message_from_a_member_crashes_the_receiver(script: list[tuple[int, RingMessage] | Event | float]) -> None:
     mesh = Mesh("a", "b", "x")
     for step in script:
         try:
             if isinstance(step, tuple):
-                boot, message = step
-                mesh.hear("a", NodeId("x", "10.0.0.24", 7022, boot), message)
+                incarnation, message = step
+                mesh.hear("a", NodeId("x", "10.0.0.24", 7022, incarnation), message)
             elif isinstance(step, float):
                 mesh.wait(step)
             else:

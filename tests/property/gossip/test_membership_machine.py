@@ -22,7 +22,7 @@ class Members(RuleBasedStateMachine):
     @initialize(seed=st.integers(0, 99))
     def begin(self, seed: int) -> None:
         self.mesh = Mesh(*NAMES, seed=seed)
-        self.boots = dict.fromkeys(NAMES, 10)
+        self.incarnations = dict.fromkeys(NAMES, 10)
         self.claims: dict[tuple[str, str], tuple[int, int, int]] = {}
         self.lossy: dict[frozenset[str], None] = {}
         self.touched: dict[str, list[str]] = {name: [] for name in "xyz"}
@@ -86,15 +86,15 @@ class Members(RuleBasedStateMachine):
             if not any(other in self.mesh[each].members for each in NAMES if each != name):
                 acts.append("remove")  # an unshared change is lost with its process
         self.mesh.kill(name)
-        self.boots[name] += 1
-        self.mesh.start(name, self.boots[name], seeds=True)
+        self.incarnations[name] += 1
+        self.mesh.start(name, self.incarnations[name], seeds=True)
 
     @invariant()
     def claims_only_rise(self) -> None:
         for name, machine in self.mesh.machines.items():
             for other in machine.members:
                 claim = machine.ring.claim(other)
-                key = (f"{name}{self.boots[name]}", other)
+                key = (f"{name}{self.incarnations[name]}", other)
                 assert self.claims.get(key, (0, 0, 0)) <= claim[:3]
                 self.claims[key] = claim[:3]
 
@@ -116,7 +116,7 @@ class Members(RuleBasedStateMachine):
         for name in NAMES:
             members = self.mesh[name].members
             assert {each: members[each].state for each in NAMES} == dict.fromkeys(NAMES, State.ALIVE)
-            assert {each: members[each].node.incarnation for each in NAMES} == self.boots
+            assert {each: members[each].node.incarnation for each in NAMES} == self.incarnations
             assert not self.mesh.of(name, StartAgain)
             for other, acts in self.touched.items():
                 if "remove" not in acts:

@@ -99,7 +99,7 @@ def answered(machine: Initiator | Responder, effect: Effect) -> list[Effect]:
         case Admit():
             return [each for asked in machine.step(Admitted(), 0.0) for each in answered(machine, asked)]
         case Judge(caller=caller):
-            return [effect, *machine.step(Judged(judge(caller, Here(B)), B.boot), 0.0)]
+            return [effect, *machine.step(Judged(judge(caller, Here(B)), B.incarnation), 0.0)]
     return [effect]
 
 
@@ -109,7 +109,7 @@ def shown(effects: list[Effect]) -> list[str]:
 
 
 def initiator() -> Initiator:
-    return Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_boot=lambda name: 0, now=0.0)
+    return Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_incarnation=lambda name: 0, now=0.0)
 
 
 def responder() -> Responder:

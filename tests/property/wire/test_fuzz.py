@@ -75,7 +75,7 @@ def pour(machine: Initiator | Responder, data: bytes) -> list[Effect]:
 
 
 def initiate(data: bytes) -> object:
-    return pour(Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_boot=lambda name: 0, now=0.0), data)
+    return pour(Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_incarnation=lambda name: 0, now=0.0), data)
 
 
 def respond(data: bytes) -> object:
@@ -83,7 +83,7 @@ def respond(data: bytes) -> object:
 
 
 def auth_i() -> bytes:
-    effects = Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_boot=lambda name: 0, now=0.0).step(
+    effects = Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_incarnation=lambda name: 0, now=0.0).step(
         Received(opening(2, b"\x22" * 32)), 0.0
     )
     return b"".join(effect.data for effect in effects if isinstance(effect, Write))

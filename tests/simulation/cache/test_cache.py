@@ -246,12 +246,12 @@ def the_last_heard_counts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def incarnations_are_those_of_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a node's invalidations carry the incarnation that it had before it joined."""
-    monkeypatch.setattr(InvalidationLog, "boot", property(lambda self: self._first, begin_with), raising=False)
+    monkeypatch.setattr(InvalidationLog, "incarnation", property(lambda self: self._first, begin_with), raising=False)
 
 
-def begin_with(log: Any, boot: int) -> None:
+def begin_with(log: Any, incarnation: int) -> None:
     """Keep the first."""
-    log._first = getattr(log, "_first", boot)
+    log._first = getattr(log, "_first", incarnation)
 
 
 def the_new_are_told_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

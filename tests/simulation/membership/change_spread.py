@@ -58,11 +58,13 @@ class Spread:
         self._origin, self._weight, self._begun = "", 1, 0.0
         self._hop = 0  # of the message that is being taken
         self._sizes: dict[int, int] = {}
-        self.machines = {name: self._member(name, boot) for boot, name in enumerate(self.names, 1)}
+        self.machines = {name: self._member(name, incarnation) for incarnation, name in enumerate(self.names, 1)}
         self._introduce()
 
-    def _member(self, name: str, boot: int) -> Membership:
-        machine = Membership(NodeId(name, "10.0.0.1", 1024 + boot, boot), self.chance, lambda: _WALL + self.now)
+    def _member(self, name: str, incarnation: int) -> Membership:
+        machine = Membership(
+            NodeId(name, "10.0.0.1", 1024 + incarnation, incarnation), self.chance, lambda: _WALL + self.now
+        )
         machine.step(Started(), 0.0)
         return machine
 

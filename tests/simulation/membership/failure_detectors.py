@@ -6,7 +6,7 @@ closes its links and refuses dials. As in the product, a probe and its reply car
 exchanged if the digests differ.
 
 ``false_downs`` records each false verdict as it happens: a running process whose loop did not stall for 3 s is declared
-down, in its current boot, by a member that is not cut off from it.
+down, in its current incarnation, by a member that is not cut off from it.
 """
 
 import heapq
@@ -64,15 +64,15 @@ class Accusation:
 class Watcher:
     """One process."""
 
-    def __init__(self, cluster: "Watchers", name: str, boot: int) -> None:
+    def __init__(self, cluster: "Watchers", name: str, incarnation: int) -> None:
         self.name = name
-        self.boot = boot
+        self.incarnation = incarnation
         self.running = True
         self.stopped_at: float | None = None
         self.inbox: list[Callable[[], None]] | None = None
         """What waits unread; None while all is read as it comes."""
-        self.claims = {name: Claim(boot, 0, Rank.ALIVE, ready=True)}
-        self.digest = hash((name, boot, 0, 0))
+        self.claims = {name: Claim(incarnation, 0, Rank.ALIVE, ready=True)}
+        self.digest = hash((name, incarnation, 0, 0))
         self.lost: dict[str, None] = {}
         """The peers that there is no link to."""
         self.alarm: float | None = None
@@ -178,15 +178,15 @@ class Watchers:
         """Start a crashed process anew, at another address."""
         old = self.watchers[name]
         assert not old.running
-        new = self.watchers[name] = Watcher(self, name, old.boot + 1)
+        new = self.watchers[name] = Watcher(self, name, old.incarnation + 1)
         for peer in self._others(new):
-            self._meet(new, peer.name, Claim(peer.boot, 0, Rank.ALIVE, ready=True))
+            self._meet(new, peer.name, Claim(peer.incarnation, 0, Rank.ALIVE, ready=True))
             self.after(self.chance.uniform(0.001, 0.005), partial(self._open, new, peer))
 
     def refuse(self, one: str, other: str) -> None:
         """Simulate a firewall between two healthy members: the link breaks, and one side's dial is refused."""
         self._deliver(self.watchers[one], LinkLost(other))
-        self._deliver(self.watchers[one], DialRefused(other, self.watchers[other].boot))
+        self._deliver(self.watchers[one], DialRefused(other, self.watchers[other].incarnation))
 
     def cut_link(self, one: str, other: str) -> None:
         """Break a link so that it cannot be reopened. For a silent failure, use a loss of 1.0."""
@@ -222,10 +222,10 @@ class Watchers:
         return all(each.claims[target].rank is rank for each in well)
 
     def all_alive(self) -> bool:
-        """Whether every running member is believed alive, in its current boot, by every other."""
+        """Whether every running member is believed alive, in its current incarnation, by every other."""
         running = [each for each in self.watchers.values() if each.running]
         return all(
-            one.claims[other.name].rank is Rank.ALIVE and one.claims[other.name].boot == other.boot
+            one.claims[other.name].rank is Rank.ALIVE and one.claims[other.name].incarnation == other.incarnation
             for one, other in itertools.permutations(running, 2)
         )
 
@@ -288,9 +288,9 @@ class Watchers:
 
         def refused() -> None:
             claim = peer.claims[gone.name]
-            if peer.running and claim.boot == gone.boot and claim.rank is not Rank.DOWN:
+            if peer.running and claim.incarnation == gone.incarnation and claim.rank is not Rank.DOWN:
                 self._redial(peer, gone, min(5.0, delay * 2))
-            self._deliver(peer, DialRefused(gone.name, gone.boot))
+            self._deliver(peer, DialRefused(gone.name, gone.incarnation))
 
         self.after(delay * self.chance.uniform(0.5, 1.0), refused)
 
@@ -340,15 +340,15 @@ class Watchers:
                 self._send(watcher, to, "asked", number, ok)
             case UrgeProbe(via=via, target=target):
                 self._send(watcher, via, "urge", target)
-            case ReportRefusal(name=name, boot=boot):
-                self._tell_all(watcher, "refused", name, boot)
+            case ReportRefusal(name=name, incarnation=incarnation):
+                self._tell_all(watcher, "refused", name, incarnation)
             case Accuse(name=name, claim=claim, push=push):
                 self._note(Accusation(self.now, watcher.name, claim, name))
                 self._hear(watcher, name, claim)
                 if push:
                     self._tell_all(watcher, "accused" if claim.rank is Rank.SUSPECT else "down", name, claim)
             case Refute(inc=inc):
-                claim = Claim(watcher.boot, inc, Rank.ALIVE, ready=True)
+                claim = Claim(watcher.incarnation, inc, Rank.ALIVE, ready=True)
                 self._hear(watcher, watcher.name, claim)
                 self._tell_all(watcher, "refuted", watcher.name, claim)
 
@@ -362,7 +362,7 @@ class Watchers:
         self.accusations.append(accusation)
         target = self.watchers[accusation.target]
         stood_still = target.stopped_at is not None and self.now - target.stopped_at >= PATIENCE
-        is_true = not target.running or stood_still or accusation.claim.boot < target.boot
+        is_true = not target.running or stood_still or accusation.claim.incarnation < target.incarnation
         if accusation.claim.rank is Rank.DOWN and not is_true and (accusation.by, target.name) not in self.cut:
             self.false_downs.append(accusation)
 
@@ -400,8 +400,8 @@ class Watchers:
     def _heard_urge(self, dst: Watcher, _: str, target: str) -> None:
         self._step(dst, ProbeUrged(target))
 
-    def _heard_refused(self, dst: Watcher, src: str, name: str, boot: int) -> None:
-        self._step(dst, RefusalReported(name, boot, src))
+    def _heard_refused(self, dst: Watcher, src: str, name: str, incarnation: int) -> None:
+        self._step(dst, RefusalReported(name, incarnation, src))
 
     def _heard_accused(self, dst: Watcher, src: str, name: str, claim: Claim) -> None:
         if name == dst.name:

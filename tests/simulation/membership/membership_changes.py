@@ -63,11 +63,11 @@ def clocks_are_wrong(seed: int) -> list[str]:
     return world.rest()
 
 
-def many_boots(seed: int, boots: int = 12) -> list[str]:
+def many_incarnations(seed: int, incarnations: int = 12) -> list[str]:
     """One node restarts many times, and in the end every clock has one entry for it."""
     world = a_cluster(seed, 3, 5)
     process = world.members[-1]
-    for _ in range(boots):
+    for _ in range(incarnations):
         world.crash(process)
         process = world.again(process, remembers=world.chance.random() < 0.5)
         world.run(world.chance.choice([0.1, 1.0, 6.0]))
@@ -76,7 +76,7 @@ def many_boots(seed: int, boots: int = 12) -> list[str]:
     found = world.rest()
     counts = {str(each): len(each.membership.ring.clock().counts) for each in world.members}
     most = len(world.members)
-    return [*found, *(f"clock: {name} counts {size} boots" for name, size in counts.items() if size > most)]
+    return [*found, *(f"clock: {name} counts {size} incarnations" for name, size in counts.items() if size > most)]
 
 
 def two_of_one_name(seed: int) -> list[str]:
@@ -243,7 +243,7 @@ COMINGS: tuple[Scenario, ...] = (
     rolling_restart,
     all_restart_at_once,
     clocks_are_wrong,
-    many_boots,
+    many_incarnations,
     two_of_one_name,
     islands_meet,
     readiness_changes,

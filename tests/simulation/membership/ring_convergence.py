@@ -1,7 +1,7 @@
 """Runs the ring model for one seed, then stops the faults and delivers to each process what it missed.
 
-After convergence all running processes agree, each is in the ring with its own boot and address, no member is accused,
-each name occurs once, and no counter of an old boot remains.
+After convergence all running processes agree, each is in the ring with its own incarnation and address, no member is
+accused, each name occurs once, and no counter of an old incarnation remains.
 """
 
 from collections.abc import Iterable
@@ -75,17 +75,17 @@ def check_rest(world: World) -> None:
         state, entry = process.state, process.state.entry(process.name)
         insist(state.verdict() is Verdict.IN, f"rest: {process.name} is {state.verdict()}")
         insist(
-            entry is not None and (entry.boot, entry.port) == (process.writer.boot, process.port),
-            f"rest: {process.name} is in the ring with another boot or address",
+            entry is not None and (entry.incarnation, entry.port) == (process.writer.incarnation, process.port),
+            f"rest: {process.name} is in the ring with another incarnation or address",
         )
         check_alike(process, there[0])
         claim = state.claim(process.name)
-        insist(claim == (process.writer.boot, claim.inc, Rank.ALIVE, process.ready), f"rest: {claim} is wrong")
+        insist(claim == (process.writer.incarnation, claim.inc, Rank.ALIVE, process.ready), f"rest: {claim} is wrong")
     insist(len({each.name for each in there}) == len(there), "rest: two processes of one name")
     if there and set(there[0].state.names) == {each.name for each in there}:
         counts = there[0].state.clock().counts
         old = [writer for writer in counts if writer.name in there[0].state]
-        insist(len(old) == len(there), f"floor: counts of old boots are left at rest: {sorted(old)}")
+        insist(len(old) == len(there), f"floor: counts of old incarnations are left at rest: {sorted(old)}")
 
 
 def check_alike(one: Process, two: Process) -> None:

@@ -41,7 +41,7 @@ def no_base_on_deltas(patch: pytest.MonkeyPatch) -> Safeguards:
 
 
 def no_fence(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R6: the writes of a removed boot take effect."""
+    """R6: the writes of a removed incarnation take effect."""
     return Safeguards(fences=False)
 
 
@@ -72,10 +72,10 @@ def any_digest_is_a_report(patch: pytest.MonkeyPatch) -> Safeguards:
     return SAFE
 
 
-def closed_boots_accepted(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R10: changes and states of removed and superseded boots are taken."""
+def closed_incarnations_accepted(patch: pytest.MonkeyPatch) -> Safeguards:
+    """R10: changes and states of removed and superseded incarnations are taken."""
     patch.setattr(World, "is_closed", lambda self, process, sender: False)
-    return Safeguards(closed_boots=False)
+    return Safeguards(closed_incarnations=False)
 
 
 def winner_chosen_at_merge(patch: pytest.MonkeyPatch) -> Safeguards:
@@ -83,7 +83,7 @@ def winner_chosen_at_merge(patch: pytest.MonkeyPatch) -> Safeguards:
     settle = RingMap.set_siblings
 
     def judge(self: RingMap, name: str, siblings: Mapping[Dot, Entry]) -> None:
-        newest = max(siblings, key=lambda dot: (siblings[dot].boot, siblings[dot].announced), default=None)
+        newest = max(siblings, key=lambda dot: (siblings[dot].incarnation, siblings[dot].announced), default=None)
         settle(self, name, {} if newest is None else {newest: siblings[newest]})
 
     patch.setattr(RingMap, "set_siblings", judge)
@@ -93,7 +93,9 @@ def winner_chosen_at_merge(patch: pytest.MonkeyPatch) -> Safeguards:
 def whole_value_winner(patch: pytest.MonkeyPatch) -> Safeguards:
     """R2: the newest entry wins with both its parts."""
     patch.setattr(
-        ring_map, "resolve", lambda siblings: max(siblings.values(), key=lambda each: (each.boot, each.announced))
+        ring_map,
+        "resolve",
+        lambda siblings: max(siblings.values(), key=lambda each: (each.incarnation, each.announced)),
     )
     return SAFE
 
@@ -138,7 +140,7 @@ def stamp_not_above_what_it_replaces(patch: pytest.MonkeyPatch) -> Safeguards:
 
 
 def floors_cover_nothing(patch: pytest.MonkeyPatch) -> Safeguards:
-    """Section 1: events of retired boots count as unknown."""
+    """Section 1: events of retired incarnations count as unknown."""
     patch.setattr(ReplicaHistory, "covers", lambda self, writer, n: self.counts.get(writer, 0) >= n)
     patch.setattr(Clock, "covers", lambda self, writer, n: self.counts.get(writer, 0) >= n)
     return SAFE
@@ -159,27 +161,27 @@ def fence_not_in_deltas(patch: pytest.MonkeyPatch) -> Safeguards:
 
 
 def context_without_what_was_replaced(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R3: the context is the log alone, which has nothing of retired boots."""
+    """R3: the context is the log alone, which has nothing of retired incarnations."""
     patch.setattr(RingState, "_context", lambda self, name: self.history.context(name))
     return SAFE
 
 
 def removal_fences_only_entries(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R6: a removal fences the boots of the entries, not all that are known."""
+    """R6: a removal fences the incarnations of the entries, not all that are known."""
 
     def shallow(self: RingState, name: str) -> Change:
-        return self._write(name, None, fence=max(entry.boot for entry in self.siblings(name).values()))
+        return self._write(name, None, fence=max(entry.incarnation for entry in self.siblings(name).values()))
 
     patch.setattr(RingState, "remove", shallow)
     return SAFE
 
 
-def insert_under_a_removed_boot(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R6a: an insert takes the removed boot again."""
+def insert_under_a_removed_incarnation(patch: pytest.MonkeyPatch) -> Safeguards:
+    """R6a: an insert takes the removed incarnation again."""
     enter = RingState._enter
 
     def low(self: RingState, who: Writer, *its: Any) -> Change:
-        return enter(self, Writer(who.name, who.boot - 1 or 1) if who.name != self.me.name else who, *its)
+        return enter(self, Writer(who.name, who.incarnation - 1 or 1) if who.name != self.me.name else who, *its)
 
     patch.setattr(RingState, "_enter", low)
     return SAFE
@@ -197,8 +199,8 @@ def claims_fall(patch: pytest.MonkeyPatch) -> Safeguards:
     return SAFE
 
 
-def claims_of_old_boots_count(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R5a: a claim about an earlier boot is applied to the current boot."""
+def claims_of_old_incarnations_count(patch: pytest.MonkeyPatch) -> Safeguards:
+    """R5a: a claim about an earlier incarnation is applied to the current incarnation."""
     patch.setattr(RingMap, "claim", lambda self, name: self._claims.get(name, Claim(0, 0, Rank.ALIVE, ready=False)))
     return SAFE
 
@@ -258,7 +260,7 @@ def merge_is_a_union(patch: pytest.MonkeyPatch) -> Safeguards:
 
 
 def removed_state_is_kept(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R12: a process that was removed joins again with what it had, under its old boot."""
+    """R12: a process that was removed joins again with what it had, under its old incarnation."""
 
     def come_back(self: World, process: Process) -> None:
         process.out = False
@@ -275,8 +277,8 @@ def forgotten_frontier_not_merged(patch: pytest.MonkeyPatch) -> Safeguards:
     return SAFE
 
 
-def lower_boots_stand(patch: pytest.MonkeyPatch) -> Safeguards:
-    """R7: of two boots of a name the later announcement wins, not the higher boot."""
+def lower_incarnations_stand(patch: pytest.MonkeyPatch) -> Safeguards:
+    """R7: of two incarnations of a name the later announcement wins, not the higher incarnation."""
 
     def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
         node = max(siblings.values(), key=lambda each: each.announced)
@@ -292,7 +294,7 @@ def refutation_without_a_number(patch: pytest.MonkeyPatch) -> Safeguards:
 
     def refute(self: World, process: Process) -> None:
         claim = process.state.claim(process.name)
-        self.believe(process, process.name, Claim(claim.boot, claim.inc, Rank.ALIVE, process.ready))
+        self.believe(process, process.name, Claim(claim.incarnation, claim.inc, Rank.ALIVE, process.ready))
 
     patch.setattr(World, "refute", refute)
     return SAFE

@@ -6,15 +6,16 @@ Messages are lost, duplicated, delayed and reordered. The checks use nothing fro
 the record knows what it replaced and which processes have it. `ring_convergence.run` runs one seed and returns the
 violations, as sentences that begin with:
 
-- ``lost``, ``back``: an entry is present if and only if its event is known, no known event replaced it, and its boot is
-  above the fence of its name;
+- ``lost``, ``back``: an entry is present if and only if its event is known, no known event replaced it, and its
+  incarnation is above the fence of its name;
 - ``dot``: no event is written twice;
-- ``fence``: a fence is at least the highest boot that its writer knew, and exists only after a removal;
+- ``fence``: a fence is at least the highest incarnation that its writer knew, and exists only after a removal;
 - ``claim``: a claim never decreases;
-- ``read``: among several entries for a name, the address comes from the highest boot and the weight from the latest;
+- ``read``: among several entries for a name, the address comes from the highest incarnation and the weight from the
+  latest;
 - ``floor``: after convergence the clock has one counter for each member;
 - ``rest``: after one exchange between each pair all states are equal, and each running member is listed with its own
-  boot and address and is not accused.
+  incarnation and address and is not accused.
 
 There is one exception, which the record tracks exactly: an event that a retirement (rule R9 of docs/contributing/wire.md)
 covers, although its writer did not know the event, may be present or absent.
@@ -58,7 +59,7 @@ class World:
         self.brought = 0  # events that somebody from outside brought into a view
         self.network: list[Told] = []
         self.processes: list[Process] = []
-        self.boots: set[Writer] = set()
+        self.incarnations: set[Writer] = set()
         self.retirements = 0
         self.acts = self.restarts if self.chance.random() < 0.6 else self.changes
         self.islands = 2 if self.chance.random() < 0.3 else 1
@@ -79,11 +80,13 @@ class World:
         return self.time + process.skew
 
     def draw(self, process: Process, after: int = 0) -> Writer:
-        """Return a boot number above all known ones, with the time in the high bits and random low bits."""
+        """Return an incarnation number above all known ones, with the time in the high bits and random low bits."""
         high = max(int((self.wall(process) - 1_750_000_000) * 10), (after >> 22) + 1)
-        low = (self.chance.getrandbits(12) << 10) | len(self.boots)  # chance alone would meet itself when it shrinks
+        low = (self.chance.getrandbits(12) << 10) | len(
+            self.incarnations
+        )  # chance alone would meet itself when it shrinks
         writer = Writer(process.name, (high << 22) | low)
-        self.boots.add(writer)
+        self.incarnations.add(writer)
         return writer
 
     def start(self, process: Process, file: File | None) -> None:
@@ -92,8 +95,8 @@ class World:
         process.port = self.port
         process.running, process.out, process.ready = True, False, False
         process.island = self.chance.randrange(self.islands)
-        after = max((each.boot for each in process.files), default=0) if self.chance.random() < 0.5 else 0
-        writer = self.draw(process, max(after, file.boot if file else 0))
+        after = max((each.incarnation for each in process.files), default=0) if self.chance.random() < 0.5 else 0
+        writer = self.draw(process, max(after, file.incarnation if file else 0))
         self.new_state(process, writer, HybridClock())
         process.had = 0
         process.heard = {}
@@ -132,22 +135,22 @@ class World:
             seed = self.chance.choice(seeds)
             full = seed.state.full()
             known = known_in(full, process.name)
-            self.settle_boot(process, known, file)
+            self.settle_incarnation(process, known, file)
             self.absorb(process, full, seed.had, seed.writer)
             self.absorb(seed, process.state.full(), process.had, process.writer)
         self.stand_up(process)
         if seeds and self.chance.random() < 0.8:
             self.push(seed, process.state.own_change() if process.state.verdict() is Verdict.IN else None, seed.had)
 
-    def settle_boot(self, process: Process, known: Known, file: File | None) -> None:
+    def settle_incarnation(self, process: Process, known: Known, file: File | None) -> None:
         stale = file is not None and self.is_stale(file, known)
-        refused = known.boot > process.writer.boot or known.fence >= process.writer.boot
+        refused = known.incarnation > process.writer.incarnation or known.fence >= process.writer.incarnation
         if not stale and not refused:
             return
         kept = process.state.full()
         self.new_state(
             process,
-            self.draw(process, max(known.boot, process.writer.boot)) if refused else process.writer,
+            self.draw(process, max(known.incarnation, process.writer.incarnation)) if refused else process.writer,
             process.state._hlc,
         )
         process.heard = {}
@@ -158,7 +161,7 @@ class World:
 
     @staticmethod
     def is_stale(file: File, known: Known) -> bool:
-        return file.boot < known.boot or file.boot <= known.fence
+        return file.incarnation < known.incarnation or file.incarnation <= known.fence
 
     def stand_up(self, process: Process) -> None:
         """R11: announce again, or stop."""
@@ -167,12 +170,12 @@ class World:
             wall = self.wall(process)
             self.write(process, process.name, lambda: process.state.announce("10.0.0.1", process.port, b"", wall))
             insist(process.name in process.state, "fence: an announcement is not visible to its writer")
-            self.believe(process, process.name, Claim(process.writer.boot, 0, Rank.ALIVE, process.ready))
+            self.believe(process, process.name, Claim(process.writer.incarnation, 0, Rank.ALIVE, process.ready))
         elif verdict is not Verdict.IN:
             process.out = True
 
     def come_back(self, process: Process) -> None:
-        """A process that is out joins again: empty, under a new boot."""
+        """A process that is out joins again: empty, under a new incarnation."""
         self.new_state(process, self.draw(process, process.state.known(process.name)), process.state._hlc)
         process.had, process.out, process.heard = 0, False, {}
         self.join(process)
@@ -190,7 +193,7 @@ class World:
         event = self.record.put(change, before)
         process.had |= event.bit
         if event.entry is None:
-            insist(state.fence(name) >= known, f"fence: {name} is removed below a boot that is known")
+            insist(state.fence(name) >= known, f"fence: {name} is removed below an incarnation that is known")
         self.check(process)
         self.push(process, change, process.had)
         return event
@@ -223,7 +226,7 @@ class World:
             process.state.merge(state, wall)
         elif not process.state.apply(state, wall):
             return
-        if outside is None or outside.boot != sender.boot:
+        if outside is None or outside.incarnation != sender.incarnation:
             self.brought |= news
         process.brought |= news & self.brought
         process.had |= had
@@ -295,8 +298,10 @@ class World:
 
     def refute(self, process: Process) -> None:
         claim = process.state.claim(process.name)
-        if claim.boot == process.writer.boot and (claim.rank is not Rank.ALIVE or claim.ready != process.ready):
-            self.believe(process, process.name, Claim(claim.boot, claim.inc + 1, Rank.ALIVE, process.ready))
+        if claim.incarnation == process.writer.incarnation and (
+            claim.rank is not Rank.ALIVE or claim.ready != process.ready
+        ):
+            self.believe(process, process.name, Claim(claim.incarnation, claim.inc + 1, Rank.ALIVE, process.ready))
             self.tell_claim(process, process.name)
 
     # -- acts
@@ -311,7 +316,7 @@ class World:
         self.record.retired(event, had)
         for other in self.processes:
             seen = view.get(other.name)
-            if other.running and seen is not None and seen.boot == other.writer.boot and not other.out:
+            if other.running and seen is not None and seen.incarnation == other.writer.incarnation and not other.out:
                 stolen = other.had & event.forsaken & ~other.brought
                 insist(not stolen, f"floor: {name} retires an event which only {other.name} has")
 
@@ -375,7 +380,7 @@ class World:
         process.running = False
 
     def save(self, process: Process) -> None:
-        process.files.append(File(process.writer.boot, process.state.full(), process.had))
+        process.files.append(File(process.writer.incarnation, process.state.full(), process.had))
 
     def forget(self, process: Process) -> None:
         removed = process.state.removed()

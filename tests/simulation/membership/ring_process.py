@@ -12,7 +12,7 @@ from clusterkit.gossip.replication.state import RingState
 class File:
     """What a process saved."""
 
-    boot: int
+    incarnation: int
     state: Full
     had: int
 

@@ -51,7 +51,9 @@ class Event:
                 line += each.replaced
         if self.entry is not None:
             self.best_weight = max([self.entry.weighed, *(each.best_weight for each in self.replaced)])
-            self.best_node = max([(self.entry.boot, self.entry.announced), *(each.best_node for each in self.replaced)])
+            self.best_node = max(
+                [(self.entry.incarnation, self.entry.announced), *(each.best_node for each in self.replaced)]
+            )
 
 
 class Record:
@@ -70,7 +72,7 @@ class Record:
         bit, fence = 1 << len(self.events), 0 if entry else change.fence
         event = Event(bit, change.dot, change.name, entry, replaced, fence)
         for each in self.events:
-            if each.name == event.dot.writer.name and event.dot.writer.boot < each.floor:
+            if each.name == event.dot.writer.name and event.dot.writer.incarnation < each.floor:
                 each.forsaken |= event.bit  # a second process of the name, unknown to the first
         self.events.append(event)
         self.by_dot[change.dot] = event
@@ -80,14 +82,18 @@ class Record:
         return event
 
     def retired(self, event: Event, had: int) -> None:
-        """Record that an event retired the older boots of its writer, and which events the writer had."""
+        """Record that an event retired the older incarnations of its writer, and which events the writer had."""
         name, event.floor = event.dot.writer
-        old = [each for each in self.events if each.dot.writer.name == name and each.dot.writer.boot < event.floor]
+        old = [
+            each for each in self.events if each.dot.writer.name == name and each.dot.writer.incarnation < event.floor
+        ]
         event.forsaken = sum(each.bit for each in old) & ~had
 
     @staticmethod
     def check_stamps(event: Event, entry: Entry) -> None:
-        mine = [stamp for stamp in (entry.announced, entry.weighed) if (stamp.name, stamp.boot) == event.dot.writer]
+        mine = [
+            stamp for stamp in (entry.announced, entry.weighed) if (stamp.name, stamp.incarnation) == event.dot.writer
+        ]
         old = [stamp for each in event.replaced if each.entry for stamp in (each.entry.announced, each.entry.weighed)]
         written = [stamp for stamp in mine if stamp not in old]
         insist(
@@ -119,7 +125,7 @@ class Record:
         if not event.bit & had:
             if there:
                 raise Wrong(f"back: {event.dot} of {event.name}, though its event is not known")
-        elif event.entry.boot <= fence or event.killers & had & ~doubtful:
+        elif event.entry.incarnation <= fence or event.killers & had & ~doubtful:
             if there:
                 raise Wrong(f"back: {event.dot} of {event.name}, though it was replaced or removed")
         elif not (there or event.after & had or event.bit & doubtful):
@@ -135,7 +141,7 @@ class Record:
             live = [self.by_dot[dot] for dot in state.siblings(name)]
             if entry.weighed != max(each.best_weight for each in live):
                 raise Wrong(f"read: the weight of {name} is an old one")
-            if (entry.boot, entry.announced) != max(each.best_node for each in live):
+            if (entry.incarnation, entry.announced) != max(each.best_node for each in live):
                 raise Wrong(f"read: the address of {name} is an old one")
 
     def forsaken(self, state: RingState) -> int:
@@ -149,4 +155,4 @@ class Record:
 
 
 def _outdated(claim: Claim, entry: Entry | None) -> bool:
-    return entry is not None and claim.boot < entry.boot
+    return entry is not None and claim.incarnation < entry.incarnation

@@ -381,7 +381,7 @@ ABLATIONS: list[tuple[str, Scenario]] = [
     ("pulse", wakes_in_time),
     ("second_observer", firewall),
     ("refusal_window", firewall),
-    ("boots", restarted),
+    ("incarnations", restarted),
     ("tellers", crowd),
 ]
 

@@ -72,8 +72,8 @@ def test_membership_stays_safe_and_converges_for_this_seed() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_thousand_boots_of_one_node_leave_one_entry_in_the_clocks() -> None:
-    assert comings.many_boots(1, boots=1_000) == []
+def test_a_thousand_incarnations_of_one_node_leave_one_entry_in_the_clocks() -> None:
+    assert comings.many_incarnations(1, incarnations=1_000) == []
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
@@ -114,7 +114,7 @@ def digests_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AntiEntropy, "compare", lambda *_: None)
 
 
-def closed_boots_get_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def closed_incarnations_get_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: messages from a removed member are silently dropped."""
     monkeypatch.setattr(Membership, "_receive_from_closed", lambda *_: None)
 
@@ -138,12 +138,12 @@ def nothing_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def nothing_is_retired(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Fault: the counts of earlier boots stay for ever."""
+    """Fault: the counts of earlier incarnations stay for ever."""
     monkeypatch.setattr(RingState, "retire", lambda *_: None)
 
 
 def a_stale_file_outbids_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Fault: a member that finds its state file stale keeps its current boot."""
+    """Fault: a member that finds its state file stale keeps its current incarnation."""
     monkeypatch.setattr(events, "StartAgain", lambda _: StartAgain(0))
 
 
@@ -164,7 +164,7 @@ def nobody_is_introduced(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a fence deletes nothing."""
-    monkeypatch.setattr(ring_state, "_SAFE", Safeguards(fences=False, closed_boots=False))
+    monkeypatch.setattr(ring_state, "_SAFE", Safeguards(fences=False, closed_incarnations=False))
     init = RingState.__init__
     monkeypatch.setattr(RingState, "__init__", lambda self, me: init(self, me, safeguards=ring_state._SAFE))
 
@@ -176,11 +176,11 @@ def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
         (news_of_joiners_stays, scenarios.one_that_reaches_only_its_seed, "has not heard of"),
         (what_waits_is_not_asked_for, scenarios.news_comes_out_of_order, "still waits for a change"),
         (digests_are_not_compared, scenarios.one_way_loss, "has other digests"),
-        (closed_boots_get_no_answer, scenarios.removed_while_cut_off, "does not know it"),
+        (closed_incarnations_get_no_answer, scenarios.removed_while_cut_off, "does not know it"),
         (goodbye_comes_before_the_removal, comings.an_old_copy_is_restored, "down: "),
         (nothing_is_refuted, scenarios.split_with_changes, "sees Member"),
-        (nothing_is_retired, comings.many_boots, "clock: "),
-        (a_stale_file_outbids_nobody, comings.many_boots, "down: "),
+        (nothing_is_retired, comings.many_incarnations, "clock: "),
+        (a_stale_file_outbids_nobody, comings.many_incarnations, "down: "),
         (an_accusation_is_a_verdict, scenarios.loops_stall, "down: "),
         (nobody_is_introduced, scenarios.half_join_at_once, "event "),
         long(removals_are_not_noticed, scenarios.split_with_changes, "below its fence"),

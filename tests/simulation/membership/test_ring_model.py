@@ -37,8 +37,8 @@ def test_no_update_is_lost_or_resurrected_in_a_hundred_thousand_runs(first: int)
 # -- rare ways to go wrong, which are played out by hand
 
 
-def announced(name: str, boot: int, safeguards: Safeguards) -> RingState:
-    made = RingState(Writer(name, boot), safeguards=safeguards)
+def announced(name: str, incarnation: int, safeguards: Safeguards) -> RingState:
+    made = RingState(Writer(name, incarnation), safeguards=safeguards)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
 
@@ -49,9 +49,9 @@ def agree(*states: RingState) -> None:
             one.merge(two.full(), NOW)
 
 
-def began_anew(state: RingState, name: str, boot: int, safe: Safeguards) -> RingState:
+def began_anew(state: RingState, name: str, incarnation: int, safe: Safeguards) -> RingState:
     """A process comes back with this state: its own file, or a seed's."""
-    made = RingState(Writer(name, boot), safeguards=safe)
+    made = RingState(Writer(name, incarnation), safeguards=safe)
     made.merge(state.full(), NOW)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
@@ -63,7 +63,7 @@ def weight(state: RingState, name: str) -> int:
 
 
 def a_member_reports_another_state(safe: Safeguards) -> bool:
-    """The old boot sent an insert to only one member, which then reports a different state."""
+    """The old incarnation sent an insert to only one member, which then reports a different state."""
     a, b, c = announced("a", 7, safe), announced("b", 8, safe), announced("c", 9, safe)
     agree(a, b, c)
     change = a.insert("d", "10.0.0.4", 7022, NOW)
@@ -96,7 +96,7 @@ def a_member_returns_after_its_report(safe: Safeguards) -> bool:
 
 
 def a_delta_over_a_retirement(safe: Safeguards) -> bool:
-    """An absent member asks with its clock. Meanwhile a boot has retired, one of whose changes it lacks."""
+    """An absent member asks with its clock. Meanwhile an incarnation has retired, one of whose changes it lacks."""
     a, b, away = announced("a", 7, safe), announced("b", 8, safe), RingState(Writer("c", 9), safeguards=safe)
     agree(a, b, away)
     a.update("b", 5, NOW)
@@ -134,8 +134,8 @@ def a_floor_comes_without_what_it_retires(safe: Safeguards) -> bool:
     return all(weight(state, "b") == 5 for state in (away, b, c))
 
 
-def a_change_comes_late_from_a_closed_boot(safe: Safeguards) -> bool:
-    """All have reported; then one of them receives what the old boot had sent it, and takes it or not."""
+def a_change_comes_late_from_a_closed_incarnation(safe: Safeguards) -> bool:
+    """All have reported; then one of them receives what the old incarnation had sent it, and takes it or not."""
     a, b, c = announced("a", 7, safe), announced("b", 8, safe), announced("c", 9, safe)
     agree(a, b, c)
     late = a.update("b", 5, NOW)
@@ -165,7 +165,7 @@ def a_forgotten_removal_is_passed_on(safe: Safeguards) -> bool:
     return "d" not in c
 
 
-def a_boot_that_is_only_heard_of(safe: Safeguards) -> bool:
+def an_incarnation_that_is_only_heard_of(safe: Safeguards) -> bool:
     """A member that has just restarted is removed, and the remover knows of the restart only from a claim."""
     a, b = announced("a", 7, safe), announced("b", 8, safe)
     agree(a, b)
@@ -177,8 +177,8 @@ def a_boot_that_is_only_heard_of(safe: Safeguards) -> bool:
 
 SCENES: dict[Plant, Callable[[Safeguards], bool]] = {
     ring_mistakes.forgotten_frontier_not_merged: a_forgotten_removal_is_passed_on,
-    ring_mistakes.removal_fences_only_entries: a_boot_that_is_only_heard_of,
-    ring_mistakes.closed_boots_accepted: a_change_comes_late_from_a_closed_boot,
+    ring_mistakes.removal_fences_only_entries: an_incarnation_that_is_only_heard_of,
+    ring_mistakes.closed_incarnations_accepted: a_change_comes_late_from_a_closed_incarnation,
     ring_mistakes.any_digest_is_a_report: a_member_reports_another_state,
     ring_mistakes.reports_outlive_the_view: a_member_returns_after_its_report,
     ring_mistakes.delta_for_another_floor: a_delta_over_a_retirement,

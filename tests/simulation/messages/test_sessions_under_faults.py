@@ -133,9 +133,11 @@ def given_up_and_writes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a replaced connection still takes messages from the session after the new one is open."""
     resumed = Link._resumed
 
-    def resumed_and_written_on(self: Link, boot: int, openings: int, connection: Connection, theirs: Resume) -> None:
+    def resumed_and_written_on(
+        self: Link, incarnation: int, openings: int, connection: Connection, theirs: Resume
+    ) -> None:
         earlier = self.connection
-        resumed(self, boot, openings, connection, theirs)
+        resumed(self, incarnation, openings, connection, theirs)
         if earlier is not None and earlier.channel.opened:
             earlier.channel.next_record(now())
 

@@ -24,7 +24,7 @@ FILE, HOLDER, BEGUN = "clusterkit.sqlite", "clusterkit.pid", "clusterkit.begun"
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A directory that two runs of node a have used: one boot each, the second saved a ring."""
+    """A directory that two runs of node a have used: one incarnation each, the second saved a ring."""
     where = tmp_path / "state"
     with StateFile.open(where, "a") as state:
         state.begin(NOW, 1)
@@ -60,70 +60,70 @@ def change(directory: Path, *statements: str) -> None:
 
 def test_new_directory_has_no_saved_state(tmp_path: Path) -> None:
     with StateFile.open(tmp_path / "state", "a") as state:
-        assert (state.name, state.boot, state.saved) == ("a", 0, None)
+        assert (state.name, state.incarnation, state.saved) == ("a", 0, None)
         assert state.directory == tmp_path / "state"
 
 
 def test_last_saved_state_is_loaded_at_the_next_start(directory: Path) -> None:
-    boot = draw_incarnation(NOW, 2, after=draw_incarnation(NOW, 1))
+    incarnation = draw_incarnation(NOW, 2, after=draw_incarnation(NOW, 1))
     with StateFile.open(directory, "a") as state:
-        assert (state.boot, state.saved) == (boot, Saved("demo", boot, b"members"))
-        state.save("demo", boot, b"")
-        state.save("demo", boot, b"others")
-        assert state.saved == Saved("demo", boot, b"others")
+        assert (state.incarnation, state.saved) == (incarnation, Saved("demo", incarnation, b"members"))
+        state.save("demo", incarnation, b"")
+        state.save("demo", incarnation, b"others")
+        assert state.saved == Saved("demo", incarnation, b"others")
     with StateFile.open(directory, "a") as state:
-        assert state.saved == Saved("demo", boot, b"others")
+        assert state.saved == Saved("demo", incarnation, b"others")
 
 
-def test_boot_increases_even_if_the_clock_goes_back(directory: Path) -> None:
-    boots = []
+def test_incarnation_increases_even_if_the_clock_goes_back(directory: Path) -> None:
+    incarnations = []
     for wall in (NOW, LONG_AGO, 0, NOW):
         with StateFile.open(directory, "a") as state:
-            boots += [state.begin(wall, 0), state.begin(wall, 0)]
-            assert state.boot == boots[-1]
-    assert boots == sorted(set(boots))
-    assert boots[0] == draw_incarnation(NOW, 0, after=draw_incarnation(NOW, 2, after=draw_incarnation(NOW, 1)))
+            incarnations += [state.begin(wall, 0), state.begin(wall, 0)]
+            assert state.incarnation == incarnations[-1]
+    assert incarnations == sorted(set(incarnations))
+    assert incarnations[0] == draw_incarnation(NOW, 0, after=draw_incarnation(NOW, 2, after=draw_incarnation(NOW, 1)))
 
 
-def test_boot_exceeds_an_incarnation_known_to_peers(directory: Path) -> None:
+def test_incarnation_exceeds_an_incarnation_known_to_peers(directory: Path) -> None:
     known = (NOW << 22) | 7
     with StateFile.open(directory, "a") as state:
         assert state.begin(NOW, 9, after=known) == draw_incarnation(NOW, 9, after=known)
         assert state.begin(NOW, 9, after=5) > known
 
 
-def test_a_boot_beyond_63_bits_is_kept(tmp_path: Path) -> None:
+def test_an_incarnation_beyond_63_bits_is_kept(tmp_path: Path) -> None:
     with StateFile.open(tmp_path / "state", "a") as state:
         most = state.begin(0, 1, after=((1 << 42) - 2) << 22)
         state.save("demo", most, b"x")
     assert most >> 63
     with StateFile.open(tmp_path / "state", "a") as state:
-        assert (state.boot, state.saved) == (most, Saved("demo", most, b"x"))
+        assert (state.incarnation, state.saved) == (most, Saved("demo", most, b"x"))
         with pytest.raises(ConfigError, match="use another name"):
             state.begin(0, 1)
-        assert state.boot == most
+        assert state.incarnation == most
 
 
-def test_a_boot_keeps_the_ring_and_clearing_the_ring_keeps_the_boot(directory: Path) -> None:
+def test_an_incarnation_keeps_the_ring_and_clearing_the_ring_keeps_the_incarnation(directory: Path) -> None:
     with StateFile.open(directory, "a") as state:
-        saved, boot = state.saved, state.begin(NOW, 3)
+        saved, incarnation = state.saved, state.begin(NOW, 3)
         assert state.saved == saved
         state.clear()
         state.clear()
         assert state.saved is None
     with StateFile.open(directory, "a") as state:
-        assert (state.boot, state.saved) == (boot, None)
+        assert (state.incarnation, state.saved) == (incarnation, None)
 
 
 def test_unchanged_state_is_not_written_again(directory: Path) -> None:
     with StateFile.open(directory, "a") as state:
         assert state.saved is not None
-        ring, boot, packed = state.saved.ring_id, state.saved.boot, state.saved.state
+        ring, incarnation, packed = state.saved.ring_id, state.saved.incarnation, state.saved.state
         for again, written in (
-            ((ring, boot, packed), 0),
-            ((ring, boot, packed + b"+"), 1),
-            ((ring, boot + 1, packed + b"+"), 1),
-            (("other", boot + 1, packed + b"+"), 1),
+            ((ring, incarnation, packed), 0),
+            ((ring, incarnation, packed + b"+"), 1),
+            ((ring, incarnation + 1, packed + b"+"), 1),
+            (("other", incarnation + 1, packed + b"+"), 1),
         ):
             before = state._db.total_changes
             state.save(*again)
@@ -140,15 +140,15 @@ def test_a_state_of_any_size_is_kept(tmp_path: Path, size: int) -> None:
 
 
 def test_state_file_can_be_used_from_different_threads_in_turn(directory: Path) -> None:
-    boots: list[int] = []
+    incarnations: list[int] = []
     with StateFile.open(directory, "a") as state:
         for number in range(4):
-            thread = threading.Thread(target=lambda: boots.append(state.begin(NOW, 0)))
+            thread = threading.Thread(target=lambda: incarnations.append(state.begin(NOW, 0)))
             thread.start()
             thread.join(timeout=60)
-            state.save("demo", state.boot, b"%d" % number)
-    assert boots == sorted(set(boots))
-    assert len(boots) == 4
+            state.save("demo", state.incarnation, b"%d" % number)
+    assert incarnations == sorted(set(incarnations))
+    assert len(incarnations) == 4
 
 
 # -- moved, restored
@@ -174,10 +174,10 @@ def test_the_directory_may_be_moved(directory: Path) -> None:
     there = directory.rename(directory.with_name("elsewhere"))
     with StateFile.open(there, "a") as state:
         assert state.saved is not None
-        assert state.begin(NOW, 1) > state.saved.boot
+        assert state.begin(NOW, 1) > state.saved.incarnation
 
 
-def test_a_restored_copy_is_opened_and_its_boots_exceed_its_own(directory: Path) -> None:
+def test_a_restored_copy_is_opened_and_its_incarnations_exceed_its_own(directory: Path) -> None:
     copy = directory.with_name("copy")
     shutil.copytree(directory, copy)
     with StateFile.open(directory, "a") as state:
@@ -187,7 +187,7 @@ def test_a_restored_copy_is_opened_and_its_boots_exceed_its_own(directory: Path)
     with StateFile.open(directory, "a") as state:
         assert state.saved is not None
         assert state.saved.state == b"members"
-        assert state.begin(NOW, 3) > state.saved.boot
+        assert state.begin(NOW, 3) > state.saved.incarnation
 
 
 def test_directory_and_file_are_private_regardless_of_umask(tmp_path: Path) -> None:
@@ -256,7 +256,7 @@ def test_writes_after_close_raise_usage_error(directory: Path) -> None:
     state.close()
     for write in (
         lambda: state.begin(NOW, 1),
-        lambda: state.save("demo", state.boot, b"members"),
+        lambda: state.save("demo", state.incarnation, b"members"),
         state.clear,
     ):
         with pytest.raises(UsageError, match="was closed"):
@@ -440,7 +440,7 @@ def test_interrupted_first_start_begins_again(tmp_path: Path, file_was_made: boo
     if file_was_made:
         (tmp_path / FILE).touch()
     with StateFile.open(tmp_path, "a") as state:
-        assert state.boot == 0
+        assert state.incarnation == 0
         state.begin(NOW, 1)
     assert [path.name for path in tmp_path.iterdir()] == [FILE]
     (tmp_path / FILE).write_bytes(b"")
@@ -450,7 +450,7 @@ def test_interrupted_first_start_begins_again(tmp_path: Path, file_was_made: boo
 def test_first_start_marker_beside_a_complete_file_is_removed(directory: Path) -> None:
     (directory / BEGUN).touch()
     with StateFile.open(directory, "a") as state:
-        assert state.boot
+        assert state.incarnation
     assert not (directory / BEGUN).exists()
 
 

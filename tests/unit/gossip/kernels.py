@@ -39,12 +39,18 @@ class Floors:
         return f"{self.world.network(name).host}:{PORT}"
 
     async def kernel(
-        self, name: str, *, boot: int = 10, ring: str = "test", cookie: str = COOKIE, config: Config | None = None
+        self,
+        name: str,
+        *,
+        incarnation: int = 10,
+        ring: str = "test",
+        cookie: str = COOKIE,
+        config: Config | None = None,
     ) -> Kernel:
         """A kernel that listens, and has no ring yet."""
         network = self.world.network(name)
-        me = NodeId(name, network.host, PORT, boot)
-        kernel = Kernel(me, Party(name, boot, ring), prepare_cookies(cookie), network, config or Config())
+        me = NodeId(name, network.host, PORT, incarnation)
+        kernel = Kernel(me, Party(name, incarnation, ring), prepare_cookies(cookie), network, config or Config())
         await kernel.links.listen(network.host, PORT)
         self._stack.push_async_callback(lambda: kernel.aclose(Reason.STOP, now()))
         return kernel

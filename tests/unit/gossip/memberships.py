@@ -28,9 +28,9 @@ START = 100.0
 WALL = 1_700_000_000.0
 
 
-def node_of(name: str, boot: int = 10) -> NodeId:
+def node_of(name: str, incarnation: int = 10) -> NodeId:
     """A node whose address follows from its name."""
-    return NodeId(name, f"10.0.0.{ord(name[0]) - 96}", 7022, boot)
+    return NodeId(name, f"10.0.0.{ord(name[0]) - 96}", 7022, incarnation)
 
 
 class Mesh:
@@ -58,11 +58,11 @@ class Mesh:
         return self.machines[name]
 
     def start(
-        self, name: str, boot: int = 10, *, saved: Full | None = None, seeds: bool = False, **how: Any
+        self, name: str, incarnation: int = 10, *, saved: Full | None = None, seeds: bool = False, **how: Any
     ) -> Membership:
         """Start an incarnation of a node."""
-        rng = Random(f"{self._seed}:{name}:{boot}")
-        machine = Membership(node_of(name, boot), rng, lambda: WALL + self.now, **self._how, **how)
+        rng = Random(f"{self._seed}:{name}:{incarnation}")
+        machine = Membership(node_of(name, incarnation), rng, lambda: WALL + self.now, **self._how, **how)
         self.machines[name] = machine
         self.effects[name] = []
         self.step(name, Started(saved, seeds))

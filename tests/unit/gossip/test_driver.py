@@ -221,7 +221,7 @@ async def test_ring_state_is_saved_after_a_change_and_on_close(tmp_path: Path) -
             message = unpack(saved.state)
             assert isinstance(message, FullState)
             assert sorted(message.full.entries) == ["a", "x", "y"]
-            assert (saved.ring_id, saved.boot) == ("test", 10)
+            assert (saved.ring_id, saved.incarnation) == ("test", 10)
 
 
 # -- a ring that is too large

@@ -163,7 +163,7 @@ async def test_leave_during_a_join_makes_the_join_fail() -> None:
 async def test_join_fails_if_the_name_has_used_the_largest_incarnation() -> None:
     async with Floors() as floors:
         b = await floors.kernel("b")
-        b.links.learn_boot("a", (1 << 64) - 1)
+        b.links.learn_incarnation("a", (1 << 64) - 1)
         a = await floors.node("a", ring=None)
         with pytest.raises(NameConflict, match="largest possible"):
             await a.ring.join("test", [floors.address("b")])

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.simulation
 
 
 class Seeking:
-    """A seed dialer that records the later boots that seeds report."""
+    """A seed dialer that records the later incarnations that seeds report."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.known: list[int] = []
@@ -88,7 +88,7 @@ async def test_seed_is_dropped_after_three_cookie_mismatches() -> None:
 
 
 async def test_name_conflict_ends_the_search() -> None:
-    async with Floors() as floors, seeking(floors, boot=(1 << 64) - 1) as me:
+    async with Floors() as floors, seeking(floors, incarnation=(1 << 64) - 1) as me:
         await floors.node("me", host="elsewhere")
         dialer = me.add([floors.address("nobody"), floors.address("elsewhere")])
         await eventually(lambda: not dialer.searching, timeout=30)
@@ -96,10 +96,10 @@ async def test_name_conflict_ends_the_search() -> None:
         assert dialer.refusal is dialer.fatal
 
 
-async def test_later_boot_known_to_a_seed_is_passed_to_the_outbid_callback() -> None:
+async def test_later_incarnation_known_to_a_seed_is_passed_to_the_outbid_callback() -> None:
     async with Floors() as floors, seeking(floors) as me:
         b = await floors.kernel("b")
-        b.links.learn_boot("me", 99)
+        b.links.learn_incarnation("me", 99)
         dialer = me.add([floors.address("b")])
         await eventually(lambda: me.known)
         assert set(me.known) == {99}

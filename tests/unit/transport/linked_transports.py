@@ -45,16 +45,16 @@ class Floor:
         world: World,
         name: str,
         *,
-        boot: int = 10,
+        incarnation: int = 10,
         role: Role = Role.NODE,
         ring: str = "test",
         config: Config | None = None,
         cookie: str | list[str] = COOKIE,
         port: int = 0,
     ) -> None:
-        self.name, self.boot, self.port = name, boot, port
+        self.name, self.incarnation, self.port = name, incarnation, port
         self.network = world.network(name)
-        party = Party(name, boot, ring, role)
+        party = Party(name, incarnation, ring, role)
         self.links = Links(party, prepare_cookies(cookie), self.network, config or Config(), self)
         self.batches: list[list[Any]] = []
         self.told: list[tuple[Any, ...]] = []
@@ -71,7 +71,7 @@ class Floor:
 
     @property
     def id(self) -> NodeId:
-        return NodeId(self.name, self.network.host, self.port, self.boot)
+        return NodeId(self.name, self.network.host, self.port, self.incarnation)
 
     @property
     def got(self) -> list[Any]:
@@ -164,15 +164,15 @@ class Caller:
         to: Floor,
         name: str,
         *,
-        boot: int = 10,
+        incarnation: int = 10,
         role: Role = Role.NODE,
         cookie: str = COOKIE,
         via: str = "by hand",
     ) -> Self:
         """Dial from the host ``via`` and prove the cookie. Raises the handshake error if refused."""
         stream = await world.network(via).connect(to.network.host, to.port)
-        me, [key] = Party(name, boot, "test", role), prepare_cookies(cookie)
-        machine = Initiator(me, key, entropy(32), expected=to.name, known_boot=lambda _: 0, now=now())
+        me, [key] = Party(name, incarnation, "test", role), prepare_cookies(cookie)
+        machine = Initiator(me, key, entropy(32), expected=to.name, known_incarnation=lambda _: 0, now=now())
         try:
             return cls(stream, await initiate(stream, machine, me, lambda: None))
         except BaseException:
@@ -251,7 +251,7 @@ class Stage:
 
     async def next(self, floor: Floor, **how: Any) -> Floor:
         """Another incarnation of a node that was killed, in its place."""
-        return await self.floor(floor.name, boot=floor.boot + 1, port=floor.port, **how)
+        return await self.floor(floor.name, incarnation=floor.incarnation + 1, port=floor.port, **how)
 
 
 # -- by hand

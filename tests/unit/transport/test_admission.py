@@ -90,20 +90,20 @@ async def test_dial_uses_the_first_cookie() -> None:
 async def test_old_incarnation_is_refused_with_the_known_incarnation() -> None:
     async with Stage() as stage:
         a = await stage.floor("a")
-        await stage.caller(a, boot=11)
+        await stage.caller(a, incarnation=11)
         with pytest.raises(OldIncarnation) as caught:
-            await stage.caller(a, boot=10)
+            await stage.caller(a, incarnation=10)
         assert caught.value.known == 11
 
 
-async def test_boot_of_a_refused_caller_is_not_recorded() -> None:
+async def test_incarnation_of_a_refused_caller_is_not_recorded() -> None:
     async with Stage() as stage:
         a = await stage.floor("a")
         a.links.leaving = True
         with pytest.raises(PeerLeaving):
-            await stage.caller(a, boot=11)
+            await stage.caller(a, incarnation=11)
         a.links.leaving = False
-        await opened(stage, a, boot=10)
+        await opened(stage, a, incarnation=10)
 
 
 async def test_new_incarnation_is_refused_while_the_previous_incarnation_answers() -> None:
@@ -111,13 +111,13 @@ async def test_new_incarnation_is_refused_while_the_previous_incarnation_answers
         a, x = await stage.floors("a", "x")
         link = await x.open_to(a)
         with pytest.raises(NameConflict):
-            await stage.caller(a, "x", boot=11)
+            await stage.caller(a, "x", incarnation=11)
         stage.world.partition("a", "x")
         with pytest.raises(OldIncarnation):
             async with asyncio.timeout(1):
-                await stage.caller(a, "x", boot=9)  # nobody needs to be asked
+                await stage.caller(a, "x", incarnation=9)  # nobody needs to be asked
         began = now()
-        await stage.caller(a, "x", boot=11)
+        await stage.caller(a, "x", incarnation=11)
         assert 1.9 < now() - began < 2.2
         assert link.open
 
@@ -137,7 +137,7 @@ async def test_caller_awaiting_the_liveness_check_is_not_evicted_by_unproven_pee
         a, x = await stage.floors("a", "x", config=Config(unproven_limit=1))
         await x.open_to(a)
         stage.world.partition("a", "x")
-        waiting = asyncio.create_task(stage.caller(a, "x", boot=11))
+        waiting = asyncio.create_task(stage.caller(a, "x", incarnation=11))
         await asyncio.sleep(SOON)  # the incarnation before is asked whether it is alive
         strangers = [await stranger(stage, a) for _ in range(3)]
         await (await waiting).resumed()

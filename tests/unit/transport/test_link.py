@@ -133,7 +133,7 @@ async def test_a_refused_dial_is_down_at_once_and_dialled_until_somebody_listens
         [(name, why)] = a.of("down")
         assert (name, link.down, link.why == why) == ("b", True, True)
         assert "nothing listens" in why
-        late = await stage.floor("b", boot=11, port=5000)
+        late = await stage.floor("b", incarnation=11, port=5000)
         await eventually(lambda: link.open, timeout=6)
         assert not link.down
         assert late.of("opened") == [("a",)]
@@ -204,7 +204,7 @@ async def test_permanent_refusal_is_reported_and_stops_redialling() -> None:
 async def test_old_incarnation_refusal_stops_redialling() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
-        b.links.learn_boot("a", 11)
+        b.links.learn_incarnation("a", 11)
         a.links.link_to(b.id)
         await asyncio.sleep(20)
         assert a.of("refused") == [("b", OldIncarnation)]
@@ -214,7 +214,7 @@ async def test_old_incarnation_refusal_stops_redialling() -> None:
 async def test_outdated_peer_is_redialled_until_its_later_incarnation_answers() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
-        a.links.learn_boot("b", 11)
+        a.links.learn_incarnation("b", 11)
         link = a.links.link_to(b.id)
         await eventually(lambda: b.links.counters["accepted"] >= 3)
         assert a.of("refused") == []

@@ -59,7 +59,7 @@ async def test_newer_connection_replaces_the_older_and_continues_the_session() -
 async def test_caller_superseded_after_its_handshake_does_not_open() -> None:
     async with Stage() as stage:
         a = await stage.floor("a")
-        early, late = await stage.caller(a, boot=10), await stage.caller(a, boot=11)
+        early, late = await stage.caller(a, incarnation=10), await stage.caller(a, incarnation=11)
         early.resume()
         await early.listen()
         assert (early.ended, a.of("opened")) == (True, [])
@@ -134,7 +134,7 @@ async def test_dial_to_an_earlier_incarnation_has_no_priority() -> None:
             while not link._opening:
                 await asyncio.sleep(LATENCY / 2)
         stage.world.cut("m", "a")
-        caller = await stage.caller(a, "m", boot=11)
+        caller = await stage.caller(a, "m", incarnation=11)
         await caller.resumed()
         assert (link.open, link.peer.incarnation) == (True, 11)
 

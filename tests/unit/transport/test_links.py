@@ -34,14 +34,14 @@ pytestmark = pytest.mark.simulation
 # -- the table
 
 
-async def test_the_greatest_boot_that_was_announced_or_proven_is_known() -> None:
+async def test_the_greatest_incarnation_that_was_announced_or_proven_is_known() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
-        for boot in (5, 7, 6):
-            a.links.learn_boot("x", boot)
+        for incarnation in (5, 7, 6):
+            a.links.learn_incarnation("x", incarnation)
         await a.open_to(b)
-        assert [a.links.known_boot(name) for name in ("x", "b", "y")] == [7, 10, 0]
-        assert b.links.known_boot("a") == 10
+        assert [a.links.known_incarnation(name) for name in ("x", "b", "y")] == [7, 10, 0]
+        assert b.links.known_incarnation("a") == 10
 
 
 async def test_link_takes_the_latest_address_until_it_is_open() -> None:
@@ -221,13 +221,13 @@ async def test_clients_and_a_node_with_the_same_name_get_separate_sessions() -> 
     async with Stage() as stage:
         a = await stage.floor("a")
         answers = [
-            await opened(stage, a, "x", boot=99, role=Role.CLIENT),
-            await opened(stage, a, "x", boot=10, role=Role.CLIENT),
-            await opened(stage, a, "x", boot=10),
+            await opened(stage, a, "x", incarnation=99, role=Role.CLIENT),
+            await opened(stage, a, "x", incarnation=10, role=Role.CLIENT),
+            await opened(stage, a, "x", incarnation=10),
         ]
         assert len({answer.own for answer in answers}) == 3
         assert all(link.open for link in a.links)
-        assert a.links.known_boot("x") == 10
+        assert a.links.known_incarnation("x") == 10
 
 
 # -- dialling
@@ -356,10 +356,10 @@ async def test_a_new_incarnation_begins_although_connections_keep_opening(is_dia
         dials.spawn(keep_dialling(), "keep dialling")
         await eventually(lambda: any(link.open for link in a.links))
         async with asyncio.timeout(1):
-            await a.links.renew(a.boot + 1, now() + SOON)
+            await a.links.renew(a.incarnation + 1, now() + SOON)
         await asyncio.sleep(SOON)
         await dials.aclose()
-        assert {(other.to(a).open, other.to(a).peer.incarnation) for other in others} == {(True, a.boot + 1)}
+        assert {(other.to(a).open, other.to(a).peer.incarnation) for other in others} == {(True, a.incarnation + 1)}
 
 
 @pytest.mark.parametrize("is_dialling", [True, False])
@@ -370,10 +370,10 @@ async def test_a_handshake_of_the_former_incarnation_opens_no_link(is_dialling, 
         dialler, listener = (a, b) if is_dialling else (b, a)
         dial = asyncio.create_task(dialler.links.dial_seed(listener.network.host, listener.port))
         await asyncio.sleep((steps + 0.5) * LATENCY)
-        await a.links.renew(a.boot + 1, now() + 2)
+        await a.links.renew(a.incarnation + 1, now() + 2)
         await asyncio.gather(dial, return_exceptions=True)
         await asyncio.sleep(SOON)
-        assert not [link for link in b.links if link.open and link.peer.incarnation == a.boot]
+        assert not [link for link in b.links if link.open and link.peer.incarnation == a.incarnation]
 
 
 async def test_a_caller_gets_no_link_until_the_new_incarnation_has_begun():
@@ -381,13 +381,13 @@ async def test_a_caller_gets_no_link_until_the_new_incarnation_has_begun():
         a, b, c = await stage.floors("a", "b", "c")
         put(await a.open_to(b), "held up")
         stage.world.partition("a", "b")
-        renewing = asyncio.create_task(a.links.renew(a.boot + 1, now() + 2))
+        renewing = asyncio.create_task(a.links.renew(a.incarnation + 1, now() + 2))
         link = c.links.link_to(a.id)
         await asyncio.sleep(1)
         assert (renewing.done(), c.of("opened")) == (False, [])
         await renewing
         await eventually(lambda: link.open)
-        assert link.peer.incarnation == a.boot + 1
+        assert link.peer.incarnation == a.incarnation + 1
 
 
 async def test_stats_report_the_connection_counters() -> None:

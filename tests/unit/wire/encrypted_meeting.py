@@ -36,7 +36,7 @@ class Meeting:
 def meet(ours=OF_I, theirs=OF_R, *, change=lambda sent: sent[-1], caller=A, key=KEY, verdict=judge):
     """``change`` gets the messages so far, and returns what arrives instead of the last one."""
     machines = {
-        "I": Initiator(caller, key, b"\x11" * 32, expected=None, known_boot=lambda _: 0, now=0, encryption=ours),
+        "I": Initiator(caller, key, b"\x11" * 32, expected=None, known_incarnation=lambda _: 0, now=0, encryption=ours),
         "R": Responder(B, [KEY], b"\x22" * 32, now=0, encryption=theirs),
     }
     meeting, pending = Meeting(), [("I", machines["I"].start()[0])]
@@ -53,7 +53,9 @@ def meet(ours=OF_I, theirs=OF_R, *, change=lambda sent: sent[-1], caller=A, key=
             case Admit():
                 effects = machines[side].step(Admitted(), 0)
             case Judge():
-                effects = machines[side].step(Judged(verdict(effect.caller, Here(B, encryption=theirs)), B.boot), 0)
+                effects = machines[side].step(
+                    Judged(verdict(effect.caller, Here(B, encryption=theirs)), B.incarnation), 0
+                )
         pending += [(side, effect) for effect in effects]
     return meeting
 

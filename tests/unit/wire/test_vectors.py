@@ -75,7 +75,7 @@ class Meeting:
         keys = prepare_cookies(cookie)
         expected = listening.name if dialling.role is Role.NODE else None
         nonce_i, nonce_r = (bytes((each,)) * 32 for each in nonces)
-        one = Initiator(dialling, keys[0], nonce_i, expected=expected, known_boot=lambda name: 0, now=0.0)
+        one = Initiator(dialling, keys[0], nonce_i, expected=expected, known_incarnation=lambda name: 0, now=0.0)
         other = Responder(listening, keys, nonce_r, now=0.0)
         [hello] = one.start()
         assert isinstance(hello, Write)
@@ -89,7 +89,7 @@ class Meeting:
         assert other.step(Received(self.auth_i[2:]), 0.0) == [Admit()]
         [question] = other.step(Admitted(), 0.0)
         assert isinstance(question, Judge)
-        verdict = Judged(judge(question.caller, Here(listening)), listening.boot)
+        verdict = Judged(judge(question.caller, Here(listening)), listening.incarnation)
         auth_r, self.by_responder = other.step(verdict, 0.0)
         assert isinstance(auth_r, Write)
         self.auth_r = auth_r.data
@@ -216,7 +216,7 @@ def test_refusal_for_another_version_matches_the_vectors() -> None:
 
 
 def test_client_handshake_matches_the_vectors() -> None:
-    meeting = Meeting(Party("cli-1", NODE_A.boot, "", Role.CLIENT), NODE_B)
+    meeting = Meeting(Party("cli-1", NODE_A.incarnation, "", Role.CLIENT), NODE_B)
     assert (meeting.auth_i, meeting.auth_r) == (V["cli.AUTH_I"], V["cli.AUTH_R"])
     assert meeting.keys.by_initiator == V["cli.K_ir"]
 

@@ -66,7 +66,7 @@ class AnyOrder(RuleBasedStateMachine):
         self.watched: set[str] = set()
         self.alive: set[str] = set()
         self.probed: dict[int, tuple[str, float]] = {}
-        self.tried: dict[tuple[str, int, int], float] = {}  # since when a member is suspected at its (boot, inc)
+        self.tried: dict[tuple[str, int, int], float] = {}  # since when a member is suspected at its (incarnation, inc)
         self.refused: dict[tuple[str, int], dict[str, float]] = {}
         self.quiet_until = self.stepped_at = 0.0
         self.refuted: set[int] = set()
@@ -89,7 +89,7 @@ class AnyOrder(RuleBasedStateMachine):
         if claim[:3] > self.claims[name][:3]:
             self.claims[name] = claim
             if claim.rank is Rank.SUSPECT:
-                self.tried.setdefault((name, claim.boot, claim.inc), self.now)
+                self.tried.setdefault((name, claim.incarnation, claim.inc), self.now)
 
     @rule(name=names)
     def watch(self, name: str) -> None:
@@ -105,27 +105,27 @@ class AnyOrder(RuleBasedStateMachine):
     def link(self, name: str, opened: bool) -> None:
         self.take(LinkOpened(name) if opened else LinkLost(name))
 
-    @rule(name=someone, boot=small)
-    def dial_refused(self, name: str, boot: int) -> None:
-        self.refused.setdefault((name, boot), {})["me"] = self.now
-        self.take(DialRefused(name, boot))
+    @rule(name=someone, incarnation=small)
+    def dial_refused(self, name: str, incarnation: int) -> None:
+        self.refused.setdefault((name, incarnation), {})["me"] = self.now
+        self.take(DialRefused(name, incarnation))
 
-    @rule(name=someone, boot=small, by=names)
-    def refused_elsewhere(self, name: str, boot: int, by: str) -> None:
-        self.refused.setdefault((name, boot), {})[by] = self.now
-        self.take(RefusalReported(name, boot, by))
+    @rule(name=someone, incarnation=small, by=names)
+    def refused_elsewhere(self, name: str, incarnation: int, by: str) -> None:
+        self.refused.setdefault((name, incarnation), {})[by] = self.now
+        self.take(RefusalReported(name, incarnation, by))
 
-    @rule(name=someone, boot=small, inc=small, rank=ranks, by=names)
-    def claimed(self, name: str, boot: int, inc: int, rank: Rank, by: str) -> None:
-        claim = Claim(boot, inc, rank, ready=True)
+    @rule(name=someone, incarnation=small, inc=small, rank=ranks, by=names)
+    def claimed(self, name: str, incarnation: int, inc: int, rank: Rank, by: str) -> None:
+        claim = Claim(incarnation, inc, rank, ready=True)
         self.store(name, claim)
         self.take(ClaimChanged(name))
         if rank in (Rank.SUSPECT, Rank.DOWN):
             self.take(Accused(name, claim, by))
 
-    @rule(boot=small, inc=small, rank=ranks)
-    def accused_me(self, boot: int, inc: int, rank: Rank) -> None:
-        self.take(SelfAccused(Claim(boot, inc, rank, ready=True)))
+    @rule(incarnation=small, inc=small, rank=ranks)
+    def accused_me(self, incarnation: int, inc: int, rank: Rank) -> None:
+        self.take(SelfAccused(Claim(incarnation, inc, rank, ready=True)))
 
     @rule(name=someone, by=names, number=small)
     def asked(self, name: str, by: str, number: int) -> None:
@@ -170,13 +170,13 @@ class AnyOrder(RuleBasedStateMachine):
                 self.check_helper(via, target)
             case ReportProbe(to=to):
                 assert to in "bcde"
-            case ReportRefusal(name=name, boot=boot):
-                assert "me" in self.refused[name, boot]
+            case ReportRefusal(name=name, incarnation=incarnation):
+                assert "me" in self.refused[name, incarnation]
             case Refute(inc=inc):
                 assert inc not in self.refuted
                 assert inc > self.claims["me"].inc
                 self.refuted.add(inc)
-                self.claims["me"] = Claim(self.claims["me"].boot, inc, Rank.ALIVE, ready=True)
+                self.claims["me"] = Claim(self.claims["me"].incarnation, inc, Rank.ALIVE, ready=True)
             case Accuse(name=name, claim=claim):
                 self.check_accusation(name, claim)
                 self.store(name, claim)
@@ -189,23 +189,25 @@ class AnyOrder(RuleBasedStateMachine):
         assert name in self.watched
         assert self.now >= self.quiet_until, "after a stall of our own"
         assert stored.rank < Rank.DOWN
-        assert (claim.boot, claim.inc, claim.ready) == (stored.boot, stored.inc, stored.ready)
+        assert (claim.incarnation, claim.inc, claim.ready) == (stored.incarnation, stored.inc, stored.ready)
         least = TIMERS.probe_timeout + TIMERS.indirect_timeout
         if claim.rank is Rank.SUSPECT:
             assert any(to == name and self.now - sent >= least - 1e-9 for to, sent in self.probed.values())
         else:
-            tried = self.tried.get((name, claim.boot, claim.inc), self.now)
-            assert self.is_refused(name, claim.boot) or self.now - tried >= TIMERS.suspicion_least - 1e-9
+            tried = self.tried.get((name, claim.incarnation, claim.inc), self.now)
+            assert self.is_refused(name, claim.incarnation) or self.now - tried >= TIMERS.suspicion_least - 1e-9
 
-    def is_refused(self, name: str, boot: int) -> bool:
+    def is_refused(self, name: str, incarnation: int) -> bool:
         """By two; or by one, if no other is believed alive, or all those refused us as well."""
-        by = [by for by, at in self.refused.get((name, boot), {}).items() if self.now - at <= TIMERS.refused_window]
+        by = [
+            by for by, at in self.refused.get((name, incarnation), {}).items() if self.now - at <= TIMERS.refused_window
+        ]
         others = self.alive - {name}
-        refused_us = {other for other, boot in self.refused if self.has_refused_us(other, boot)}
+        refused_us = {other for other, incarnation in self.refused if self.has_refused_us(other, incarnation)}
         return len(by) >= 2 or (len(by) == 1 and others <= refused_us)
 
-    def has_refused_us(self, other: str, boot: int) -> bool:
-        at = self.refused[other, boot].get("me")
+    def has_refused_us(self, other: str, incarnation: int) -> bool:
+        at = self.refused[other, incarnation].get("me")
         return at is not None and self.now - at <= TIMERS.refused_window
 
     @invariant()

@@ -34,18 +34,18 @@ MOST_TIME = (1 << 64) - (1 << 32)  # of a stamp that is taken from others
 names = st.sampled_from(["a", "b", "c", "x", "y"])
 numbers = st.sampled_from([0, 1, 2, 9, 10, 11, 1 << 40, U64 - 1, U64]) | st.integers(0, U64)
 from_one = numbers.map(lambda number: number or 1)
-boots = st.sampled_from([10, 10, 10, 11]) | from_one
+incarnations = st.sampled_from([10, 10, 10, 11]) | from_one
 times = st.sampled_from([0, 1, 1_700_000_000_000 << 16, MOST_TIME - 1, MOST_TIME]) | st.integers(0, MOST_TIME)
-writers = st.builds(Writer, names, boots)
+writers = st.builds(Writer, names, incarnations)
 dots = st.builds(Dot, writers, from_one)
 stamps = st.builds(lambda time, writer: WriteStamp(time, *writer), times, writers)
 metas = st.sampled_from([b"", b"\x81\xa1k\x01", b"\xc1", b"\x01", b"\xc4"]) | st.binary(max_size=8)
 hosts = st.sampled_from(["10.0.0.1", "::1", "h"])
-entries = st.builds(Entry, boots, stamps, hosts, st.integers(1, 65_535), metas, stamps, st.integers(1, 1_000))
+entries = st.builds(Entry, incarnations, stamps, hosts, st.integers(1, 65_535), metas, stamps, st.integers(1, 1_000))
 siblings = st.dictionaries(dots, entries, max_size=3)
-claims = st.builds(Claim, boots, numbers, st.sampled_from(Rank), st.booleans())
+claims = st.builds(Claim, incarnations, numbers, st.sampled_from(Rank), st.booleans())
 counts = st.dictionaries(writers, from_one, max_size=4)
-by_name = st.dictionaries(names, boots, max_size=3)
+by_name = st.dictionaries(names, incarnations, max_size=3)
 clocks = st.builds(Clock, counts, by_name)
 changes = st.builds(Change, dots, names, siblings, counts, numbers, numbers, st.none() | claims)
 items = st.builds(DeltaItem, names, siblings, counts, numbers, st.none() | claims)
@@ -55,7 +55,7 @@ fulls = st.builds(
     Full, clocks, st.dictionaries(names, siblings, max_size=3), by_name, logs, counts, st.dictionaries(names, claims)
 )
 digests = st.tuples(numbers, numbers)
-nodes = st.builds(NodeId, names, hosts, st.integers(1, 65_535), boots)
+nodes = st.builds(NodeId, names, hosts, st.integers(1, 65_535), incarnations)
 news = st.builds(
     News,
     names,

@@ -49,7 +49,7 @@ def write(state: RingState, name: str, kind: int) -> Change | None:
 
 
 def restart(state: RingState) -> RingState:
-    made = RingState(Writer(state.me.name, state.me.boot + 100))
+    made = RingState(Writer(state.me.name, state.me.incarnation + 100))
     made.merge(state.full(), NOW)
     return made
 

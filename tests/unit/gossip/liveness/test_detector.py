@@ -40,8 +40,8 @@ from clusterkit.gossip.replication.entry import Claim, Rank
 ALIVE, SUSPECT, DOWN, LEFT = Rank
 
 
-def claim(rank: Rank = ALIVE, *, boot: int = 7, inc: int = 0) -> Claim:
-    return Claim(boot, inc, rank, ready=True)
+def claim(rank: Rank = ALIVE, *, incarnation: int = 7, inc: int = 0) -> Claim:
+    return Claim(incarnation, inc, rank, ready=True)
 
 
 BY_HAND = Timers(probe_interval=100.0)
@@ -49,7 +49,7 @@ BY_HAND = Timers(probe_interval=100.0)
 
 
 class Member:
-    """The detector of the member "me", with its claims and clock. All members start alive at boot 7."""
+    """The detector of the member "me", with its claims and clock. All members start alive at incarnation 7."""
 
     def __init__(self, others: str = "b", timers: Timers = BY_HAND, size: int = 0, **off: bool) -> None:
         self.claims = {name: claim() for name in ("me", *others)}
@@ -304,7 +304,7 @@ def test_answer_to_an_earlier_probe_does_not_restart_the_suspicion_timeout() -> 
 
 def test_accusation_that_does_not_match_the_stored_claim_is_ignored() -> None:
     member = Member("bc")
-    for other in (claim(SUSPECT, boot=6), claim(SUSPECT, inc=1), claim(DOWN)):
+    for other in (claim(SUSPECT, incarnation=6), claim(SUSPECT, inc=1), claim(DOWN)):
         member.take(Accused("b", other, by="c"))
         member.take(Accused("x", other, by="c"))
     assert member.claims["b"].rank is ALIVE
@@ -413,19 +413,19 @@ def test_refusals_reported_by_two_other_members_mean_down() -> None:
     assert member.take(RefusalReported("b", 7, by="d")) == [Accuse("b", claim(DOWN), push=True)]
 
 
-def test_refusal_for_another_boot_or_a_down_member_is_ignored() -> None:
+def test_refusal_for_another_incarnation_or_a_down_member_is_ignored() -> None:
     member = Member("bcd")
     member.take(DialRefused("b", 7))
-    member.believe("b", claim(boot=8))
+    member.believe("b", claim(incarnation=8))
     assert member.take(RefusalReported("b", 7, by="c")) == []
     assert member.take(DialRefused("b", 7)) == []
     assert member.take(DialRefused("x", 7)) == []
-    member.believe("b", claim(DOWN, boot=8))
+    member.believe("b", claim(DOWN, incarnation=8))
     assert member.take(DialRefused("b", 8)) == []
 
 
-def test_refusal_for_another_boot_counts_when_the_boot_check_is_disabled() -> None:
-    member = Member("b", boots=False)
+def test_refusal_for_another_incarnation_counts_when_the_incarnation_check_is_disabled() -> None:
+    member = Member("b", incarnations=False)
     assert member.take(DialRefused("b", 6)) == [Accuse("b", claim(DOWN), push=True)]
 
 
@@ -475,8 +475,8 @@ def test_an_accusation_is_refuted_once_with_a_higher_number() -> None:
     assert member.believe("me", claim(SUSPECT, inc=4)) == [Refute(5)]
 
 
-@pytest.mark.parametrize("other", [claim(), claim(LEFT), claim(SUSPECT, boot=6), claim(DOWN, boot=8)])
-def test_only_accusations_against_the_current_boot_are_refuted(other: Claim) -> None:
+@pytest.mark.parametrize("other", [claim(), claim(LEFT), claim(SUSPECT, incarnation=6), claim(DOWN, incarnation=8)])
+def test_only_accusations_against_the_current_incarnation_are_refuted(other: Claim) -> None:
     assert Member().take(SelfAccused(other)) == []
 
 

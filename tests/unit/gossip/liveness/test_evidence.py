@@ -48,10 +48,10 @@ def test_deferred_verdict_keeps_its_later_deadline() -> None:
     assert one.deadline == 12.8
 
 
-def noted(*observers: str, boot: int = 7) -> Refusals:
+def noted(*observers: str, incarnation: int = 7) -> Refusals:
     refusals = Refusals(window=1.0)
     for by in observers:
-        refusals.add("x", boot, by, now=5.0)
+        refusals.add("x", incarnation, by, now=5.0)
     return refusals
 
 
@@ -62,7 +62,7 @@ def test_observers_count_within_the_window() -> None:
     assert refusals.observers("y", 5.0) == []
 
 
-def test_refusal_for_a_later_boot_resets_observers_and_an_earlier_boot_is_ignored() -> None:
+def test_refusal_for_a_later_incarnation_resets_observers_and_an_earlier_incarnation_is_ignored() -> None:
     refusals = noted("a")
     refusals.add("x", 8, "b", now=5.0)
     refusals.add("x", 7, "c", now=5.0)

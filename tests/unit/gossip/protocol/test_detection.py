@@ -92,7 +92,7 @@ def test_refused_dials_are_broadcast_and_two_observers_make_a_verdict() -> None:
     watcher = Watcher()
     watcher.take(liveness.DialRefused("b", 7))
     [news] = watcher.told()
-    assert [(each.name, each.boot, each.by) for each in news.refusals] == [("b", 7, "a")]
+    assert [(each.name, each.incarnation, each.by) for each in news.refusals] == [("b", 7, "a")]
     watcher.take(liveness.RefusalReported("b", 7, "c"))
     assert watcher.ring.claim("b").rank is Rank.DOWN
     [news] = watcher.told()

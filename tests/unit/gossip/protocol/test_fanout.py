@@ -66,6 +66,6 @@ def test_memory_of_seen_news_is_bounded() -> None:
     assert spread.pass_on(["a", "b"], "b", 0, 0) == []
 
 
-def test_news_numbers_differ_between_boots_and_fit_in_64_bits() -> None:
+def test_news_numbers_differ_between_incarnations_and_fit_in_64_bits() -> None:
     assert Fanout("a", 1 << 22).next_number() != Fanout("a", 2 << 22).next_number()
     assert Fanout("a", (1 << 64) - 1).next_number() == 0

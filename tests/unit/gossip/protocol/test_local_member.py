@@ -1,4 +1,4 @@
-"""This node as a member: its claims, when its boot is outdated, and who has acknowledged its leave."""
+"""This node as a member: its claims, when its incarnation is outdated, and who has acknowledged its leave."""
 
 import pytest
 
@@ -11,14 +11,14 @@ from clusterkit.gossip.replication.state import RingState
 TOP = (1 << 64) - 1
 
 
-def member(boot: int = 10) -> tuple[LocalMember, RingState]:
-    ring = RingState(Writer("a", boot))
-    return LocalMember(NodeId("a", "10.0.0.1", 7022, boot), ring, lambda: 0.0, b""), ring
+def member(incarnation: int = 10) -> tuple[LocalMember, RingState]:
+    ring = RingState(Writer("a", incarnation))
+    return LocalMember(NodeId("a", "10.0.0.1", 7022, incarnation), ring, lambda: 0.0, b""), ring
 
 
-def ring_with(boot: int, *, removed: bool = False) -> Full:
+def ring_with(incarnation: int, *, removed: bool = False) -> Full:
     """The state of a seed that knows an incarnation of "a"."""
-    ring = RingState(Writer("a", boot))
+    ring = RingState(Writer("a", incarnation))
     seed = RingState(Writer("b", 5))
     seed.deliver(ring.announce("10.0.0.1", 7022, b"", 0.0), 0.0)
     if removed:
@@ -51,8 +51,10 @@ def test_metadata_is_kept_by_later_announcements() -> None:
         (ring_with(9, removed=True), None),
     ],
 )
-def test_node_restarts_if_the_seed_knows_a_later_boot_or_removed_this_boot(seed: Full, later: int | None) -> None:
-    assert member()[0].later_boot(seed) == later
+def test_node_restarts_if_the_seed_knows_a_later_incarnation_or_removed_this_incarnation(
+    seed: Full, later: int | None
+) -> None:
+    assert member()[0].later_incarnation(seed) == later
 
 
 @pytest.mark.parametrize(
@@ -61,7 +63,7 @@ def test_node_restarts_if_the_seed_knows_a_later_boot_or_removed_this_boot(seed:
 def test_node_restarts_if_its_saved_state_is_stale(seed: Full, later: int | None) -> None:
     local, _ = member()
     local.restore(ring_with(8))
-    assert local.later_boot(seed) == later
+    assert local.later_incarnation(seed) == later
 
 
 def test_acknowledgement_before_the_leave_begins_is_ignored() -> None:

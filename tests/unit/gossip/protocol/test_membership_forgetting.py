@@ -12,7 +12,7 @@ from tests.unit.gossip.memberships import START, WALL, Mesh, node_of
 
 KEPT = 3
 NOW = draw_incarnation(int((WALL + START) * 1000), 0)
-"""The boot of a node that starts when the test does. Small boots are years old."""
+"""The incarnation of a node that starts when the test does. Small incarnations are years old."""
 
 
 @pytest.fixture(autouse=True)
@@ -20,18 +20,18 @@ def few_names(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upkeep, "_KEPT_NAMES", KEPT)
 
 
-def join(mesh: Mesh, name: str, boot: int, members: str = "ab", **options) -> None:
-    mesh.start(name, boot, seeds=True, **options)
+def join(mesh: Mesh, name: str, incarnation: int, members: str = "ab", **options) -> None:
+    mesh.start(name, incarnation, seeds=True, **options)
     for member in members:
         mesh.link(name, member)
         mesh.run()
 
 
-def come_and_go(mesh: Mesh, count: int, boot: int = 100) -> None:
+def come_and_go(mesh: Mesh, count: int, incarnation: int = 100) -> None:
     """Let nodes with new names join, and then leave or be removed."""
     for number in range(count):
-        name = f"w{boot + number}"
-        join(mesh, name, boot + number)
+        name = f"w{incarnation + number}"
+        join(mesh, name, incarnation + number)
         mesh.step(*((name, Leave()) if number % 2 else ("b", Remove(name))))
         mesh.run()
         mesh.kill(name)
@@ -56,11 +56,11 @@ def cut_off_and_forget(mesh: Mesh, names: str) -> None:
 
 def test_the_state_stays_small_however_many_names_come_and_go() -> None:
     mesh, sizes = Mesh("a", "b"), []
-    for boot in range(1_000, 11_000, 1_000):
-        come_and_go(mesh, 2 * KEPT, boot)
+    for incarnation in range(1_000, 11_000, 1_000):
+        come_and_go(mesh, 2 * KEPT, incarnation)
         mesh.wait(15)
         assert mesh.agree()
-        assert remembered(mesh, "a") == remembered(mesh, "b") == {"a", "b", *(f"w{boot + n}" for n in (3, 4, 5))}
+        assert remembered(mesh, "a") == remembered(mesh, "b") == {"a", "b", *(f"w{incarnation + n}" for n in (3, 4, 5))}
         sizes.append(len(pack(FullState(mesh["b"].ring.full()))))
     assert max(sizes) < 1.1 * sizes[0]
     assert mesh.views() == {name: {"a": State.ALIVE, "b": State.ALIVE} for name in "ab"}
@@ -96,7 +96,7 @@ def test_a_forgotten_member_that_still_runs_learns_that_it_was_removed() -> None
     assert "c" not in remembered(mesh, "a")
 
     mesh.step("a", Insert(node_of("c"), None))
-    assert mesh["a"].ring.entry("c").boot > mesh["a"].ring.clock().horizon
+    assert mesh["a"].ring.entry("c").incarnation > mesh["a"].ring.clock().horizon
 
 
 def test_a_stale_peer_does_not_bring_a_forgotten_member_back() -> None:
@@ -115,14 +115,14 @@ def test_a_stale_peer_does_not_bring_a_forgotten_member_back() -> None:
     assert mesh["c"].stopped is Verdict.REMOVED
 
 
-@pytest.mark.parametrize("boot", [11, NOW], ids=["clock far behind", "right clock"])
-def test_a_forgotten_member_joins_again_without_its_saved_state(boot: int) -> None:
+@pytest.mark.parametrize("incarnation", [11, NOW], ids=["clock far behind", "right clock"])
+def test_a_forgotten_member_joins_again_without_its_saved_state(incarnation: int) -> None:
     mesh = Mesh("a", "b", "c", "d")
     saved = unpack(pack(FullState(mesh["c"].ring.full()))).full
     cut_off_and_forget(mesh, "cd")
     mesh.kill("c")
     mesh.kill("d")
-    join(mesh, "c", boot, "a", saved=saved)
+    join(mesh, "c", incarnation, "a", saved=saved)
     [again] = mesh.of("c", StartAgain)
     mesh.kill("c")
     join(mesh, "c", again.after + 1)

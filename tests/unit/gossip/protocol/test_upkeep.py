@@ -54,7 +54,7 @@ def test_records_of_removals_are_forgotten_when_they_are_old() -> None:
 
 
 @pytest.mark.parametrize(("settled", "retired"), [(True, 1), (False, 0)])
-def test_only_a_settled_member_retires_its_earlier_boots(settled: bool, retired: int) -> None:
+def test_only_a_settled_member_retires_its_earlier_incarnations(settled: bool, retired: int) -> None:
     earlier = RingState(Writer("b", 9))
     earlier.announce("10.0.0.2", 7022, b"", 0.0)
     home = Home(others="")

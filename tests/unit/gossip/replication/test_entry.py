@@ -14,7 +14,7 @@ def test_stamps_are_ordered_by_time_then_writer() -> None:
     assert WriteStamp(5, "a", 1) < WriteStamp(5, "a", 2)
 
 
-def test_claims_are_ordered_by_boot_then_number_then_rank() -> None:
+def test_claims_are_ordered_by_incarnation_then_number_then_rank() -> None:
     accused = Claim(7, 1, Rank.DOWN, True)
     assert Claim(7, 1, Rank.SUSPECT, True) < accused < Claim(7, 2, Rank.ALIVE, True) < Claim(8, 0, Rank.ALIVE, False)
     assert Rank.ALIVE < Rank.SUSPECT < Rank.DOWN < Rank.LEFT
@@ -30,6 +30,6 @@ def test_siblings_resolve_to_the_newest_address_and_the_newest_weight() -> None:
     assert resolve({Dot(A, 2): moved, Dot(B, 1): weighed}) == replace(moved, weighed=WriteStamp(6, *B), weight=9)
 
 
-def test_address_of_the_higher_boot_wins_regardless_of_stamps() -> None:
-    later = replace(ENTRY, boot=9, announced=WriteStamp(1, "a", 9), host="10.0.0.9")
+def test_address_of_the_higher_incarnation_wins_regardless_of_stamps() -> None:
+    later = replace(ENTRY, incarnation=9, announced=WriteStamp(1, "a", 9), host="10.0.0.9")
     assert resolve({Dot(A, 1): ENTRY, Dot(Writer("a", 9), 1): later}).host == "10.0.0.9"

@@ -46,7 +46,7 @@ def test_a_clock_is_covered_with_all_its_counts_and_floors() -> None:
     assert not its.covers_clock(Clock({}, {"b": 6}))
 
 
-def test_floor_covers_all_older_boots() -> None:
+def test_floor_covers_all_older_incarnations() -> None:
     its = history((A, 1, "a"), (A, 2, "b"), (B, 1, "b"), (A2, 1, "a"))
     its.forget("b")
     its.raise_floor("a", 9)
@@ -55,12 +55,12 @@ def test_floor_covers_all_older_boots() -> None:
     assert its.log.keys() == {A2, B}
     assert its.context("a") == {A2: 1}
     assert its.forgotten == {B: 1}
-    assert list(its.boots("a")) == [9]
+    assert list(its.incarnations("a")) == [9]
     its.raise_floor("a", 8)
     assert its.floors == {"a": 9}
 
 
-def test_name_written_only_by_retired_boots_leaves_the_log() -> None:
+def test_name_written_only_by_retired_incarnations_leaves_the_log() -> None:
     its = history((A, 1, "c"))
     its.raise_floor("a", 9)
     assert list(its.logged()) == []

@@ -7,7 +7,7 @@ from clusterkit.gossip.replication.map import STRANGERS, RingMap
 
 A = Writer("a", 7)
 ENTRY = Entry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
-LATER = replace(ENTRY, boot=9, announced=WriteStamp(6, "a", 9))
+LATER = replace(ENTRY, incarnation=9, announced=WriteStamp(6, "a", 9))
 DOT, DOT2 = Dot(A, 1), Dot(Writer("a", 9), 1)
 ALIVE = Claim(7, 0, Rank.ALIVE, ready=True)
 
@@ -26,7 +26,7 @@ def test_a_name_is_visible_while_it_has_an_entry() -> None:
     assert its.siblings("a") == {}
 
 
-def test_fence_deletes_existing_and_later_arriving_entries_of_fenced_boots() -> None:
+def test_fence_deletes_existing_and_later_arriving_entries_of_fenced_incarnations() -> None:
     its = RingMap()
     its.set_siblings("a", {DOT: ENTRY, DOT2: LATER})
     its.raise_fence("a", 7)
@@ -54,7 +54,7 @@ def test_lower_claim_does_not_replace_a_higher_claim() -> None:
     assert its.claim("a").rank is Rank.DOWN
 
 
-def test_claim_of_an_older_boot_is_ignored() -> None:
+def test_claim_of_an_older_incarnation_is_ignored() -> None:
     its = RingMap()
     assert its.claim("a") == Claim(0, 0, Rank.ALIVE, ready=False)
     its.merge_claim("a", ALIVE)
@@ -66,15 +66,15 @@ def test_claim_of_an_older_boot_is_ignored() -> None:
     assert its.stored_claim("a") is None
 
 
-def test_boot_is_the_highest_among_entry_claim_and_fence() -> None:
+def test_incarnation_is_the_highest_among_entry_claim_and_fence() -> None:
     its = RingMap()
-    assert its.boot("a") == 0
+    assert its.incarnation("a") == 0
     its.set_siblings("a", {DOT: ENTRY})
-    assert its.boot("a") == 7
-    its.merge_claim("a", ALIVE._replace(boot=8))
-    assert its.boot("a") == 8
+    assert its.incarnation("a") == 7
+    its.merge_claim("a", ALIVE._replace(incarnation=8))
+    assert its.incarnation("a") == 8
     its.raise_fence("a", 10)
-    assert its.boot("a") == 10
+    assert its.incarnation("a") == 10
 
 
 def test_changes_are_listed_in_order_and_once() -> None:
@@ -102,7 +102,7 @@ def test_equal_maps_have_equal_digests_whatever_their_history() -> None:
     two.raise_fence("c", 5)
     two.set_siblings("a", {DOT: ENTRY, DOT2: LATER})
     assert (one.digest, one.view, one.claims_digest) == (two.digest, two.view, two.claims_digest)
-    two.merge_claim("a", ALIVE._replace(boot=9))
+    two.merge_claim("a", ALIVE._replace(incarnation=9))
     assert one.claims_digest != two.claims_digest
     assert (one.digest, one.view) == (two.digest, two.view)
     two.set_siblings("a", {})
@@ -125,7 +125,7 @@ def test_claims_about_non_members_are_bounded() -> None:
     its.merge_claim("member", ALIVE)
     for number in range(STRANGERS + 1):
         its.merge_claim(f"n{number}", ALIVE)
-    assert its.claim("n0").boot == 0
+    assert its.claim("n0").incarnation == 0
     assert its.claim("n1") == its.claim(f"n{STRANGERS}") == its.claim("member") == ALIVE
     its.set_siblings("n1", {DOT: ENTRY})
     its.merge_claim("another", ALIVE)

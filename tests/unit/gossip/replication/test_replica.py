@@ -30,14 +30,22 @@ def replica(safeguards: Safeguards = SAFE) -> RecordingReplica:
     return RecordingReplica(HybridClock(), safeguards)
 
 
-def entry(boot: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> Entry:
-    return Entry(boot, WriteStamp(time, "a", boot), "10.0.0.1", 7022, b"", WriteStamp(weighed, "a", boot), weight)
+def entry(incarnation: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> Entry:
+    return Entry(
+        incarnation,
+        WriteStamp(time, "a", incarnation),
+        "10.0.0.1",
+        7022,
+        b"",
+        WriteStamp(weighed, "a", incarnation),
+        weight,
+    )
 
 
-def change(writer: Writer, n: int, name: str, boot: int = 7, after: dict[Writer, int] | None = None) -> Change:
-    """An event that gives a name an entry; a boot of 0 removes it."""
-    siblings = {Dot(writer, n): entry(boot)} if boot else {}
-    return Change(Dot(writer, n), name, siblings, {**(after or {}), writer: n}, 0 if boot else 7, 0, None)
+def change(writer: Writer, n: int, name: str, incarnation: int = 7, after: dict[Writer, int] | None = None) -> Change:
+    """An event that gives a name an entry; an incarnation of 0 removes it."""
+    siblings = {Dot(writer, n): entry(incarnation)} if incarnation else {}
+    return Change(Dot(writer, n), name, siblings, {**(after or {}), writer: n}, 0 if incarnation else 7, 0, None)
 
 
 def delivered(*changes: Change, safeguards: Safeguards = SAFE) -> Replica:
@@ -108,18 +116,18 @@ def test_a_claim_comes_with_its_change() -> None:
     assert its.map.claim("a") == ALIVE
 
 
-def test_changes_of_closed_boots_are_dropped() -> None:
+def test_changes_of_closed_incarnations_are_dropped() -> None:
     its = delivered(A1, B1, GONE, change(A2, 1, "a", 9, {A: 1}))
     assert its.closed("a", 7)
     assert not its.closed("a", 9)
     assert its.deliver(change(A, 2, "d"), NOW) is ChangeOutcome.CLOSED
     its.map.raise_fence("a", 9)
     assert its.closed("a", 9)
-    open_to_all = delivered(A1, change(A2, 1, "a", 9, {A: 1}), safeguards=Safeguards(closed_boots=False))
+    open_to_all = delivered(A1, change(A2, 1, "a", 9, {A: 1}), safeguards=Safeguards(closed_incarnations=False))
     assert open_to_all.deliver(change(A, 2, "d"), NOW) is ChangeOutcome.NEW
 
 
-def test_known_returns_the_highest_boot_of_a_name() -> None:
+def test_known_returns_the_highest_incarnation_of_a_name() -> None:
     its = replica()
     assert its.known("a") == 0
     its.deliver(change(A, 1, "c"), NOW)
@@ -135,7 +143,7 @@ def retirement(known: dict[Writer, int]) -> Change:
     return Change(Dot(A2, 1), "a", {Dot(A2, 1): entry(9)}, {**known, A2: 1}, 0, 9, None)
 
 
-def test_retirement_waits_for_all_events_of_the_retired_boot() -> None:
+def test_retirement_waits_for_all_events_of_the_retired_incarnation() -> None:
     its = replica()
     assert its.deliver(retirement({A: 2}), NOW) is ChangeOutcome.PARKED
     its.deliver(A1, NOW)
@@ -155,7 +163,7 @@ def test_change_with_a_floor_waits_for_the_retirement() -> None:
     assert its.incorporated[-1] == later
 
 
-def test_floor_releases_changes_that_waited_for_a_retired_boot() -> None:
+def test_floor_releases_changes_that_waited_for_a_retired_incarnation() -> None:
     its = delivered(A1)
     assert its.deliver(change(B, 1, "d", after={A: 3}), NOW) is ChangeOutcome.PARKED
     its.deliver(retirement({A: 1}), NOW)

@@ -1,4 +1,4 @@
-"""The ring state of one process: permitted writes, its own membership status, and retirement of old boots."""
+"""The ring state of one process: permitted writes, its own membership status, and retirement of old incarnations."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,8 +15,8 @@ NOW = 1_700_000_000.0
 SAFE = Safeguards()
 
 
-def announced(name: str, boot: int, safeguards: Safeguards = SAFE) -> RingState:
-    made = RingState(Writer(name, boot), safeguards=safeguards)
+def announced(name: str, incarnation: int, safeguards: Safeguards = SAFE) -> RingState:
+    made = RingState(Writer(name, incarnation), safeguards=safeguards)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
 
@@ -69,7 +69,7 @@ def test_changes_deltas_and_claims_replicate_between_states() -> None:
     assert b.deliver(last, NOW) is ChangeOutcome.NEW
     entry = b.entry("c")
     assert entry is not None
-    assert (entry.boot, entry.weight, entry.meta) == (1, 3, b"\x80")
+    assert (entry.incarnation, entry.weight, entry.meta) == (1, 3, b"\x80")
     assert isinstance(a.answer(a.clock(), differs=True), Full)
     assert b.merge_claim("c", Claim(1, 0, Rank.DOWN, ready=False))
     assert b.claim("c").rank is Rank.DOWN
@@ -117,24 +117,24 @@ def test_write_is_stamped_later_than_the_value_it_replaces() -> None:
     assert entry.announced == (stamp_at(NOW), "a", 7)
 
 
-def test_reinserted_member_gets_a_boot_above_the_fence() -> None:
+def test_reinserted_member_gets_an_incarnation_above_the_fence() -> None:
     state = announced("a", 7)
-    for boot in (1, 2):
+    for incarnation in (1, 2):
         state.insert("c", "10.0.0.3", 7022, NOW)
         entry = state.entry("c")
         assert entry is not None
-        assert entry.boot == boot
+        assert entry.incarnation == incarnation
         state.remove("c")
 
 
-def test_a_removal_fences_every_boot_that_is_known() -> None:
+def test_a_removal_fences_every_incarnation_that_is_known() -> None:
     state = announced("a", 7)
     state.insert("c", "10.0.0.3", 7022, NOW)
     state.merge_claim("c", Claim(77, 0, Rank.ALIVE, ready=True))
     assert state.remove("c").fence == state.fence("c") == 77
 
 
-def test_leave_fences_the_boot_and_claims_left() -> None:
+def test_leave_fences_the_incarnation_and_claims_left() -> None:
     state, other = announced("a", 7), announced("b", 8)
     agree(state, other)
     state.merge_claim("a", Claim(7, 3, Rank.SUSPECT, ready=True))
@@ -219,7 +219,7 @@ def test_own_change_repeats_the_original_announcement() -> None:
     assert RingState(Writer("c", 1)).deliver(again, NOW) is ChangeOutcome.NEW
 
 
-def test_own_change_replaces_siblings_written_by_retired_boots() -> None:
+def test_own_change_replaces_siblings_written_by_retired_incarnations() -> None:
     a, b = announced("a", 7), announced("b", 8)
     agree(a, b)
     a.update("b", 5, NOW)
@@ -239,8 +239,8 @@ def test_own_change_replaces_siblings_written_by_retired_boots() -> None:
 # -- retirement
 
 
-def restarted(state: RingState, boot: int, safeguards: Safeguards = SAFE) -> RingState:
-    made = RingState(Writer(state.me.name, boot), safeguards=safeguards)
+def restarted(state: RingState, incarnation: int, safeguards: Safeguards = SAFE) -> RingState:
+    made = RingState(Writer(state.me.name, incarnation), safeguards=safeguards)
     made.merge(state.full(), NOW)
     made.announce("10.0.0.1", 7022, b"", NOW)
     return made
@@ -255,7 +255,7 @@ def two_members(safeguards: Safeguards = SAFE) -> tuple[RingState, RingState]:
     return a, b
 
 
-def test_old_boots_retire_when_all_have_reported() -> None:
+def test_old_incarnations_retire_when_all_have_reported() -> None:
     a, b = two_members()
     assert a.retire() is None
     reports(a, b)
@@ -306,7 +306,7 @@ def test_member_that_never_started_blocks_retirement() -> None:
     assert a.retire() is None
 
 
-def test_only_a_current_member_retires_boots_and_only_its_own() -> None:
+def test_only_a_current_member_retires_incarnations_and_only_its_own() -> None:
     a, b = two_members()
     reports(b, a)
     assert b.retire() is None
@@ -320,7 +320,7 @@ def test_only_a_current_member_retires_boots_and_only_its_own() -> None:
     assert lonely.verdict() is Verdict.UNANNOUNCED
 
 
-def test_without_the_reports_old_boots_retire_at_once() -> None:
+def test_without_the_reports_old_incarnations_retire_at_once() -> None:
     a, _ = two_members(Safeguards(full_reports=False))
     assert isinstance(a.retire(), Change)
 
