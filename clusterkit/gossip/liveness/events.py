@@ -1,6 +1,6 @@
 """The events and effects of `FailureDetector`.
 
-Events are in the past tense, effects are imperatives. A member's incarnation (``boot``) is in its `Claim`. Events
+Events are in the past tense, effects are imperatives. A member's incarnation is in its `Claim`. Events
 that can outlive an incarnation (a refused dial, an accusation) name the incarnation that they refer to.
 """
 
@@ -43,11 +43,11 @@ class LinkLost:
 class DialRefused:
     """Nothing listens at a member's address. Other failed dials prove nothing.
 
-    ``boot`` comes from the ring entry whose address was dialled, because a later incarnation may listen elsewhere.
+    ``incarnation`` comes from the entry whose address was dialled, because a later incarnation may listen elsewhere.
     """
 
     name: str
-    boot: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class IndirectProbeAnswered:
 
 @dataclass(frozen=True, slots=True)
 class ProbeRequested:
-    """A member asks this node to probe ``target`` for it; ``number`` is the member's own."""
+    """The member ``by`` asks this node to probe ``target``; ``number`` identifies the probe at that member."""
 
     number: int
     by: str
@@ -112,7 +112,7 @@ class Accused:
 
 @dataclass(frozen=True, slots=True)
 class SelfAccused:
-    """Another member claims that this one is SUSPECT or DOWN."""
+    """Another member claims that this node is SUSPECT or DOWN."""
 
     claim: Claim
 
@@ -129,7 +129,7 @@ class RefusalReported:
     """Another observer's dial was refused; see `DialRefused`."""
 
     name: str
-    boot: int
+    incarnation: int
     by: str
 
 
@@ -163,8 +163,8 @@ Event = (
 class SendProbe:
     """Send a probe with this number, if there is a link to the member.
 
-    The message, or a digest in it, must show the member that it is accused: it may have missed
-    the accusation.
+    If the member is accused, the message or a digest in it must tell the member so, because it may have missed the
+    accusation.
     """
 
     to: str
@@ -192,7 +192,7 @@ class ReportProbe:
 
 @dataclass(frozen=True, slots=True)
 class Accuse:
-    """Store this claim; with ``push`` also send it to all members, the accused one first."""
+    """Store this claim; with ``push`` also send it to all members, including the accused member."""
 
     name: str
     claim: Claim
@@ -212,7 +212,7 @@ class ReportRefusal:
     """Report a refused dial to all members."""
 
     name: str
-    boot: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,9 +23,9 @@ class Broadcast:
     []
     """
 
-    def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
+    def __init__(self, me: str, incarnation: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._spread = Fanout(me, boot, direct)  # numbers the news, and chooses its recipients
+        self._spread = Fanout(me, incarnation, direct)  # numbers the news, and chooses its recipients
         self._changes: list[Change] = []  # this list and the next two are emptied by `take`
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
@@ -46,9 +46,9 @@ class Broadcast:
         """Add a claim about a member, made by this node or by ``by``."""
         self._accusations.append(Accusation(name, claim, by or self._me))
 
-    def add_refusal(self, name: str, boot: int) -> None:
+    def add_refusal(self, name: str, incarnation: int) -> None:
         """Add a report that a member's address refused this node's connection."""
-        self._refusals.append(Refusal(name, boot, self._me))
+        self._refusals.append(Refusal(name, incarnation, self._me))
 
     # -- sending
 
@@ -70,9 +70,10 @@ class Broadcast:
         return [(name, news[tree]) for name, tree in targets]
 
     def earlier_news(self, now: float) -> News | None:
-        """Return this node's recent changes about itself, without the last one; None if there are none.
+        """Return this node's recent changes about itself, except the last change; None if there are none.
 
-        News reaches only linked members. A `Hello` carries the last change, which depends on the earlier ones.
+        They are for a link that has just opened, because news reaches only linked members. The `Hello` carries the last
+        change, which cannot be applied without the earlier changes.
         """
         changes = tuple(change for at, change in self._recent if now - at < _RECENT)[:-1]
         return News(self._me, self._spread.next_number(), 0, False, changes) if changes else None

@@ -33,9 +33,9 @@ class Fanout:
     [('b', 0), ('c', 0)]
     """
 
-    def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
+    def __init__(self, me: str, incarnation: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._number = boot  # so that two incarnations use different numbers
+        self._number = incarnation  # so that two incarnations use different numbers
         self._direct = direct
         self._seen: dict[tuple[str, int, int], None] = {}  # the origin, number and tree of recent news, oldest first
 
@@ -69,6 +69,7 @@ def children(members: Sequence[str], origin: str, number: int, tree: int, me: st
     >>> len(first), sum(len(children(names, "n000", 7, 1, name)) for name in names)
     (16, 299)
     """
+    # The other members fill the places of the heap in order, starting at index `turn`.
     root = _index(members, origin)
     count = len(members) - (root is not None)
     if not count:
@@ -79,6 +80,7 @@ def children(members: Sequence[str], origin: str, number: int, tree: int, me: st
         index = (place + turn) % count
         return members[index + (root is not None and index >= root)]
 
+    # The origin sends to places 0 to 15, the member at place 0 to places 16 to 31, and so on.
     if me == origin:
         heap = 0
     else:

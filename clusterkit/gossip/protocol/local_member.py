@@ -13,8 +13,8 @@ _MAX_INC = (1 << 64) - 1
 class LocalMember:
     """One incarnation of this node. Only the node itself writes its address and metadata, and claims to be alive.
 
-    >>> from clusterkit.gossip.replication.entry import Actor
-    >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Actor("a", 7)), lambda: 0.0, meta=b"")
+    >>> from clusterkit.gossip.replication.entry import Writer
+    >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Writer("a", 7)), lambda: 0.0, meta=b"")
     >>> local.announce().name, local.refute(3).inc, local.set_ready(False).inc
     ('a', 3, 4)
     """
@@ -26,12 +26,12 @@ class LocalMember:
         self._ring = ring
         self._wall = wall
         self._meta = meta
-        self._saved_boot = 0  # the highest incarnation of this name in the restored state; 0 without one
+        self._saved_incarnation = 0  # the highest incarnation of this name in the restored state; 0 without one
 
     def restore(self, saved: Full) -> None:
         """Merge the state that an earlier incarnation saved."""
         self._ring.merge(saved, self._wall())
-        self._saved_boot = known_in(saved, self._me.name).boot
+        self._saved_incarnation = known_in(saved, self._me.name).incarnation
 
     def announce(self, meta: bytes | None = None) -> Change:
         """Write this node's address and metadata into the ring."""
@@ -51,17 +51,17 @@ class LocalMember:
         self._ring.merge_claim(self._me.name, self.claim)
         return self.claim
 
-    def later_boot(self, full: Full) -> int | None:
+    def later_incarnation(self, full: Full) -> int | None:
         """Return the highest incarnation of this name that a seed knows, if this node must restart above it.
 
-        It must restart if the seed knows a later incarnation or has removed this one, or if the state restored from
-        disk is older than the seed's.
+        The node must restart if the seed knows a later incarnation or has removed the current incarnation, or if the
+        state restored from disk is older than the seed's. Otherwise the result is None.
         """
         me, known = self._me.incarnation, known_in(full, self._me.name)
-        is_late = known.boot > me or known.fence >= me
-        has_run_since_saving = known.boot != me and known.boot > self._saved_boot
-        is_stale = self._saved_boot != 0 and (has_run_since_saving or known.fence >= self._saved_boot)
-        return max(known.boot, known.fence) if is_late or is_stale else None
+        is_late = known.incarnation > me or known.fence >= me
+        has_run_since_saving = known.incarnation != me and known.incarnation > self._saved_incarnation
+        is_stale = self._saved_incarnation != 0 and (has_run_since_saving or known.fence >= self._saved_incarnation)
+        return max(known.incarnation, known.fence) if is_late or is_stale else None
 
 
 class LeaveAcks:
@@ -76,11 +76,13 @@ class LeaveAcks:
         self.begun = False  # this node has announced that it leaves; never reset
         self.number = 0
         """The number of the news that announces the leave."""
-        self._missing: set[str] = set()  # the members that were alive then, and are still linked and silent
+        self._missing: set[str] = set()  # the members that were alive at the leave, and are still linked and silent
 
     def begin(self, number: int, members: Iterable[str]) -> bool:
         """Wait for these members from now on; return True if there are none."""
-        self.begun, self.number, self._missing = True, number, set(members)
+        self.begun = True
+        self.number = number
+        self._missing = set(members)
         return not self._missing
 
     def received(self, name: str) -> bool:

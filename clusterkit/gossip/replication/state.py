@@ -6,8 +6,8 @@ they follow. tests/simulation/membership/ring_model.py lists the invariants.
 
 - A write is applied immediately and returned as a `Change` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.
-- A process that was removed, or superseded by a later boot of its name, writes nothing.
-- An incarnation (boot) is never resumed: each one is a separate `Actor` with its own counts.
+- A process that was removed, or superseded by a later incarnation of its name, writes nothing.
+- An incarnation is never resumed: each one is a separate `Writer` with its own counts.
 
 ``wall`` is Unix time in seconds; it only decides between concurrent updates of one entry.
 Updating digests costs O(1) per change, a change O(siblings + writers of the
@@ -20,21 +20,21 @@ from dataclasses import replace
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.core.identity import automatic_fence
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Full, Safeguards, Verdict
 from clusterkit.gossip.replication.replica import Replica
 
-_TOP_BOOT = (1 << 64) - 1
+_TOP_INCARNATION = (1 << 64) - 1
 _TOP_TIME = (1 << 64) - (1 << 32)  # of a stamp that others accept
-MAX_NAMES = 65_536  # names or actors in one frame
+MAX_NAMES = 65_536  # names or writers in one frame
 _SAFE = Safeguards()
-_NOTHING: Mapping[Actor, int] = {}
+_NOTHING: Mapping[Writer, int] = {}
 
 
 class RingState(Replica):
     """One member's `Replica` of the ring, with what that member reads and writes. It is empty at first.
 
-    >>> a, b = RingState(Actor("a", 7)), RingState(Actor("b", 8))
+    >>> a, b = RingState(Writer("a", 7)), RingState(Writer("b", 8))
     >>> b.deliver(a.announce("10.0.0.1", 7022, b"", wall=1000.0), wall=1000.0)
     <ChangeOutcome.NEW: 'new'>
     >>> b.deliver(a.insert("c", "10.0.0.3", 7022, wall=1001.0), wall=1001.0)
@@ -43,7 +43,7 @@ class RingState(Replica):
     (['a', 'c'], True)
     """
 
-    def __init__(self, me: Actor, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
+    def __init__(self, me: Writer, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
         super().__init__(HybridClock() if clock is None else clock, safeguards)
         self.me = me
         self._reported: set[str] = set()  # the other members that have reported the same digest as ours
@@ -72,17 +72,17 @@ class RingState(Replica):
         return self.map.siblings(name)
 
     def claim(self, name: str) -> Claim:
-        """Return the current claim about a name (R5a): alive and not ready, if there is none about its boot."""
+        """Return the current claim about a name (R5a): alive and not ready, if there is none about its incarnation."""
         return self.map.claim(name)
 
     @property
     def ring_digest(self) -> int:
-        """64 bits over clock, fences and the dots of entries: replicas with equal state have equal digests."""
+        """A 64-bit hash of the clock, the fences and the dots of all entries. Equal states have equal digests."""
         return self.digest
 
     @property
     def claims_digest(self) -> int:
-        """64 bits over the current claims about visible names."""
+        """A 64-bit hash of the current claims about visible names."""
         return self.map.claims_digest
 
     @property
@@ -91,17 +91,17 @@ class RingState(Replica):
         return len(self.parking)
 
     def view_hash(self) -> int:
-        """Return 64 bits over the visible names with their boots, and the fences."""
+        """Return a 64-bit hash of the visible names with their incarnations, and of the fences."""
         return self.map.view
 
     def verdict(self) -> Verdict:
-        """Return the state of this process in the ring, after everything received (R11)."""
-        if self.fence(self.me.name) >= self.me.boot:
+        """Return whether this process is a member, according to the state that it has received so far (R11)."""
+        if self.fence(self.me.name) >= self.me.incarnation:
             return Verdict.REMOVED
-        if self.known(self.me.name) > self.me.boot:
+        if self.known(self.me.name) > self.me.incarnation:
             return Verdict.SUPERSEDED
         own = self.siblings(self.me.name).values()
-        return Verdict.IN if any(entry.boot == self.me.boot for entry in own) else Verdict.UNANNOUNCED
+        return Verdict.IN if any(entry.incarnation == self.me.incarnation for entry in own) else Verdict.UNANNOUNCED
 
     def take_changed(self) -> list[str]:
         """Return and reset the names whose entry, fence or claim changed since the last call, in order, each once."""
@@ -110,29 +110,30 @@ class RingState(Replica):
     # -- writing
 
     def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int = 1) -> Change:
-        """Write this process's address. ``weight`` has the lowest stamp, so it counts only if none was ever set."""
+        """Write this process's address. ``weight`` gets the lowest stamp, so it counts only if no weight was set."""
         return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
 
     def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
-        """Add a node on a user's request, with a boot below any incarnation that will join (R6a)."""
+        """Add a node on a user's request, with a lower incarnation than any process that will join (R6a)."""
         if name in self:
             raise UsageError(f"{name!r} is already a member")
-        if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_BOOT:
+        if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_INCARNATION:
             raise UsageError(f"{name!r} cannot be inserted again: no incarnation is higher than the removed one")
-        return self._enter(Actor(name, removed + 1), host, port, meta, wall, weight)
+        return self._enter(Writer(name, removed + 1), host, port, meta, wall, weight)
 
     def update(self, name: str, weight: int, wall: float) -> Change:
-        """Set the weight of a member, and leave the member's own part as it is."""
+        """Set the weight of a member, and keep its address and metadata."""
         entry = self._visible(name)
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
     def remove(self, name: str, *, automatic: bool = False) -> Change:
-        """Remove a member, with all its known boots (R6). The fence tells whether the removal was ``automatic``."""
+        """Remove all known incarnations of a member (R6). The fence tells whether the removal was ``automatic``."""
         if name == self.me.name:
             raise UsageError("a member cannot remove itself: use leave()")
         self._visible(name)
         known = self.known(name)
-        return self._write(name, None, fence=min(automatic_fence(known), _TOP_BOOT) if automatic else known)
+        fence = min(automatic_fence(known), _TOP_INCARNATION) if automatic else known
+        return self._write(name, None, fence=fence)
 
     def leave(self) -> Change:
         """Remove this process, and claim that it has left by itself (R6b)."""
@@ -140,24 +141,36 @@ class RingState(Replica):
         self._check_may_write()
         left = self.claim(self.me.name)._replace(rank=Rank.LEFT)
         self.map.merge_claim(self.me.name, left)
-        return replace(self._write(self.me.name, None, fence=self.known(self.me.name)), claim=left)
+        removal = self._write(self.me.name, None, fence=self.known(self.me.name))
+        return replace(removal, claim=left)
 
     def own_change(self) -> Change | None:
         """Return the newest change by this process about itself, with its current claim.
 
         None if this process is not in the ring. The change is kept rather than made again from the
-        current entry, because the boots that it replaced may be retired and in no log.
+        current entry, because the incarnations that it replaced may be retired and in no log.
         """
         if self._own_change is None or self.verdict() is not Verdict.IN:
             return None
         return replace(self._own_change, claim=self.map.stored_claim(self.me.name))
 
     def _enter(
-        self, who: Actor, host: str, port: int, meta: bytes, wall: float, weight: int, weighed: WriteStamp | None = None
+        self,
+        who: Writer,
+        host: str,
+        port: int,
+        meta: bytes,
+        wall: float,
+        weight: int,
+        weighed: WriteStamp | None = None,
     ) -> Change:
-        stamp, before = self._stamp(who.name, wall), self.entry(who.name)
-        weighed, weight = (weighed or stamp, weight) if before is None else (before.weighed, before.weight)
-        return self._write(who.name, Entry(who.boot, stamp, host, port, meta, weighed, weight))
+        stamp = self._stamp(who.name, wall)
+        before = self.entry(who.name)
+        if before is None:
+            weighed = weighed or stamp
+        else:  # a new address keeps the weight
+            weighed, weight = before.weighed, before.weight
+        return self._write(who.name, Entry(who.incarnation, stamp, host, port, meta, weighed, weight))
 
     def _visible(self, name: str) -> Entry:
         entry = self.entry(name)
@@ -171,20 +184,20 @@ class RingState(Replica):
             raise UsageError(f"{self.me.name!r} was {verdict.value}: it must join again before it can change the ring")
 
     def _stamp(self, name: str, wall: float) -> WriteStamp:
-        """Return a stamp above all those that the write replaces (R2a)."""
+        """Return a stamp above the stamps of all entries that the write replaces (R2a)."""
         siblings = self.siblings(name).values()
         highest = max((max(entry.announced.time, entry.weighed.time) for entry in siblings), default=0)
         return WriteStamp(self._hlc.tick(wall, after=min(highest, _TOP_TIME - 1)), *self.me)
 
-    def _context(self, name: str) -> dict[Actor, int]:
-        """Return each actor's newest event about the name, including the writers of its entries (R3)."""
+    def _context(self, name: str) -> dict[Writer, int]:
+        """Return each writer's newest event about the name, including the dots of its entries (R3)."""
         context = self.history.context(name)
-        for actor, n in self.siblings(name):
-            context[actor] = max(n, context.get(actor, 0))
+        for writer, n in self.siblings(name):
+            context[writer] = max(n, context.get(writer, 0))
         return context
 
     def _write(
-        self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Actor, int] = _NOTHING
+        self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Writer, int] = _NOTHING
     ) -> Change:
         """Replace all entries of a name. All events of this process come from here."""
         self._check_may_write()
@@ -193,31 +206,31 @@ class RingState(Replica):
         self.history.record(dot, name)
         self.map.raise_fence(name, fence)
         if retired:
-            self.history.raise_floor(name, self.me.boot)
+            self.history.raise_floor(name, self.me.incarnation)
         self.map.set_siblings(name, {} if entry is None else {dot: entry})
         change = self._change(dot, name, context)
         if name == self.me.name:
             self._own_change = change
         return change
 
-    def _change(self, dot: Dot, name: str, context: Mapping[Actor, int]) -> Change:
+    def _change(self, dot: Dot, name: str, context: Mapping[Writer, int]) -> Change:
         floor = self.history.floors.get(name, 0)
         return Change(dot, name, self.siblings(name), context, self.fence(name), floor, self.map.stored_claim(name))
 
     # -- agreement on retirement (R9)
 
     def retire(self) -> Change | None:
-        """Retire the counts of this name's older boots.
+        """Retire the counts of this name's older incarnations.
 
         Returns None if there are none, or if some member has not reported since the view last changed. Events of
-        those boots that only that member knows would otherwise be lost.
+        those incarnations that only that member knows would otherwise be lost.
         """
-        name, boot = self.me
-        old = [Actor(name, known) for known in self.history.boots(name) if known < boot]
+        name, incarnation = self.me
+        old = [Writer(name, known) for known in self.history.incarnations(name) if known < incarnation]
         entry = self.entry(name)
         if not old or entry is None or self.verdict() is not Verdict.IN or not self._all_reported():
             return None
-        return self._write(name, entry, retired={actor: self.history.counts[actor] for actor in old})
+        return self._write(name, entry, retired={writer: self.history.counts[writer] for writer in old})
 
     def report(self, name: str, ring_digest: int) -> None:
         """Record a member's ring digest: if it equals ours, the member has the same events and the same view.
@@ -239,7 +252,7 @@ class RingState(Replica):
     # -- liveness
 
     def merge_claim(self, name: str, claim: Claim) -> bool:
-        """Store a claim if it is higher than the stored one (R5); return whether it is."""
+        """Store a claim if it is higher than the stored claim (R5); return whether it was stored."""
         return self.map.merge_claim(name, claim)
 
     # -- exchange
@@ -247,25 +260,26 @@ class RingState(Replica):
     def accepts(self, clock: Clock, names: int) -> bool:
         """Return whether a state with that clock and so many names may be joined.
 
-        It may not if it has events of this process that this process never wrote (a forgery or a
+        A state is refused if it has events of this process that this process never wrote (a forgery or a
         copy), or if the joined state would exceed what a frame can hold.
         """
         history = self.history
-        actors = len(history.counts) + sum(actor not in history.counts for actor in clock.counts)
+        writers = len(history.counts) + sum(writer not in history.counts for writer in clock.counts)
         known = len(self.map) + len(self.map.fences) + len(history.floors) + len(history.logged())
         added = 4 * names + len(clock.floors)
         is_true = clock.counts.get(self.me, 0) <= history.counts.get(self.me, 0)
-        return is_true and actors <= MAX_NAMES and known + added <= 8 * MAX_NAMES
+        return is_true and writers <= MAX_NAMES and known + added <= 8 * MAX_NAMES
 
-    def full_for(self, joining: Actor, change: Change | None) -> Full:
+    def full_for(self, joining: Writer, change: Change | None) -> Full:
         """Return the full state for a node that joins with that change about itself.
 
-        If its boot is below the horizon, or it has restored the state of a forgotten boot, the state gets a fence for it.
-        A node of any release then starts again above the fence, without what it has restored (R12).
+        If its incarnation is below the horizon, or it has restored the state of a forgotten incarnation, the state
+        gets a fence for it. A node of any release then starts again above the fence, without what it has restored
+        (R12).
         """
         full, clock = self.full(), self.history.current
-        boots = [joining, *(actor for actor in (change.context if change else ()) if actor.name == joining.name)]
-        if not any(map(clock.has_forgotten, boots)):
+        writers = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]
+        if not any(map(clock.has_forgotten, writers)):
             return full
         return replace(full, fences={**full.fences, joining.name: max(clock.horizon, self.fence(joining.name))})
 

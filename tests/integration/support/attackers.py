@@ -16,7 +16,7 @@ from typing import Any, Self
 from clusterkit import GenServer, Node, call, cast
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.protocol.messages import Hello, pack
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.base import Stream
@@ -41,7 +41,7 @@ SLOW = replace(
 
 def hello_message(node: NodeId) -> bytes:
     """Return the packed Hello that makes ``node`` a member."""
-    ring = RingState(Actor(node.name, node.incarnation))
+    ring = RingState(Writer(node.name, node.incarnation))
     change = ring.announce(node.host, node.port, b"", 0.0)
     claim = Claim(node.incarnation, 0, Rank.ALIVE, True)
     ring.merge_claim(node.name, claim)
@@ -236,14 +236,14 @@ class Liar:
         name: str = "liar",
         *,
         role: Role = Role.NODE,
-        boot: int = 1 << 60,
+        incarnation: int = 1 << 60,
         resume: Resume | None = None,
     ) -> Self:
         """Authenticate to a node and open a link. Raises the handshake's error if the node refuses."""
-        me = Party(name, boot, "test", role)
+        me = Party(name, incarnation, "test", role)
         stream = await TcpNetwork().connect(node.id.host, node.id.port)
         key = prepare_cookies(COOKIE)[0]
-        machine = Initiator(me, key, os.urandom(32), expected=None, known_boot=lambda _: 0, now=now())
+        machine = Initiator(me, key, os.urandom(32), expected=None, known_incarnation=lambda _: 0, now=now())
         try:
             proven = await initiate(stream, machine, me, lambda: None)
         except BaseException:

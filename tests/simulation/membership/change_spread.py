@@ -17,7 +17,7 @@ from clusterkit.gossip.protocol.events import Event, MessageReceived, Send, SetW
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.protocol.messages import FullState, News, RingMessage, Update, pack
 from clusterkit.gossip.protocol.sync import Peer
-from clusterkit.gossip.replication.entry import Actor
+from clusterkit.gossip.replication.entry import Writer
 from clusterkit.gossip.replication.state import RingState
 
 LATENCY = (0.0002, 0.001)  # seconds: the minimum, and the random addition
@@ -58,17 +58,19 @@ class Spread:
         self._origin, self._weight, self._begun = "", 1, 0.0
         self._hop = 0  # of the message that is being taken
         self._sizes: dict[int, int] = {}
-        self.machines = {name: self._member(name, boot) for boot, name in enumerate(self.names, 1)}
+        self.machines = {name: self._member(name, incarnation) for incarnation, name in enumerate(self.names, 1)}
         self._introduce()
 
-    def _member(self, name: str, boot: int) -> Membership:
-        machine = Membership(NodeId(name, "10.0.0.1", 1024 + boot, boot), self.chance, lambda: _WALL + self.now)
+    def _member(self, name: str, incarnation: int) -> Membership:
+        machine = Membership(
+            NodeId(name, "10.0.0.1", 1024 + incarnation, incarnation), self.chance, lambda: _WALL + self.now
+        )
         machine.step(Started(), 0.0)
         return machine
 
     def _introduce(self) -> None:
         """Make all members know each other and have links to each other, as if they had joined."""
-        everything = RingState(Actor("nobody", 1))
+        everything = RingState(Writer("nobody", 1))
         for machine in self.machines.values():
             everything.merge(machine.ring.full(), _WALL)
         full = everything.full()

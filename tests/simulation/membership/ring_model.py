@@ -6,15 +6,16 @@ Messages are lost, duplicated, delayed and reordered. The checks use nothing fro
 the record knows what it replaced and which processes have it. `ring_convergence.run` runs one seed and returns the
 violations, as sentences that begin with:
 
-- ``lost``, ``back``: an entry is present if and only if its event is known, no known event replaced it, and its boot is
-  above the fence of its name;
+- ``lost``, ``back``: an entry is present if and only if its event is known, no known event replaced it, and its
+  incarnation is above the fence of its name;
 - ``dot``: no event is written twice;
-- ``fence``: a fence is at least the highest boot that its writer knew, and exists only after a removal;
+- ``fence``: a fence is at least the highest incarnation that its writer knew, and exists only after a removal;
 - ``claim``: a claim never decreases;
-- ``read``: among several entries for a name, the address comes from the highest boot and the weight from the latest;
+- ``read``: among several entries for a name, the address comes from the highest incarnation and the weight from the
+  latest;
 - ``floor``: after convergence the clock has one counter for each member;
 - ``rest``: after one exchange between each pair all states are equal, and each running member is listed with its own
-  boot and address and is not accused.
+  incarnation and address and is not accused.
 
 There is one exception, which the record tracks exactly: an event that a retirement (rule R9 of docs/contributing/wire.md)
 covers, although its writer did not know the event, may be present or absent.
@@ -24,7 +25,7 @@ from collections.abc import Callable
 from random import Random
 
 from clusterkit.clocks.hybrid import HybridClock
-from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import (
     Change,
     ChangeOutcome,
@@ -58,7 +59,7 @@ class World:
         self.brought = 0  # events that somebody from outside brought into a view
         self.network: list[Told] = []
         self.processes: list[Process] = []
-        self.boots: set[Actor] = set()
+        self.incarnations: set[Writer] = set()
         self.retirements = 0
         self.acts = self.restarts if self.chance.random() < 0.6 else self.changes
         self.islands = 2 if self.chance.random() < 0.3 else 1
@@ -70,7 +71,7 @@ class World:
     def begin(self, name: str) -> None:
         """A new process starts, and joins what it finds."""
         skew = self.chance.choice([0.0, 0.0, HOUR, -HOUR])
-        process = Process(len(self.processes), name, skew, RingState(Actor(name, 1)))
+        process = Process(len(self.processes), name, skew, RingState(Writer(name, 1)))
         self.processes.append(process)
         self.start(process, None)
 
@@ -78,13 +79,15 @@ class World:
         self.time += self.chance.choice([0.0, 0.001, 1.0])
         return self.time + process.skew
 
-    def draw(self, process: Process, after: int = 0) -> Actor:
-        """Return a boot number above all known ones, with the time in the high bits and random low bits."""
+    def draw(self, process: Process, after: int = 0) -> Writer:
+        """Return an incarnation number above all known ones, with the time in the high bits and random low bits."""
         high = max(int((self.wall(process) - 1_750_000_000) * 10), (after >> 22) + 1)
-        low = (self.chance.getrandbits(12) << 10) | len(self.boots)  # chance alone would meet itself when it shrinks
-        actor = Actor(process.name, (high << 22) | low)
-        self.boots.add(actor)
-        return actor
+        low = (self.chance.getrandbits(12) << 10) | len(
+            self.incarnations
+        )  # chance alone would meet itself when it shrinks
+        writer = Writer(process.name, (high << 22) | low)
+        self.incarnations.add(writer)
+        return writer
 
     def start(self, process: Process, file: File | None) -> None:
         """A run of a process begins, with this file or none, at another address."""
@@ -92,9 +95,9 @@ class World:
         process.port = self.port
         process.running, process.out, process.ready = True, False, False
         process.island = self.chance.randrange(self.islands)
-        after = max((each.boot for each in process.files), default=0) if self.chance.random() < 0.5 else 0
-        actor = self.draw(process, max(after, file.boot if file else 0))
-        self.new_state(process, actor, HybridClock())
+        after = max((each.incarnation for each in process.files), default=0) if self.chance.random() < 0.5 else 0
+        writer = self.draw(process, max(after, file.incarnation if file else 0))
+        self.new_state(process, writer, HybridClock())
         process.had = 0
         process.heard = {}
         if file is not None:
@@ -103,9 +106,9 @@ class World:
             process.brought = file.had & self.brought
         self.join(process, file)
 
-    def new_state(self, process: Process, actor: Actor, clock: HybridClock) -> None:
+    def new_state(self, process: Process, writer: Writer, clock: HybridClock) -> None:
         """Give a process an empty state, and record each change that this state incorporates."""
-        process.state = RingState(actor, clock=clock, safeguards=self.safeguards)
+        process.state = RingState(writer, clock=clock, safeguards=self.safeguards)
         incorporate = process.state._incorporate
 
         def recorded(change: Change, wall: float) -> list[Change]:
@@ -132,22 +135,22 @@ class World:
             seed = self.chance.choice(seeds)
             full = seed.state.full()
             known = known_in(full, process.name)
-            self.settle_boot(process, known, file)
-            self.absorb(process, full, seed.had, seed.actor)
-            self.absorb(seed, process.state.full(), process.had, process.actor)
+            self.settle_incarnation(process, known, file)
+            self.absorb(process, full, seed.had, seed.writer)
+            self.absorb(seed, process.state.full(), process.had, process.writer)
         self.stand_up(process)
         if seeds and self.chance.random() < 0.8:
             self.push(seed, process.state.own_change() if process.state.verdict() is Verdict.IN else None, seed.had)
 
-    def settle_boot(self, process: Process, known: Known, file: File | None) -> None:
+    def settle_incarnation(self, process: Process, known: Known, file: File | None) -> None:
         stale = file is not None and self.is_stale(file, known)
-        refused = known.boot > process.actor.boot or known.fence >= process.actor.boot
+        refused = known.incarnation > process.writer.incarnation or known.fence >= process.writer.incarnation
         if not stale and not refused:
             return
         kept = process.state.full()
         self.new_state(
             process,
-            self.draw(process, max(known.boot, process.actor.boot)) if refused else process.actor,
+            self.draw(process, max(known.incarnation, process.writer.incarnation)) if refused else process.writer,
             process.state._hlc,
         )
         process.heard = {}
@@ -158,7 +161,7 @@ class World:
 
     @staticmethod
     def is_stale(file: File, known: Known) -> bool:
-        return file.boot < known.boot or file.boot <= known.fence
+        return file.incarnation < known.incarnation or file.incarnation <= known.fence
 
     def stand_up(self, process: Process) -> None:
         """R11: announce again, or stop."""
@@ -167,12 +170,12 @@ class World:
             wall = self.wall(process)
             self.write(process, process.name, lambda: process.state.announce("10.0.0.1", process.port, b"", wall))
             insist(process.name in process.state, "fence: an announcement is not visible to its writer")
-            self.believe(process, process.name, Claim(process.actor.boot, 0, Rank.ALIVE, process.ready))
+            self.believe(process, process.name, Claim(process.writer.incarnation, 0, Rank.ALIVE, process.ready))
         elif verdict is not Verdict.IN:
             process.out = True
 
     def come_back(self, process: Process) -> None:
-        """A process that is out joins again: empty, under a new boot."""
+        """A process that is out joins again: empty, under a new incarnation."""
         self.new_state(process, self.draw(process, process.state.known(process.name)), process.state._hlc)
         process.had, process.out, process.heard = 0, False, {}
         self.join(process)
@@ -190,7 +193,7 @@ class World:
         event = self.record.put(change, before)
         process.had |= event.bit
         if event.entry is None:
-            insist(state.fence(name) >= known, f"fence: {name} is removed below a boot that is known")
+            insist(state.fence(name) >= known, f"fence: {name} is removed below an incarnation that is known")
         self.check(process)
         self.push(process, change, process.had)
         return event
@@ -200,7 +203,7 @@ class World:
             return
         for other in self.others(process):
             for _ in range(self.chance.choice([0, 1, 1, 1, 2])):
-                self.network.append(Told(other, process.actor, change, had))
+                self.network.append(Told(other, process.writer, change, had))
 
     def check(self, process: Process) -> None:
         """Check the invariants of one process, if anything changed."""
@@ -212,7 +215,7 @@ class World:
 
     # -- exchange
 
-    def absorb(self, process: Process, state: Full | Delta, had: int, sender: Actor) -> None:
+    def absorb(self, process: Process, state: Full | Delta, had: int, sender: Writer) -> None:
         """Take a delta or a whole state of another, unless that one is closed here (R10)."""
         if self.is_closed(process, sender):
             return
@@ -223,13 +226,13 @@ class World:
             process.state.merge(state, wall)
         elif not process.state.apply(state, wall):
             return
-        if outside is None or outside.boot != sender.boot:
+        if outside is None or outside.incarnation != sender.incarnation:
             self.brought |= news
         process.brought |= news & self.brought
         process.had |= had
         self.taken(process)
 
-    def is_closed(self, process: Process, sender: Actor) -> bool:
+    def is_closed(self, process: Process, sender: Writer) -> bool:
         return process.state.closed(*sender)
 
     def taken(self, process: Process) -> None:
@@ -272,7 +275,7 @@ class World:
         if not self.is_closed(process, told.sender):
             differs = told.frame == process.state.clock() and told.asked.state.ring_digest != process.state.ring_digest
             answer = process.state.answer(told.frame, differs=differs)
-            self.network.append(Told(told.asked, process.actor, answer, process.had))
+            self.network.append(Told(told.asked, process.writer, answer, process.had))
 
     # -- liveness
 
@@ -291,12 +294,14 @@ class World:
         claim = process.state.claim(name)
         for other in self.others(process):
             if self.chance.random() < 0.7:
-                self.network.append(Told(other, process.actor, (name, claim), 0))
+                self.network.append(Told(other, process.writer, (name, claim), 0))
 
     def refute(self, process: Process) -> None:
         claim = process.state.claim(process.name)
-        if claim.boot == process.actor.boot and (claim.rank is not Rank.ALIVE or claim.ready != process.ready):
-            self.believe(process, process.name, Claim(claim.boot, claim.inc + 1, Rank.ALIVE, process.ready))
+        if claim.incarnation == process.writer.incarnation and (
+            claim.rank is not Rank.ALIVE or claim.ready != process.ready
+        ):
+            self.believe(process, process.name, Claim(claim.incarnation, claim.inc + 1, Rank.ALIVE, process.ready))
             self.tell_claim(process, process.name)
 
     # -- acts
@@ -311,7 +316,7 @@ class World:
         self.record.retired(event, had)
         for other in self.processes:
             seen = view.get(other.name)
-            if other.running and seen is not None and seen.boot == other.actor.boot and not other.out:
+            if other.running and seen is not None and seen.incarnation == other.writer.incarnation and not other.out:
                 stolen = other.had & event.forsaken & ~other.brought
                 insist(not stolen, f"floor: {name} retires an event which only {other.name} has")
 
@@ -375,7 +380,7 @@ class World:
         process.running = False
 
     def save(self, process: Process) -> None:
-        process.files.append(File(process.actor.boot, process.state.full(), process.had))
+        process.files.append(File(process.writer.incarnation, process.state.full(), process.had))
 
     def forget(self, process: Process) -> None:
         removed = process.state.removed()
@@ -386,7 +391,7 @@ class World:
     def ask(self, process: Process) -> None:
         if others := self.others(process):
             other = self.chance.choice(others)
-            self.network.append(Told(other, process.actor, process.state.clock(), 0, process))
+            self.network.append(Told(other, process.writer, process.state.clock(), 0, process))
 
     def report(self, process: Process) -> None:
         for other in self.others(process):
@@ -438,11 +443,11 @@ class World:
 
     def pull(self, process: Process, other: Process) -> None:
         mine, theirs = process.state, other.state
-        if process.out or other.out or self.is_closed(other, process.actor) or self.is_closed(process, other.actor):
-            process.out |= self.is_closed(other, process.actor)
+        if process.out or other.out or self.is_closed(other, process.writer) or self.is_closed(process, other.writer):
+            process.out |= self.is_closed(other, process.writer)
             return
         if (mine.ring_digest, mine.claims_digest) != (theirs.ring_digest, theirs.claims_digest):
             clock = mine.clock()
             answer = theirs.answer(clock, differs=clock == theirs.clock())
-            self.absorb(process, answer, other.had, other.actor)
+            self.absorb(process, answer, other.had, other.writer)
             self.stand_up(process)
