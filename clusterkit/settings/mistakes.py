@@ -103,6 +103,6 @@ def of_database(url: object, origin: str = "CLUSTERKIT_DATABASE") -> Iterator[Mi
 
 
 def of_environment(environ: Mapping[str, str]) -> Iterator[Mistake]:
-    """Find the mistakes that a command should report, apart from those of its cookie."""
+    """Find the mistakes that a command should report, without checking its cookie."""
     yield from of_variables(environ)
     yield from of_database(environ.get("CLUSTERKIT_DATABASE"))

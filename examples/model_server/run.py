@@ -47,7 +47,7 @@ async def start_machine(node: Node, processes: dict[str, asyncio.subprocess.Proc
 
 
 async def burst(node: Node, size: int) -> None:
-    """Send all requests at once. Counting words twice does no harm, so a lost call may be repeated."""
+    """Send all requests simultaneously. Counting words twice does no harm, so a lost call may be repeated."""
     models = node.services.pool(Model, RESOURCE).with_(repeat=1)
     answers = await asyncio.gather(*(models.call(Model.count_words, "a few words") for _ in range(size)))
     print(f"{len(answers)} answers: {dict(sorted(Counter(machine for machine, _ in answers).items()))}")

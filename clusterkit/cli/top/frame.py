@@ -82,7 +82,7 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
 
 
 def key_rows(name: str, report: Mapping[str, Any]) -> list[Row]:
-    """Turn one member's report about the class ``name`` into rows like those of a node's actors."""
+    """Turn one member's report about the class ``name`` into rows for the table of actors."""
     return [
         {
             "name": f"{name}[{key['key'][:_MAX_KEY]!r}] on {report['member']}",
