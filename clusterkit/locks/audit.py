@@ -53,7 +53,10 @@ class Audit:
         return self._epoch is not None
 
     def known(self, key: str) -> list[tuple[Ticket, Versioned]]:
-        """Return each request for a lock with the register state that it has last seen, for `compare`."""
+        """Return each request for a lock with the register state that it has last seen, for `compare`.
+
+        The list is empty unless `prepare` has found that the backend can lose changes.
+        """
         return [(ticket, ticket.seen) for ticket in self._tickets.get(key, {}).values()] if self._epoch else []
 
     async def run(self, session: LockSession, interval: float) -> None:
