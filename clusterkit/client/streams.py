@@ -150,11 +150,14 @@ class Streams:
             raise
 
     async def poll(self, number: int) -> list[Any] | None:
-        """Return the next items, or an empty list after `POLL` seconds. Returns None when the stream has ended."""
+        """Return the next items of a stream, or an empty list after `POLL` seconds.
+
+        Return None if the stream has ended, or if there is no stream with this number.
+        """
         return await self._streams[number][0].poll(POLL) if number in self._streams else None
 
     def subscription(self, number: int | None) -> Subscription | None:
-        """Return the subscription of a stream, if it has begun here."""
+        """Return the subscription of a stream, or None if the stream is unknown, has ended or is not a subscription."""
         if number is None or number not in self._streams:
             return None
         stream, subscription = self._streams[number]
