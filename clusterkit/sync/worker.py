@@ -108,7 +108,10 @@ def _select(
     order: Order | None,
     only: Sequence[str],
 ) -> Declarations:
-    """Add the jobs that have no slots of their own yet, and check the names of the selected ones."""
+    """Return ``declared`` with those of ``jobs`` added that no earlier call of ``work`` has given slots.
+
+    Raises `ConfigError` if functions share a name, if there is no job, or if ``only`` names an unknown job.
+    """
     _check_names(jobs)
     placed = {kind for slots in declared.slots.values() if not slots.is_implicit for kind in slots.kinds}
     if others := [job for job in jobs if job_type(job) not in placed]:
@@ -160,7 +163,10 @@ def _describe(node: Node, declared: Declarations) -> Iterable[str]:
 
 
 async def _is_empty(node: Node, retried: set[str]) -> bool:
-    """Return whether none of this worker's jobs is running, can start, or waits for a retry after an attempt here."""
+    """Return whether none of this worker's jobs is running, can start, or waits for a retry after an attempt here.
+
+    The answer is also False while the queue cannot be read.
+    """
     if node.jobs._is_settling():  # noqa: SLF001 - hidden from programs
         return False
     with suppress(ClusterError):
