@@ -149,7 +149,6 @@ class _Compiler:
         if origin is Unpack and is_typed_dict(args[0]):
             return Compiled(annotation, OptionsCodec(self.fields(args[0])))
 
-        # A choice of values or of types.
         if origin is Literal:  # it may hold enum members
             codecs = [self._literal(value_type, args) for value_type in dict.fromkeys(map(type, args))]
             return Compiled(annotation, UnionCodec(codecs), literal_check)

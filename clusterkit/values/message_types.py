@@ -142,7 +142,10 @@ class MessageType:
         self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
 
     def stand_for(self, cls: type[Any]) -> None:
-        """Mark one of the library's classes, whose objects a subclass converts to and from this type's fields."""
+        """Mark ``cls``, one of the library's own classes, so that it is sent as this message type.
+
+        A subclass of `MessageType` converts the objects of ``cls`` to and from this type's fields.
+        """
         self.cls, self.home = cls, self.name
         setattr(cls, MESSAGE_MARK, self)
         _types[self.name] = self
