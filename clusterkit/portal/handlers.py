@@ -78,7 +78,7 @@ async def _ask_about(store: Store, kind: str, request: Any, version: str | None)
 
 
 def _once(request: Any) -> WriteId | None:
-    """Return the id by which a ring applies a request only once, however often it is sent."""
+    """Return the id by which a ring applies a request only once, however often it is sent; None if it has no id."""
     if len(request.once) > _MAX_ONCE:
         raise ConfigError(f"once has {len(request.once):,} bytes; the maximum is {_MAX_ONCE}")
     if not request.once:

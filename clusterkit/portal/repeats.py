@@ -40,8 +40,8 @@ class Repeater:
                 if _reason(answer) != UNKNOWN_WRITE:
                     return answer
 
-                # The store does not know the write. That proves that it was not applied only if the store's memory
-                # reaches back to the first attempt.
+                # The store does not know the write. By itself, that proves that it was not applied only if the
+                # store's memory reaches back to the first attempt.
                 if now() - in_doubt_since >= answer.memory:
                     if not expects_value(request.version):  # a version that still matches would prove that it is new
                         return answer

@@ -103,7 +103,6 @@ class WorkerProcesses:
             self.close()
             raise StateError(f"cannot use the folder {self.folder}: {error.strerror or error}") from error
 
-        # Read what the previous agent has left.
         state = read_state(str(self._file))
         self.agent = state.get("agent", "")
         self._former_guard = tuple(state["guard"]) if state.get("guard") else None
@@ -136,7 +135,10 @@ class WorkerProcesses:
             self._lock.close()
 
     def _save(self) -> str:
-        """Replace the file, and return why that failed. It is not synced, because no process survives a reboot."""
+        """Replace ``workers.json``. Return why that failed, or "" if it succeeded.
+
+        The file is not synced, because no process survives a reboot.
+        """
         own = self._guard and (self._guard.pid, started_at(self._guard.pid))
         workers = {
             name: {"task": worker.task, "pid": worker.pid, "started": worker.started, "since": worker.since}
