@@ -14,7 +14,10 @@ def host_name(host: str) -> str:
 
 
 def is_own_host(name: str, names: Collection[str]) -> bool:
-    """Accept ``names``, and IP addresses and localhost too: DNS rebinding needs a name that the attacker controls."""
+    """Return whether a request's host name is one of ``names``, an IP address or localhost.
+
+    The last two are always safe, because DNS rebinding needs a name that the attacker controls.
+    """
     try:
         ip_address(name)
     except ValueError:

@@ -30,7 +30,11 @@ EXPORTERS: Final[set[Callable[[], object]]] = set()
 
 
 def active_sentry() -> Any:
-    """Return the module ``sentry_sdk`` if the program has set it up, or else None. Version 1 has no scopes to fork."""
+    """Return the module ``sentry_sdk`` if the program has set it up, or None.
+
+    If another process reports this process's failures, it is enough that the module is imported. Version 1 of the SDK
+    always gives None, because it has no scopes to fork.
+    """
     sentry: Any = sys.modules.get(SENTRY)
     return sentry if hasattr(sentry, "get_isolation_scope") and (sentry.is_initialized() or _IS_RELAYED.get()) else None
 
