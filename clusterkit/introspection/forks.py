@@ -124,7 +124,8 @@ def _is_container(value: object) -> bool:
 def _describe(holder: Any, parts: Collection[int]) -> str | None:
     """Return the dotted name of an owner of locks. ``parts`` are the ids of the locks, or of their containers.
 
-    Return None for a container, or for part of a running call.
+    Return None for a container, for part of a running call, and for any other object of a class from `builtins`,
+    `collections` or `functools`.
     """
     kind = type(holder)
     if kind is dict and "__spec__" in holder:
