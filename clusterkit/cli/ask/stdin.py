@@ -40,7 +40,10 @@ def _reading() -> Iterator[TextIO]:
 
 @cache
 def _decoded(stdin: TextIO) -> TextIO:
-    """Choose the encoding by the first bytes. The result is cached, because the new wrapper reads ahead."""
+    """Return ``stdin`` in the encoding that its first bytes indicate. A terminal is returned unchanged.
+
+    The result is cached, because the new wrapper reads ahead.
+    """
     if not isinstance(stdin, io.TextIOWrapper) or stdin.isatty():
         return stdin
     buffer: Any = stdin.buffer
