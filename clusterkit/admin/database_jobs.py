@@ -35,7 +35,10 @@ class DatabaseJobs(JobQueue):
         self._sessions = DatabaseRegisters(database)
 
     async def ask_index(self, query: str, *arguments: Any) -> Any:
-        """Ask the index in the database, if there is one."""
+        """Answer a query from the index in the database.
+
+        Return None if that index does not serve such a query, is not usable, or fails with a `StoreError`.
+        """
         with suppress(StoreError):  # on a full disk, jobs can still be counted and listed
             if query in _INDEX_QUERIES and await self._index.is_usable():
                 return await self._index.answer(query, arguments)
