@@ -70,7 +70,11 @@ class Access:
         return bool(verdict) and not isinstance(verdict, Response)
 
     def _is_from_own_page(self, request: Request) -> bool:
-        """Trust the browser's Sec-Fetch-Site, which also works behind a proxy that rewrites Host. Else use Origin."""
+        """Return whether a request counts as coming from the dashboard's own page, or follows a link to it.
+
+        The browser's Sec-Fetch-Site is trusted, which also works behind a proxy that rewrites Host. Otherwise Origin is
+        used.
+        """
         headers = request.headers
         follows_link = (
             request.method == "GET" and headers.get("sec-fetch-dest") == "document" and "origin" not in headers
