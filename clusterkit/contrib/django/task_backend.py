@@ -307,7 +307,10 @@ def _call(result: TaskResult, options: JobOptions) -> Any:
 
 
 def _attempts(info: JobInfo, notes: list[list[Any]]) -> list[_Attempt]:
-    """Complete the notes from the job's record, which also knows of an attempt that has timed out or crashed."""
+    """Return the attempts of a task, as its ``notes`` in the store describe them.
+
+    They are completed from the job's record, which also knows of an attempt that has timed out or crashed.
+    """
     attempts = [_Attempt(*note) for note in notes[: info.attempts]]
     if info.started_at is not None:
         attempts += [_Attempt(info.worker or "", info.started_at.timestamp())] * (info.attempts - len(attempts))

@@ -150,7 +150,7 @@ def _as_command_error() -> Iterator[None]:
 
 
 def _defaults(options: dict[str, Any]) -> dict[str, Any]:
-    """Return values for the options that were not given, from the ``--config`` file or the table."""
+    """Return values for the options that were not given: from the ``--config`` file, or else their defaults."""
     entries = read_file(options["config"], "--config") if options["config"] else {}
     values: dict[str, Any] = {}
     for option in _UNKNOWN_TO_NODE:
