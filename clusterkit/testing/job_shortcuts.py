@@ -13,7 +13,10 @@ from clusterkit.runtime import Threads, wall_time
 
 
 def simplified(kind: JobType) -> JobType:
-    """Return a job type without limits or its own process. The test's mocks and transaction exist only in this one."""
+    """Return a copy of a job type without limits and without a process of its own.
+
+    The test's mocks and transaction exist only in the test's process.
+    """
     options, simple = kind.options, copy(kind)
     simple.options = JobOptions(options.name, options.policy, options.timeout, options.retry_on, unfit_timeout=0.0)
     return simple

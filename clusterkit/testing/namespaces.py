@@ -46,7 +46,7 @@ def why_unavailable() -> str | None:
 
 
 def _refusal() -> str | None:
-    """Create a namespace, run iptables in it, and remove it."""
+    """Create a namespace, run iptables in it, and remove it. Return why that failed, or None if it worked."""
     name = f"{_PREFIX}-{os.getpid()}-try"
     trial = (("ip", "netns", "add", name), ("ip", "netns", "exec", name, "iptables", "-S", "INPUT"))
     try:
