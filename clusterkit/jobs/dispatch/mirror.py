@@ -81,7 +81,7 @@ class Mirror:
         return not is_renewal or name == next(iter(self.leases)) or self.liveness.seems_dead(name)
 
     def warn(self, problem: object) -> None:
-        """Log the first record of an unknown format."""
+        """Warn of a record in an unknown format, unless this mirror has warned of one already."""
         if self._warnings.allows():
             logger.warning("%s. This member leaves such records alone", problem)
 

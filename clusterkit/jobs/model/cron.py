@@ -225,7 +225,7 @@ def plan(
     ``since`` is the time since which running members have declared it, and ``is_busy`` says whether its last job is
     unfinished.
     """
-    # A new or changed schedule is only stored, and enqueues nothing in this step.
+    # A new or changed schedule is only stored in this step, and a paused schedule enqueues nothing.
     rule, record = rule_of(declared.expression), redefine(stored, declared, now)
     if stored is None or record is not None or rule.is_paused:
         return Plan(record)
@@ -242,8 +242,8 @@ def plan(
     if is_blocked and declared.missed != "skip":
         return Plan(None)
 
-    # Move the cursor to the last occurrence that was missed, or with missed="all" to the first. Occurrences that only
-    # had to wait for the dispatcher were not missed, and so get a step each.
+    # Move the cursor to the last occurrence that was missed. With missed="all" move it to the first, unless the cursor
+    # has been taken back. Occurrences that only had to wait for the dispatcher were not missed, and so get a step each.
     until = now if is_blocked else min(now, max(first, since, turn.busy_since))
     occurrence = first if declared.missed == "all" and not reached else latest(*timing, first, until)
     is_late = occurrence < min(now, *turn) - LATE or occurrence < since <= now

@@ -148,7 +148,10 @@ class StepOrder:
         return Turn(key, position)
 
     def _admit(self, wall: float, quiet: float, *, is_running: bool) -> float:
-        """Give the first ended wait a position, or return the seconds until the job's clock reaches its end."""
+        """Give the first ended wait a position, if the job's clock has reached its end or may jump there.
+
+        Return the seconds after which to try again, or infinity if the wait got its position or there is none.
+        """
         if not self._fresh:
             self._lag = 0.0
             return inf

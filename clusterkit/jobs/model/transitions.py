@@ -107,7 +107,10 @@ def require(record: JobRecord, feature: str, *, is_needed: bool = True) -> JobRe
 
 
 def accept_values(record: JobRecord, generation: str) -> JobRecord | None:
-    """Prepare a waiting or running job for the first value that is sent to it; None if nothing has to change."""
+    """Prepare a job for the first value that is sent to it.
+
+    Return None if the job is prepared already, or is neither waiting nor running.
+    """
     if record.state not in (WAITING, RUNNING) or (record.generation and VALUES in record.needs.split()):
         return None
     return require(record._replace(generation=record.generation or generation), VALUES)
@@ -237,7 +240,7 @@ def after_attempt(record: JobRecord, fingerprint: str, deadline: float, now: flo
 
 
 def cancel(record: JobRecord, now: float) -> JobRecord | None:
-    """Cancel a job; None if it has ended already."""
+    """Cancel a job; None unless it is waiting or running."""
     if record.state not in (WAITING, RUNNING):
         return None
     return record._replace(state=CANCELLED, finished=now, waits_for="", waits_at="", unsettled=_is_linked(record))

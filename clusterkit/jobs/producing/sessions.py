@@ -46,7 +46,7 @@ class AfterSessionCommit(Transactional):
             sqlalchemy.after_commit(self._session, self, _store_committed)
 
     def run(self, work: Work) -> None:
-        """Take work to the event loop of the queue, from inside the session's commit."""
+        """Run ``work`` on the event loop of the queue, from inside the session's commit."""
         producer = self.producer
         if self._run is not None:
             self._run(work)

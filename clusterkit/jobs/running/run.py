@@ -105,12 +105,12 @@ class Run:
         self._tasks = Tasks("steps", logged=False)
 
     async def ask(self, operation: str, *args: Any) -> Any:
-        """Run an operation of the worker."""
+        """Run an operation through `Link.ask`. In a thread without an event loop, this blocks."""
         work = self._link.ask(operation, *args)
         return await work if running_loop() else self._link.wait(work)
 
     def _spawn(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
-        """Start something that outlives a cancelled branch, until the function ends."""
+        """Run ``work`` in a task that survives the cancellation of its branch, but ends with the job's function."""
         task = self._tasks.spawn(work, "write", copy_context())
         task.add_done_callback(lambda _: task.cancelled() or task.exception())  # its branch may be gone
         return task
@@ -133,7 +133,7 @@ class Run:
         return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun)
 
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
-        """Perform a call."""
+        """Await ``perform(call)`` unless the run is over, and then remove the call from those that are under way."""
         is_open = call.takes_turns
         call.takes_turns = is_open and running_loop() is self._branches.loop
         try:
@@ -149,7 +149,7 @@ class Run:
                 self._branches.calls.__exit__()
 
     async def _open(self, call: Call) -> None:
-        """Read the stored steps.
+        """Ask the worker for the `Overview` of the stored steps, which a run needs before its first call.
 
         Other branches wait for the branch that reads. They then continue together, so that their writes share a commit.
         """
@@ -203,7 +203,10 @@ class Run:
                 return
 
     async def _save(self) -> None:
-        """Store what the function has learned since the last time."""
+        """Store the ends of waits, the cancellations and the repeated calls that have not been stored yet.
+
+        Once the function has concurrent branches, this also marks its earlier unfinished waits as ordered.
+        """
         while self._branches.is_ordered and self._unordered:
             key, step = self._unordered.popitem()
             self._unsaved.setdefault(key, step._replace(is_ordered=True))
@@ -237,7 +240,7 @@ class Run:
             with self._branches.running:
                 stored, is_stopping = await self._find(call)
             is_new = stored is None
-            # An earlier run has cancelled this step, so this run will probably cancel it too.
+            # If an earlier run has cancelled this step, this run will probably cancel it too.
             if stored is not None and stored.cancelled_after:
                 await self._await_cancellation(call, stored)
                 is_new = not (stored.result or stored.error)
@@ -383,9 +386,13 @@ class Run:
     # -- ending the run
 
     async def _leave(self, call: Call, wait: Step | None) -> None:
-        """Leave the function at a ``wait``, or with None before a step.
+        """Keep a call from continuing, so that the job can be suspended.
 
-        For a call that takes turns, this returns if the wait should look again while other branches continue.
+        ``wait`` is the call's unfinished wait. It is None for a step that must not start because the worker is
+        stopping.
+
+        A call that takes no turns suspends the job now, and raises `Suspended`. A call that takes turns waits while
+        other branches continue, and returns if it should look again whether its wait has ended.
         """
         if not call.takes_turns:
             if wait is None:
@@ -395,7 +402,7 @@ class Run:
         await (self._branches.hold_back(call.key) if wait is None else self._branches.park(call.key, wait))
 
     def _suspend(self, others: list[Step] | None = None) -> None:
-        """Begin to leave the function.
+        """Mark the job as suspended, and interrupt the calls that are waiting, so that its function ends.
 
         A call that takes no turns gives its own waits as ``others``, and raises `Suspended` itself.
         """
@@ -409,7 +416,10 @@ class Run:
         self._branches.close(Suspended if self._cancelled_task is None else asyncio.CancelledError)
 
     async def finish(self, error: BaseException | None) -> None:
-        """Store what is left when the function has ended. Raises `Suspended` if the job waits."""
+        """End the run when the job's function has ended, and store what a later run needs.
+
+        Raises `Suspended` if the job waits.
+        """
         # End the calls that still wait, and undo the cancellation with which `_suspend` has left the function.
         self._branches.close(asyncio.CancelledError)
         if self._cancelled_task is not None:

@@ -62,7 +62,7 @@ class SoftLimit:
     def call(self, function: Callable[[], T]) -> T:
         """Call a plain function under the limit.
 
-        Outside the main thread no limit applies. Only tests call it there.
+        No limit applies in a simulation or outside the main thread. Only tests call it there.
         """
         if self._left is None or threading.current_thread() is not threading.main_thread() or is_simulated():
             return function()

@@ -55,11 +55,11 @@ class Sleep:
         return End(step.until) if step.ended or _is_over(step, overview) else None
 
     def described(self, step: Step, _end: End | None) -> Step:
-        """Return the step with what this wait has found out so far."""
+        """Return the step as it should be stored, given how the wait has ended. Only a `Value` adds anything."""
         return step
 
     def result(self, _step: Step, _end: End) -> Any:
-        """Return what the function gets."""
+        """Return the result of the ended wait for the job's function. A sleep has none."""
 
     def give_up(self) -> bool:
         """Note that the wait was cancelled. Return whether other waits should look again."""

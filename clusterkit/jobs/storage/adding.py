@@ -119,11 +119,13 @@ class Adder:
         ]
 
     async def _add_unique(self, job_id: str, record: JobRecord, call: _Call) -> Added:
-        """Take steps until a job does the new job's work. After a conflict, another caller has made progress."""
+        """Perform the steps of `uniqueness.next_step` until the new job is stored, or has turned out to be a duplicate.
+
+        A conflict means that another caller has made progress, so the key is read again.
+        """
         table, name, has_proposed = self._table, pointer_key(record), False
         while True:
-            # Read the pointer, and the record under the new job's id. If that is a confirmed job, nothing is left to
-            # do.
+            # If the new job's id has a record that is not tentative, nothing is left to do.
             item = await table.store.item(name)
             own = await table.read(job_id)
             if own is not None:

@@ -74,7 +74,7 @@ class Waking:
         return _STORED
 
     async def _words(self, record: JobRecord) -> list[str]:
-        """Return what a job waits for now."""
+        """Return one word for each group of children and each value that a job waits for now."""
         words = record.waits_for.split() if record.state == WAITING else []
         if _STORED in words:
             return str(await self._store.get(_list_key(record.generation, record.token), _ALL)).split()

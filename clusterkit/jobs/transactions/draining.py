@@ -120,7 +120,7 @@ class Drain:
             await self._finish(keeps_unique=keeps_unique)
 
     async def _decide(self, jobs: dict[Row, JobRecord]) -> None:
-        """Take steps 1 and 2."""
+        """Store the placeholders of some rows, and mark those rows: steps 1 and 2 of the module's docstring."""
         marks = {row.id: row.mark for row in jobs if row.mark}
         new, fresh, wanted = {row.id: row for row in jobs if not row.mark}, entropy(8).hex(), dict[str, list[str]]()
         held = await self._each(new, lambda row_id: self._hold(new[row_id], jobs[new[row_id]], fresh))
@@ -132,9 +132,9 @@ class Drain:
         self._decided |= {row.id: _Decided(row.job_id, jobs[row], marks[row.id]) for row in jobs if row.id in marks}
 
     async def _finish(self, *, keeps_unique: bool) -> set[str]:
-        """Take steps 3 and 4, and return the ids of the deleted rows.
+        """Turn the placeholders of the decided rows into jobs, and delete those rows: steps 3 and 4.
 
-        With ``keeps_unique``, one row of each unique key stays for a later call.
+        Return the ids of the deleted rows. With ``keeps_unique``, one row of each unique key stays for a later call.
         """
         unique = [(row_id, row.record) for row_id, row in self._decided.items() if row.record.is_unique]
         groups = {group[0]: group for group in duplicates(unique, wall_time())}
@@ -153,7 +153,7 @@ class Drain:
         return done
 
     async def _each(self, row_ids: Iterable[str], step: Callable[[str], Awaitable[T]]) -> list[T | None]:
-        """Take a step for some rows concurrently, so that their writes share commits.
+        """Await ``step`` for some rows concurrently, so that their writes share commits.
 
         If a row itself causes an error, it is added to `refused`, and its result is None.
         """
@@ -170,7 +170,7 @@ class Drain:
     async def _hold(self, row: Row, record: JobRecord, mark: str) -> str:
         """Store a row's placeholder, or find the placeholder that another drainer has stored for it.
 
-        Return the mark that the row should get; empty if the row has to wait.
+        Return the mark that the row should get; empty if the row has to wait or is `refused`.
         """
         held = hold(record, Placeholder(row.id, mark, self._outbox.name))
         while True:
@@ -256,7 +256,10 @@ class Drain:
         return False
 
     async def _settle(self, row_id: str, duplicate_of: str = "") -> None:
-        """Take step 3 for a row, unless that is done."""
+        """Replace a row's placeholder by its job, unless that is done: step 3 of the module's docstring.
+
+        With ``duplicate_of``, the job is stored as a cancelled duplicate of the job with that id.
+        """
         job_id, record, _ = self._decided[row_id]
         while row_id not in self._settled and (stored := await self._placeholder(row_id)):
             with suppress(Conflict):
