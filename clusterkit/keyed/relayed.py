@@ -24,7 +24,7 @@ class Relayed:
     """Whether a refusal is final, because another attempt would arrive after the client's later messages."""
 
     def attempted(self, call: Call) -> None:
-        """Note an attempt."""
+        """Note the latest attempt to deliver the message, so that `withdraw` can take it back."""
         self.call = call
         if call.link is not None:
             call.link.detour.serves_clients = True

@@ -278,7 +278,10 @@ class AlarmClock:
         return Needed(key, first, recorded)
 
     def _note_if_earlier(self, key: str, alarms: Mapping[str, Alarm]) -> None:
-        """Note alarms that were read. Never postpone a key, because its actor may have saved since."""
+        """Record a key's wake-up time from alarms that were read from the store, if it is earlier than the known time.
+
+        A key is never postponed here, because its actor may have saved since the read.
+        """
         time = wall_time()
         is_earlier = min(alarm.wake_time(time) for alarm in alarms.values()) < self._times.get(key, inf)
         if is_earlier and self._keeps(key, alarms, time) and (at := self._note(key, alarms, time)) is not None:

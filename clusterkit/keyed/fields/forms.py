@@ -200,13 +200,13 @@ def zone_name(moment: Any) -> str:
 
 
 class _Attribute(str):
-    """A step of a path that is no index or key."""
+    """The name of an attribute in the path of a loss, as opposed to an index or a key."""
 
     __slots__ = ()
 
 
 def _shown_key(key: Any) -> str:
-    """Show an index. A key is the user's data, which does not belong into a log."""
+    """Return the text for an index or a key in a path. Only a small int is shown, to keep user data out of logs."""
     return str(key) if type(key) is int and abs(key) < 1_000 else "..."
 
 

@@ -69,7 +69,10 @@ class FieldLoader:
         return self.load(tree, codec, is_strict=is_strict)
 
     def _saved_shape(self, tag: str, cls: type) -> Mapping[str, int] | None:
-        """Return the saved checksums of a class's fields. A field whose types have only moved gets its present one."""
+        """Return the saved checksums of a class's fields, or None if none were saved.
+
+        A field whose types have only moved to another module gets its present checksum.
+        """
         if (tag, cls) not in self._shapes:
             saved, shape = self.unknown.shapes.get(tag), shape_of(cls)
             for name in [name for name in saved if saved[name] != shape.get(name, saved[name])] if saved else ():
@@ -133,8 +136,9 @@ class FieldLoader:
                 error.put_under(f".{name}")
                 raise
 
-        # Building runs the validators and `__post_init__`. If all fields of the class are as they were saved, undo
-        # what that code has changed. Otherwise its changes stay, and are reported.
+        # Building runs the validators and `__post_init__`. If all fields of the class are as they were saved, undo what
+        # that code has changed. Otherwise its changes stay, and those to unchanged fields are reported. Neither happens
+        # with `checks_all`, or if no checksums were saved.
         made = build({name: copy(value) if type(value) in _COPIED else value for name, value in values.items()})
         if not (is_complete := shape.keys() <= values.keys()):
             self.unknown.is_exact = False

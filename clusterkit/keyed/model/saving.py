@@ -145,7 +145,7 @@ class SavingMachine:
         self.phase = max(self.phase, Phase.ENDING)
 
     def crashed(self) -> None:
-        """Something that runs alongside the turns has failed."""
+        """A task or a concurrent handler has failed."""
         self.phase = max(self.phase, Phase.CRASHED)
 
     def spoiled(self) -> None:
