@@ -245,10 +245,10 @@ class DisposableFile:
             raise
 
     def _check_unused(self) -> None:
-        """Raise `Unfit` if the file has no log although a connection has it open.
+        """Raise `Unfit` if a connection has the file open. Call this when the log or its index is missing.
 
-        SQLite removes the log only when the last connection closes, after copying the log into the file. So something
-        else has removed this log, and writes may be missing.
+        SQLite removes those two only when the last connection closes, after copying the log into the file. So if the
+        file is still open, something else has removed them, and writes may be missing.
         """
         with closing(connect(self.path, "mode=rw", timeout=_CLOSER_TIMEOUT)) as db:
             try:
@@ -299,7 +299,10 @@ class DisposableFile:
             self._close_idle()
 
     def _remove(self, reason: str) -> None:
-        """Remove the files. Idle processes keep them open, so only emptying them frees their space."""
+        """Remove the file, its log and the index of the log. A ``reason`` is logged as a warning.
+
+        Idle processes keep the files open, so only emptying them frees their space.
+        """
         if reason and self._warnings.allows(reason, now=machine_time()):
             logger.warning("the disposable data in %s starts empty: %s", self.path, reason)
         for name in (self._name, self._log, self._index):
@@ -335,7 +338,7 @@ class DisposableFile:
                 self._idle.pop().close()
 
     def close_for_fork(self) -> None:
-        """Close the connections. The next statement opens a new connection."""
+        """Close the idle connections. The next statement opens a new connection."""
         self._close_idle()
 
     def reopen(self) -> None:

@@ -44,7 +44,7 @@ def open_files() -> Iterator[tuple[int, FileId]]:
 
 
 def note_connection(file: FileId | None, *, has_locks: bool = True) -> None:
-    """In a forked child, record a connection that stays open.
+    """In a forked child, record that an inherited connection to ``file`` stays open.
 
     ``has_locks`` is False if SQLite takes no locks for that connection.
     """

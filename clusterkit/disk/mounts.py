@@ -21,7 +21,8 @@ _ESCAPE = re.compile(rb"\\([0-7]{3})")  # of a space, tab, newline or backslash
 def check_mount(database: Path) -> bytes | None:
     """Warn if the log of a database is not next to the real file. ``database`` must be a resolved path.
 
-    Returns bytes that identify where such a log is, or None if the log is in its proper place.
+    Returns bytes that identify where such a log is. Returns None if the log is in its proper place, or if the system
+    does not list its mounts.
     """
     sources = {}  # the device and the path on it, by mount point; the root is the empty path
     with suppress(OSError):

@@ -47,7 +47,7 @@ class Program(NamedTuple):
 
 
 def own_program() -> Program:
-    """Describe this process. It reads the main script."""
+    """Return the `Program` of this process. This reads the main script from the disk."""
     program = Program(os.getpid(), os.getppid(), "PYTEST_CURRENT_TEST" in os.environ)
     with suppress(OSError):
         script = Path(getattr(sys.modules.get("__main__"), "__file__", None) or "").resolve()

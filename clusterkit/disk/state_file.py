@@ -169,7 +169,10 @@ class StateFile:
         return True
 
     def close(self) -> None:
-        """Release the lock. Nothing is written, because `save` writes immediately. May be called twice."""
+        """Close the file and release its lock. Nothing is written, because `save` writes immediately.
+
+        May be called twice.
+        """
         if self._file.closed:
             return
         with suppress(OSError):
