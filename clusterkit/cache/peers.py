@@ -35,7 +35,10 @@ class PeerPicker(Protocol):
 
 
 class CachePeers:
-    """The nodes of one group, as the node ``me`` sees them. ``instance`` numbers this node's `CacheGroup` object."""
+    """The nodes of one group, as the node ``me`` sees them.
+
+    ``instance`` is a number that distinguishes this node's `CacheGroup` from earlier ones with the same name.
+    """
 
     def __init__(self, ring: GossipRing, me: str, group: str, instance: int) -> None:
         self._ring = ring

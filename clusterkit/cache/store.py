@@ -216,7 +216,11 @@ class CacheStore:
         return self.own.put(key, entry, len(entry.body))
 
     def keep_stale(self, key: str, entry: CacheEntry, began: int, now: float) -> bool:
-        """Store a former owner's stale entry, unless it is invalidated or superseded. Return whether it was stored."""
+        """Store a former owner's stale entry, and return whether it was stored.
+
+        It is not stored if it is too old to be served, was invalidated since ``began``, or is too large, or if this
+        node holds an entry that expires no earlier.
+        """
         if entry.until + self.limits.stale_if_error <= now or self.log.is_stale(key, began):
             return False
         if any(held is not None and held.until >= entry.until for held in (self.own.peek(key), self.copies.peek(key))):
