@@ -52,7 +52,7 @@ def wrong_copies(name: str, copies: int, found: list[int]) -> ConfigError:
 
 
 class CopiesCheck:
-    """The check of one store name and one number of copies, on one node."""
+    """Checks, on one node, that the store ``name`` does not have its data under a number other than ``copies``."""
 
     def __init__(self, kernel: Kernel, backend: Backend, tasks: Tasks, name: str, copies: int) -> None:
         self.has_passed = False

@@ -87,7 +87,8 @@ class Receipt(NamedTuple):
 
     def to_bytes(self) -> bytes:
         """Pack the receipt."""
-        prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT  # earlier releases must refuse an addition's
+        # The receipt of an addition has its own prefix, so that earlier releases refuse it.
+        prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT
         return prefix + pack(list(self), 2 * len(self.packed or b"") + 8_192)
 
     @classmethod

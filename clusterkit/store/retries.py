@@ -1,4 +1,4 @@
-"""`Store.with_(retry=)`: repeats single operations after `NoQuorum`, on which every method of a store is built.
+"""`Store.with_(retry=)`: after `NoQuorum`, repeats the single operations on which every method of a store is built.
 
 A write keeps its id in all attempts, and `clusterkit.store.client.repeats` makes sure that it is applied at most once.
 """

@@ -86,7 +86,7 @@ class NewsBuilder:
             return
         seen = max(seen, since)
 
-        # The log must reach back to exactly that change. Otherwise the reader has missed changes.
+        # The log must reach back to exactly the change `seen`. Otherwise the reader has missed changes.
         missing = list(takewhile(lambda change: change.stamp >= seen, reversed(replica.log)))
         if seen != (missing.pop().stamp if missing and missing[-1].stamp == seen else replica.oldest.stamp):
             self.news[part] = StoreNews(part, since, Position(term, settled), None)

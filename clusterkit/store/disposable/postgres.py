@@ -164,7 +164,10 @@ class PostgresTable(Table):
         return rows[0][0] if rows else None
 
     async def _add_batch(self, batch: Sequence[QueuedOperation]) -> list[int | None]:
-        """Apply many additions in one statement. Return the sum after each, or None where `Table.add` would."""
+        """Apply many additions in one statement, and return the sum after each.
+
+        The result is None where the key has a value that is no counter, or the sum would be too large for one.
+        """
         # One statement can change a row only once, so the amounts of each key are added up first.
         additions = [(queued.operation.key, int(queued.operation.packed or b"")) for queued in batch]
         amounts: Counter[str] = Counter()

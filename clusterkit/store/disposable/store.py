@@ -66,7 +66,10 @@ class DisposableStore:
         return {key: _decode(found[key]) for key in listed if key in found}
 
     def get_now(self, keys: Sequence[str]) -> dict[str, Any] | None:
-        """Do what `get_many` does, in any order and without coroutines, if the store `blocks` and the keys are few."""
+        """Do what `get_many` does, in any order and without coroutines.
+
+        Return None unless the store `blocks` and there are 1 to `MAX_KEYS` keys.
+        """
         if self._file is None or not 0 < len(keys) <= MAX_KEYS:
             return None
         return {key: _decode(value) for key, value, _ in self._file.read_now(keys)}
@@ -84,7 +87,10 @@ class DisposableStore:
                 yield key, _decode(value)
 
     def _fit(self, key: str, value: Any) -> Value | None:
-        """Encode a value; None if it is too large to be kept. Raises `MessageTooLarge` if it needs pieces."""
+        """Encode a value, or return None if it takes more than a quarter of the store and so is not kept.
+
+        Raises `MessageTooLarge` for any other value that one operation cannot carry.
+        """
         encoded = _encode(value)
         size = len(encoded) if isinstance(encoded, bytes) else 0
         if size > self._max_entry:

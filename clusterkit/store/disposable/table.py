@@ -58,7 +58,7 @@ class Table(ABC):
 
     @abstractmethod
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
-        """Write a value, or delete with None, if the key has ``version``, and return whether it had.
+        """Write a value if the key has ``version``, and return whether it had. A ``value`` of None deletes the key.
 
         The version of a missing key is "".
         """

@@ -43,7 +43,9 @@ def promise(
 
 
 def adopt(context: Context, request: Adopt, depose: Callable[[int], object]) -> list[int]:
-    """Follow a leader in the partitions that are at the position it expects, and return the partitions that refuse.
+    """Follow the sender of an `Adopt`, and return the partitions that refuse.
+
+    A partition refuses if it has promised a later term, or is not at the position that the leader expects.
 
     The term changes together with all missing changes. So a replica that reports a term has everything that its leader had
     when it was elected, which is what lets elections compare terms before positions.

@@ -14,7 +14,7 @@ from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol.entries import LogPosition, StoreEntry, Term
 
 _SEPARATOR = "\n"
-MAX_BRANCHES = 16  # a clock keeps the latest so many, even if no value comes from them
+MAX_BRANCHES = 16  # a clock keeps this many of its latest branches, even if no value comes from them
 
 
 def clock_at(position: LogPosition) -> VectorClock:

@@ -206,7 +206,10 @@ class Leader:
         )
 
     def can_dismiss(self, follower: str, status: ReplicaStatus) -> bool:
-        """Return whether a follower is not needed and already released: its `ReplicaOffer` crossed the `Release`."""
+        """Return whether a follower is a tombstone that the partition does not need.
+
+        That happens when the follower's `ReplicaOffer` has crossed its `Release`.
+        """
         is_tombstone = status.knows and not status.has_data
         return is_tombstone and follower not in (*self.voters, *self.target, *voters_of(status.sets))
 

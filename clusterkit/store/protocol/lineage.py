@@ -53,7 +53,10 @@ class Lineage(NamedTuple):
         return next((run.token for run in reversed(self.runs) if run.start < commit), "")
 
     def diverged_at(self, other: "Lineage") -> int | None:
-        """Return the stamp after which this file has saved promises or changes that the other file lacks, or None."""
+        """Return the stamp after which this file has saved promises or changes that the other file lacks.
+
+        Return None if it has saved nothing since the files parted that others may rely on.
+        """
         tokens = {run.token for run in other.runs}
         shared = max((place for place, run in enumerate(self.runs) if run.token in tokens), default=-1)
         own = self.runs[shared + 1 :] or self.runs[-1:]

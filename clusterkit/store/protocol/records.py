@@ -60,7 +60,9 @@ def change_of(record: Sequence[Any], term: Term, now: float) -> Change:
 
 
 def pack_rows(*rows: Any) -> bytes:
-    """Pack plain values into one ``bytes``, because checking thousands of fields in a call costs more than packing.
+    """Pack plain values into one ``bytes``.
+
+    As separate arguments of a call, thousands of fields would cost more to check than to pack.
 
     >>> unpack_rows(pack_rows([1, b"x"], ("y",)))
     [[1, b'x'], ['y']]

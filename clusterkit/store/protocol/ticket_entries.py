@@ -36,7 +36,10 @@ def decide_with_ticket(
 
 
 def _finished_earlier(operation: KeyOperation) -> Outcome:
-    """Answer for a finished write that the replica no longer remembers. A put stays in doubt: its version is lost."""
+    """Return the outcome for a copy of, or a query about, a finished write that the replica no longer remembers.
+
+    A put stays in doubt, because the version that it created is lost.
+    """
     if operation.kind == "put":
         return Outcome(SILENT)
     if "delete" in (operation.kind, operation.version):

@@ -111,7 +111,7 @@ _MAX_RUNS = 1_000
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _MIN_WASTE = 1 << 20  # bytes of the log and of free pages, before the file is rewritten
 _MAX_REWRITE = 64 << 20  # bytes of content; more would hold up writes for too long, and waits for the next opening
-_BUSY = 256 << 10  # bytes written since the last `tidy`, above which it waits: new writes reuse the space anyway
+_BUSY = 256 << 10  # bytes written since the last `tidy`, above which it does nothing: new writes reuse the space
 _FIELDS = 7  # of an entry in the log
 
 _Entries: TypeAlias = dict[str, StoreEntry | None]
@@ -267,7 +267,6 @@ class ReplicaFile:
             self._saved_at, self.replica = since_format_2
         self.opened = opened + 1
 
-        # Read the tables.
         terms = {number: Term(*term) for number, *term in self._rows("reign")}
         used: dict[int, None] = {}
         entries: defaultdict[int, _Entries] = defaultdict(dict)
@@ -331,7 +330,6 @@ class ReplicaFile:
             promised, status = self._heads[part]
             self._heads[part] = promised, status._replace(last=status.last._replace(stamp=stamp))
 
-        # The changes.
         for record in records_in(records):
             part = record[0]
             change = change_of(record, self._heads[part][1].term, 0.0)
@@ -339,7 +337,7 @@ class ReplicaFile:
             if change.key:
                 self._logged[part][change.key] = change.entry
 
-        # The entries that arrived in another way, such as a transfer.
+        # The entries that are not part of a change, such as those that came with a transfer.
         rest = iter(fields)
         while some := tuple(islice(rest, _FIELDS)):
             part, key, packed, term, stamp, expires, more = some

@@ -32,7 +32,10 @@ class Assumptions:
         self._rows: dict[str, Row] = {}  # the least recently seen first
 
     def plan(self, operations: Sequence[KeyOperation]) -> Plan | None:
-        """Return a plan in which every operation writes, or None: an outcome without a write would have no guard.
+        """Return a plan that is made from the rows which the operations expect, or None if they have to be read.
+
+        Every operation must succeed and write in that plan, because an outcome without a write would have no guard. The
+        result is also None if an operation does not say enough about its row, or expects an impossible version.
 
         >>> put = KeyOperation("put", 0, "key", b"x", version="61", request=b"b")
         >>> Assumptions().plan([put]).guards, Assumptions().plan([put, put._replace(request=b"c")])

@@ -55,7 +55,8 @@ class Batches:
 
     async def _write(self, operations: Sequence[KeyOperation], batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
         keys, requests = keys_to_read(operations), [operation.request for operation in operations]
-        # Plain puts depend on no row, so they are committed without a read. If that is refused, read after all.
+        # Puts without a version, a ttl or a fence depend on no row, so they are committed without a read. If that is
+        # refused, read after all.
         if not keys:
             plan = Plan(operations, NOTHING_READ)
             if await self._commit(plan, batch):

@@ -172,7 +172,6 @@ def _parse_postgres(
     rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool, is_former: bool = False
 ) -> PostgresUrl:
     """Parse what follows ``://``. With ``is_former``, find the database as releases up to 0.3 did."""
-    # Split the URL, and read its parameters.
     head, *query = _QUERY.split(rest, maxsplit=1)
     login, _, place = head.rpartition("@")  # so a password may contain @, / and # without escapes
     user, _, password = map(unquote, login.partition(":"))
@@ -187,7 +186,7 @@ def _parse_postgres(
     if password:
         options.setdefault("password", password)
 
-    # Fill in what it leaves out, from its service and from the environment.
+    # Fill in what the URL leaves out, from its service and from the environment.
     service = _find_service(hosts, name, options, environ, is_former=is_former)
     named, user = service.pop("dbname", ""), options.pop("user", user) or service.get("user", "")
     warnings = _unused_path(options, service.pop("options", ""), environ)

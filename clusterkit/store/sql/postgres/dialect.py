@@ -201,7 +201,10 @@ class PostgresDialect:
     async def _share(
         self, connection: Connection, attempt: Attempt, commit: _Commit, arguments: Sequence[Any]
     ) -> _Rows | None:
-        """Commit together with other processes. Return None if it is certain that the plan was not applied."""
+        """Commit a plan together with other processes, and return the rows that ``commit.plain`` would.
+
+        Return None if the caller has to commit the plan without sharing, because it was certainly not applied.
+        """
         has_standby = self._tables.has_standby
         sql = commit.lone if now() < self._lone_until and not has_standby else commit.shared
         try:

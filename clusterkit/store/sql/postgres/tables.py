@@ -158,7 +158,10 @@ class Tables:
         """An id that is the same for all copies of the database."""
 
     async def configure(self, raw: Any, *, is_direct: bool) -> None:
-        """Set a new connection up. Behind a pooler nothing is set, because other programs would inherit it."""
+        """Set the planner options and the search path of a new connection.
+
+        Behind a pooler nothing is set, because other programs would inherit it.
+        """
         if is_direct:
             schema = self._url.schema
             await raw.execute(_PLANNER + _WARNINGS + (f"SET search_path = {_quote(schema)}" if schema else self._pin))
@@ -329,7 +332,11 @@ class Tables:
             )
 
     async def _may_borrow(self, raw: Any) -> bool:
-        """Return whether the tables are empty, or have a row of this ring. Earlier releases left only rows of locks."""
+        """Return whether this node may use the tables of a later schema of the search path.
+
+        A client always may. A member may if the tables are empty, or have a row of its ring. Earlier releases left only
+        the rows of locks.
+        """
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
             return True
         return await self._has_row_of_ring(raw)
