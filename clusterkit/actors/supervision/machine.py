@@ -142,12 +142,10 @@ class Supervision:
                 raise ConfigError(f"two children have the name {spec.key!r}")
             self._children[spec.key] = _Child(spec)
 
-        # Time, and the counts of starts.
         self._now = 0.0
         self._runs = 0  # the starts so far, of all children; it numbers the runs
         self._restarts: deque[float] = deque()  # the times of the recent restarts that count towards the intensity
 
-        # The event that is being handled, and the events that wait.
         self._closing = False  # never reset; the backlog is empty from then on
         self._effects: list[Effect] = []  # of the current step; empty between steps
         self._backlog: deque[Event] = deque()
