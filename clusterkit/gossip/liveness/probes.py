@@ -181,7 +181,7 @@ class Rotation:
                 self._at -= 1
 
     def next(self, wanted: Callable[[str], bool]) -> str | None:
-        """Return the next member for which ``wanted`` is true; None if a whole round has none."""
+        """Return the next member for which ``wanted`` is true, or None after as many tries as there are members."""
         for _ in range(len(self._order)):
             if self._at >= len(self._order):
                 self._at = 0

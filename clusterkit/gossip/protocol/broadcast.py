@@ -87,5 +87,5 @@ class Broadcast:
         return News(self._me, self._spread.next_number(), 0, False, (), (Accusation(name, claim, self._me),))
 
     def pass_on(self, members: Sequence[str], news: News) -> list[str] | None:
-        """Return the members to forward the news to, or None if this node has seen it before."""
+        """Return the members to forward the news to, or None if it is our own or was seen in its tree before."""
         return self._spread.pass_on(members, news.origin, news.number, news.tree)

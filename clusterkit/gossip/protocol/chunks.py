@@ -58,7 +58,11 @@ class LargeMessages:
         return len(packed) <= _SIZE
 
     def split(self, packed: bytes) -> list[Piece]:
-        """Split a message and return the pieces to send now: none while another message is being sent."""
+        """Split a message, and return the pieces to send now.
+
+        There are none while another message is being sent. There are none either if the message is dropped, because it
+        is too large or too many others are waiting.
+        """
         bodies = [packed[at : at + _SIZE] for at in range(0, len(packed), _SIZE)]
         if len(bodies) > _MAX_PIECES or len(self._sending) > _WAITING:
             return []

@@ -51,7 +51,7 @@ class Fanout:
         return [(name, tree) for tree in (1, 2) for name in children(members, self._me, number, tree, self._me)]
 
     def pass_on(self, members: Sequence[str], origin: str, number: int, tree: int) -> list[str] | None:
-        """Return the members to forward the news to, or None if this node has seen it in this tree before."""
+        """Return the members to forward the news to, or None if it is our own or was seen in this tree before."""
         key = (origin, number, tree)
         if key in self._seen or origin == self._me:
             return None

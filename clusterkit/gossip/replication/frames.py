@@ -121,7 +121,7 @@ class ChangeOutcome(Enum):
     NEW = "new"  # incorporated, with the parked changes that waited for it
     KNOWN = "known"  # incorporated before
     PARKED = "parked"  # depends on a missing change
-    CLOSED = "closed"  # dropped: its incarnation was removed or superseded
+    CLOSED = "closed"  # dropped: its incarnation was removed or superseded, or `RingState.accepts` refused it
 
 
 class Verdict(Enum):

@@ -71,7 +71,7 @@ class RingMap:
         return Claim(entry.incarnation, 0, Rank.ALIVE, ready=False)
 
     def stored_claim(self, name: str) -> Claim | None:
-        """Return the stored claim about a name; None if its incarnation is older than the entry's."""
+        """Return the stored claim about a name; None if there is none, or its incarnation is older than the entry's."""
         entry, stored = self._entries.get(name), self._claims.get(name)
         return None if stored is None or (entry is not None and stored.incarnation < entry.incarnation) else stored
 

@@ -222,8 +222,9 @@ class RingState(Replica):
     def retire(self) -> Change | None:
         """Retire the counts of this name's older incarnations.
 
-        Returns None if there are none, or if some member has not reported since the view last changed. Events of
-        those incarnations that only that member knows would otherwise be lost.
+        Returns None if there are none, or if this process is not in the ring. It also does so if some member has not
+        reported since the view last changed, because events of those incarnations that only that member knows would
+        be lost.
         """
         name, incarnation = self.me
         old = [Writer(name, known) for known in self.history.incarnations(name) if known < incarnation]
