@@ -89,7 +89,7 @@ class Assembly:
         return len(self._segments) == len(self._sizes)
 
     def add(self, piece: bytes) -> bool:
-        """Append the next piece; return False if it reaches beyond the end of its segment."""
+        """Append the next piece. Return False if it reaches beyond its segment, or if all segments are complete."""
         if self.is_complete:
             return False
         missing = self._sizes[len(self._segments)] - self._growing.tell()  # bytes of the current segment
