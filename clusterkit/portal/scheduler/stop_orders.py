@@ -52,6 +52,14 @@ def decide(last: Reading, reading: Reading, now: float) -> dict[str, str] | str 
     return {name: last.versions.get(name, "") for name in names}
 
 
+def unknown_names(text: str, workers: Mapping[str, Worker]) -> list[str]:
+    """Return the task or the ids in a valid order that match none of the workers."""
+    order = read_object(text)
+    if "taskName" in order:
+        return [] if _named(text, workers) else [order["taskName"]]
+    return [name for name in dict.fromkeys(order["workers"]) if name not in workers]
+
+
 def _named(text: str, workers: Mapping[str, Worker]) -> list[str] | None:
     """Return the workers that an order names, or None for any other text, which may be a program's own data."""
     match list(read_object(text).items()):

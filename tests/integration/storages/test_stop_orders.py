@@ -128,6 +128,18 @@ class TestOnEachStorage:
             assert await Transfer(keys)._delete("workers/nap-1", "") is True
             assert await keys.get("workers/nap-1")
 
+    async def test_an_order_with_unknown_names_gets_one_warning(self, storage, caplog):
+        [node] = await storage.start()
+        async with portal_of(node) as (_, keys), Observed(keys) as transfer:
+            await keys.set("workers/nap-1", '{"task": "nap"}')
+            await keys.set("workers/nap-2", '{"task": "nap"}')
+            for order, left in ((r'{"taskName": "n\nap"}', 2), ('{"workers": ["nap-1", "x", "y"]}', 1), (ORDER, 0)):
+                await transfer.has_read()
+                await keys.set(KEY, order)
+                await reaches(keys, left, None)
+        warnings = [text for text in caplog.messages if "no worker has" in text]
+        assert [text.rpartition(": ")[2] for text in warnings] == [r"['n\nap']", "['x', 'y']"]
+
     async def test_the_data_of_a_program_stays_in_the_key_and_out_of_the_log(self, storage, caplog):
         [node] = await storage.start()
         async with portal_of(node) as (_, keys), Observed(keys) as transfer:

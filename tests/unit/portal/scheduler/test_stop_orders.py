@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.portal.items import PortalItem
 from clusterkit.portal.scheduler.records import Worker
-from clusterkit.portal.scheduler.stop_orders import MAX_GAP, NO_READING, Reading, decide
+from clusterkit.portal.scheduler.stop_orders import MAX_GAP, NO_READING, Reading, decide, unknown_names
 
 ORDER = '{"taskName": "nap"}'
 
@@ -21,6 +21,19 @@ def test_only_the_versions_from_before_the_order_count(former, text):
     last = reading(former, "former", nap_1="a", nap_2="b", other_1="c")
     named = decide(last, reading(text, nap_1="a", nap_2="again", nap_3="new", other_1="c"), MAX_GAP)
     assert named == {"nap_1": "a", "nap_2": "b", "nap_3": ""}
+
+
+@pytest.mark.parametrize(
+    ("text", "unknown"),
+    [
+        (ORDER, []),
+        ('{"taskName": "npa"}', ["npa"]),
+        ('{"workers": ["nap_1"]}', []),
+        ('{"workers": ["nap-1", "nap_1", "nap-1", "nap"]}', ["nap-1", "nap"]),
+    ],
+)
+def test_names_that_match_no_worker_are_found(text, unknown):
+    assert unknown_names(text, reading(nap_1="a").workers) == unknown
 
 
 def test_an_empty_or_unchanged_key_is_nothing_new():
