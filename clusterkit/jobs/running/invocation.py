@@ -5,6 +5,7 @@ This runs where the function runs: on the worker's event loop, in a thread, or i
 The hooks also surround the unpacking of the arguments and the packing of the result, so they see those failures too.
 """
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
@@ -50,8 +51,11 @@ class Observer(Protocol):
     def entered(self) -> None:
         """Note that the hooks have been entered."""
 
-    def calling(self) -> None:
-        """Note that nothing is left to do before the function is called. Only a job with a rate limit reports this."""
+    def calling(self) -> bool:
+        """Note that only the call of the function is left, and return whether that may still happen.
+
+        Only a job with a rate limit reports this.
+        """
 
     def failed(self, outcome: Outcome) -> None:
         """Note that the function has ended with an exception."""
@@ -139,8 +143,8 @@ class Invocation(NamedTuple):
             return Outcome(refusal, ClusterError(self.record.error))
         self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
         self.job._room = self.max_payload - len(self.record.args) - len(self.record.kwargs)  # noqa: SLF001 - likewise
-        if self.kind.options.rate[0]:
-            self.observer.calling()
+        if self.kind.options.rate[0] and not self.observer.calling():
+            raise asyncio.CancelledError  # the attempt is over, and has given back its place in the limit
         return partial(self.kind.function, *args, **kwargs)
 
     def _call_plain(self, call: Callable[[], Any]) -> Any:

@@ -6,7 +6,8 @@ defeat each other, and more workers would start fewer jobs. So they send blocks 
 Rules:
 
 - A token becomes a start when its function has been called, and counts for one more period from then.
-- A worker that cannot renew its lease gives up the attempts that hold a token and still wait for a child process.
+- An attempt whose child process is slow to start removes its token, and asks once for another when the child is ready.
+- A worker that cannot renew its lease gives up the rate-limited attempts that still wait for a child process.
 - A block is the same conditional write wherever it is made. So a worker that gets no answer writes the block itself.
 - The unanswered copy may still add its tokens, at any later time. The worker removes such tokens without counting a
   start.

@@ -14,6 +14,8 @@ from clusterkit import current_job, job
 if "IMPORT_PID_FILE" in os.environ:
     Path(os.environ["IMPORT_PID_FILE"]).write_text(f"{os.getpid()}\n")
 time.sleep(float(os.environ.get("IMPORT_SECONDS", "0")))
+while "IMPORT_BLOCKER" in os.environ and Path(os.environ["IMPORT_BLOCKER"]).exists():
+    time.sleep(0.01)
 CHANGED = []
 TENANT = ContextVar("tenant", default="")
 
@@ -49,7 +51,19 @@ def paced() -> float:
 
 
 @job(name="hourly", process="spawn", rate_limit=(1, 3_600), requeue=False)
-def hourly() -> None: ...
+def hourly() -> int:
+    return os.getpid()
+
+
+@job(process="spawn", rate_limit=(100, 1), recycle_after=1)
+def recycled(blocker: str) -> int:
+    Path(blocker).touch()
+    return os.getpid()
+
+
+@job(process="spawn", rate_limit=(1, 0.3), concurrency_key="key", recycle_after=1, retries=0)
+def keyed(key: int) -> tuple[float, int]:
+    return time.monotonic(), current_job().attempt
 
 
 @job(process="spawn", retries=0)
