@@ -19,10 +19,10 @@ _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fraction
 
 
 def fill_fields(actor: Any) -> dict[str, Any]:
-    """Give an empty value to each annotated field that has none. Class attributes stay shared, as in any class.
+    """Give an empty value to each annotated field that has no value. Class attributes stay shared, as in any class.
 
-    Return the fields that were filled for the first time in this class, with their values. The fields of an actor by
-    key are already set when this is called.
+    Return the names and values of the filled fields that had not been filled in any earlier instance of the class. The
+    fields of an actor by key are already set when this function is called.
     """
     cls, first = type(actor), {}
     if (empty := vars(cls).get("_clusterkit_empty_fields")) is None:

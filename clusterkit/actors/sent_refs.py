@@ -59,7 +59,11 @@ class _RefType(MessageType):
         return {"node": astuple(node), "to": address.to, "cls": home_of(value._cls)}  # noqa: SLF001
 
     def build(self, fields: dict[str, Any]) -> Ref[Any]:
-        """Build a reference. It has the sender's class if that is loaded here. Raises `Mismatch`."""
+        """Build a `Ref` from the received ``fields``. Raises `Mismatch`.
+
+        The reference has the actor class that the sender named if this process has loaded that class, or else
+        `GenServer`.
+        """
         sent: _SentRef = super().build(fields)
         found = class_at(sent.cls)
         cls = found if found is not None and issubclass(found, GenServer) else GenServer

@@ -46,7 +46,10 @@ class Timer:
             self.arm()
 
     def taken(self) -> bool:
-        """Note that its `TimerFired` has left the mailbox. Returns False if the timer was cancelled in the meantime."""
+        """Record that this timer's `TimerFired` has left the mailbox.
+
+        Return False if the timer was cancelled while the message was queued.
+        """
         self.waits = False
         if self._period is None:
             return self._timers.live.pop(self, False) is None

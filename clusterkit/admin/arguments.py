@@ -36,7 +36,7 @@ def checked_text(value: Any, what: str, limit: int = 512) -> str:
 
 
 def checked_texts(values: Any, what: str, limit: int = MAX_NAMES) -> list[str]:
-    """Return a list of at most ``limit`` strs; raises `ConfigError`."""
+    """Return ``values`` as a list. Raises `ConfigError` unless it is a list or tuple of at most ``limit`` strs."""
     if not isinstance(values, list | tuple):
         raise ConfigError(f"{what} is {show(values)}: it must be a list of strs")
     if len(values) > limit:
@@ -45,7 +45,7 @@ def checked_texts(values: Any, what: str, limit: int = MAX_NAMES) -> list[str]:
 
 
 def checked_flag(value: Any, what: str) -> bool:
-    """Return True or False; raises `ConfigError`."""
+    """Return ``value`` if it is True or False, and otherwise raise `ConfigError`."""
     if not isinstance(value, bool):
         raise ConfigError(f"{what} is {show(value)}: it must be True or False")
     return value

@@ -38,7 +38,10 @@ class BackupCommands:
         self._exports: dict[int, _Export] = {}  # exports that are waiting for their next request
 
     async def export(self, export: Any) -> Answer:
-        """Return the next block of the export with this number. For None, start a new export."""
+        """Return the next block of the export whose number is ``export``, together with that number.
+
+        If ``export`` is None, start a new export and return its first block.
+        """
         if export is None:
             await self._end_exports(now() - _IDLE)
             if len(self._exports) >= _MAX_EXPORTS:
@@ -56,7 +59,10 @@ class BackupCommands:
         return {"export": export, "block": pack_block(block)}
 
     async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> Answer:
-        """Reject an archive that this cluster cannot import."""
+        """Check that this cluster can import an archive, and return the result.
+
+        Raises an error if the cluster cannot.
+        """
         if not (isinstance(stores, list) and all(isinstance(pair, list) and len(pair) == 2 for pair in stores)):
             raise ConfigError(f"stores is {show(stores)}: it must be a list of [name, replica count] pairs")
         if not isinstance(largest, int):
@@ -65,7 +71,7 @@ class BackupCommands:
         return (await self._stores.backup_target.check(pairs, largest, needs_locks=bool(needs_locks)))._asdict()
 
     async def import_block(self, block: Any, created: Any, keep_existing: Any, locks: Any) -> Answer:
-        """Write a block."""
+        """Write one block of an archive to the stores, and return the result of the write as a dict."""
         if not (isinstance(created, float) and isfinite(created)):
             raise ConfigError(f"created is {show(created)}: it must be a Unix time")
         try:

@@ -116,7 +116,7 @@ class PolledStreams:
         return isinstance(number, int) and number in self._streams
 
     async def open(self, items: Items) -> int:
-        """Read a source until its client stops polling, and return the number of the stream."""
+        """Start a stream that reads ``items`` until the client stops polling, and return the stream's number."""
         if len(self._streams) >= _MAX_STREAMS:
             text = f"this node already has {_MAX_STREAMS} {self._plural} open for clients: close one first"
             raise self._too_many(text)
@@ -127,7 +127,10 @@ class PolledStreams:
         return number
 
     async def read(self, number: int, wait: float) -> list[Any]:
-        """Return the next items of a stream. Raises `UsageError` if another request is reading it."""
+        """Return the next items of the stream ``number``, waiting up to ``wait`` seconds for them.
+
+        Raises `UsageError` if another request is reading the same stream.
+        """
         if (expiry := self._expiries.pop(number, None)) is None:
             raise UsageError(f"this {self._singular} is already being read: wait for the previous reply")
         expiry.cancel()

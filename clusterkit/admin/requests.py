@@ -81,7 +81,7 @@ class Others:
         return cast("RingView", view)
 
     def _fitting(self, checked: RingViews) -> RingViews:
-        """Shorten the views of a large ring with `fold` until they fit into one message."""
+        """Return ``checked``, with its views shortened by `fold` if they do not fit into one message."""
         limit = self._kernel.config.message_limit - _HEAD
         views = checked["views"]
         for whole in (None, 1):

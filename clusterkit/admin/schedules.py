@@ -77,7 +77,7 @@ def _with_json_arguments(changes: dict[str, Any]) -> dict[str, Any]:
 def _problem_with_arguments(jobs: "JobQueue", changes: dict[str, Any]) -> str | None:
     """Say why the arguments of a new schedule do not fit this member's version of the job, or return None.
 
-    That is only a warning, because other workers may have another version.
+    A mismatch is only a warning, because other workers may have another version of the job.
     """
     try:
         if (kind := jobs._known.get(changes["job"])) is not None:  # noqa: SLF001 - hidden from programs

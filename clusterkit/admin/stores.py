@@ -171,7 +171,7 @@ class StoreCommands:
 
 
 async def _events_of(changes: RingWatch) -> Items:
-    """Yield the events of a watch. Before `Synced` they are batched; afterwards, each is sent immediately."""
+    """Yield the events of a watch. Events before `Synced` are batched, and later events are sent immediately."""
     async with changes:
         yield None
         is_synced = False

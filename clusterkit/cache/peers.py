@@ -68,7 +68,10 @@ class CachePeers:
         self._unsubscribe()
 
     def announce(self, owns: bool | None) -> None:
-        """Announce that this node owns keys of the group (True), only asks (False), or has left it (None)."""
+        """Publish this node's role in the group in the ring's metadata.
+
+        ``owns`` is True if the node owns keys, False if it only asks other nodes, and None if it has left the group.
+        """
         groups = dict(self._ring.own_metadata.meta.get(META, {}))
         groups.pop(self._group, None)
         if owns is not None:
@@ -124,7 +127,7 @@ class CachePeers:
     # -- owners
 
     def pick(self, key: str) -> NodeId | None:
-        """Return the owner of a key; None for this node, and if no node owns keys."""
+        """Return the owner of ``key``. Return None if this node is the owner, or if no node owns keys."""
         if self._pending:
             self._update_owners()
         try:

@@ -23,7 +23,10 @@ _MISSING = int(ValueKind.MISSING)
 
 
 def read_reply(reply: Any, time: Callable[[], float]) -> tuple[int, Outcome | None, bool]:
-    """Return the code, the outcome, and whether to keep a copy; raises `ValueError` for an invalid reply."""
+    """Parse the reply of a cache into its code, its outcome, and whether this node should keep a copy of the value.
+
+    The outcome is None for the codes LOADING and ABSENT. Raises `ValueError` for an invalid reply.
+    """
     try:
         code, kind, body, left, hot = reply
     except TypeError as error:
@@ -47,7 +50,7 @@ def read_expired(reply: Reply, time: Callable[[], float]) -> CacheEntry | None:
 
 
 def read_entry(kind: Any, body: Any, left: Any, time: Callable[[], float]) -> CacheEntry:
-    """Return the value of another node as an entry; raises `ValueError`."""
+    """Return a `CacheEntry` for a value that another node has sent. Raises `ValueError` if the fields are invalid."""
     if type(body) is not bytes or type(kind) is not int or not 0 <= kind <= _MISSING:
         raise ValueError("not a value of a cache")
     if left is None:
@@ -58,7 +61,10 @@ def read_entry(kind: Any, body: Any, left: Any, time: Callable[[], float]) -> Ca
 
 
 def read_many(reply: Any, keys: int, time: Callable[[], float]) -> tuple[Answers, list[Any]]:
-    """Read the reply to a batch: the values (None for a key not held) and the hot flags. Raises `ValueError`."""
+    """Parse the reply to a batch into a list of values and a list of flags that say which keys are hot.
+
+    A value is None if the owner did not send it. Raises `ValueError` for an invalid reply.
+    """
     if type(reply) is not list or len(reply) != 4 * keys:
         raise ValueError("not the reply of a cache")
     parts = zip(reply[0::4], reply[1::4], reply[2::4], strict=True)

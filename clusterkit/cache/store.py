@@ -195,9 +195,9 @@ class CacheStore:
     # -- storing
 
     def keep(self, key: str, entry: CacheEntry, began: int, now: float, *, max_age: float | None = None) -> bool:
-        """Store an owned entry for at most ``max_age`` seconds, unless it was invalidated since ``began``.
+        """Store the entry of an owned key for at most ``max_age`` seconds, and return whether the entry was stored.
 
-        Return whether it was stored.
+        The entry is not stored if the key has been invalidated since ``began``, a `seq` of the invalidation log.
         """
         ttl = self.limits.negative_ttl if entry.is_missing else self.limits.ttl
         for limit in (ttl, max_age):
@@ -237,7 +237,7 @@ class CacheStore:
     # -- hot keys
 
     def take_served(self, key: str) -> int:
-        """Return how often a copy was served since this was last called."""
+        """Return how often this node has served its copy of ``key``, and reset that count to zero."""
         entry = self.copies.peek(key)
         if entry is None:
             return 0

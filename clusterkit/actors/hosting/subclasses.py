@@ -25,12 +25,12 @@ class BaseNode:
 
 
 def host_of(node: N) -> N:
-    """Return the plain node that does the work of a program's node."""
+    """Return the plain node that an instance of a program's subclass wraps, or ``node`` itself if it wraps no node."""
     return cast("N", getattr(node, _HOST, node))
 
 
 def shown_to_program(host: N) -> N:
-    """Return the object that the program has created for a node."""
+    """Return the instance of a program's subclass that wraps ``host``, or ``host`` itself if it is not wrapped."""
     return cast("N", getattr(host, _WRAPPER, host))
 
 

@@ -40,7 +40,10 @@ class Control:
         self._send(STOP, "stop", self.asked)
 
     def hold(self, *, held: bool) -> Future[None]:
-        """Suspend or resume the actor; the future is done when that has taken effect."""
+        """Suspend the actor if ``held`` is true, and otherwise resume it.
+
+        Return a future that completes when the change has taken effect.
+        """
         done: Future[None] = self._loop.create_future()
         self._send(SUSPEND if held else RESUME, "suspend" if held else "resume", done)
         return done
@@ -55,7 +58,10 @@ class Control:
     # -- the actor's side
 
     def take(self, request: Request) -> None:
-        """Carry out a system message. Raises the error of a failed task."""
+        """Carry out a request to stop, suspend or resume.
+
+        If ``request`` reports a failed task, raise the task's error.
+        """
         mailbox = self._mailbox
         if request.kind == FAILED:
             raise request.args

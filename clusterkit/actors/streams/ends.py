@@ -42,7 +42,7 @@ def warm_allocator() -> None:
 
 
 def address_of(kernel: Kernel, end: str) -> Address:
-    """Return the address of an end. Raises `ValueError`."""
+    """Parse ``end``, the ``node#incarnation#serial`` of one end of a stream, into an address. Raises `ValueError`."""
     name, incarnation, serial = end.split("#")
     return seen_from(kernel, Address(NodeId(name, "?", 0, int(incarnation)), int(serial), pinned=True))
 

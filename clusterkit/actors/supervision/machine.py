@@ -170,7 +170,7 @@ class Supervision:
         return {key: child.state for key, child in self._children.items()}
 
     def spec(self, key: Key) -> ChildSpec | None:
-        """Return a child of the list, or None."""
+        """Return the `ChildSpec` of the child ``key``, or None if there is no such child."""
         child = self._children.get(key)
         return None if child is None else child.spec
 
@@ -454,7 +454,10 @@ class Supervision:
         return ()
 
     def _stopped(self, event: RestartRequested | DeleteRequested) -> _Child | None:
-        """Return the child of a request. If it does not exist or is not stopped, answer the request and return None."""
+        """Return the stopped child that ``event`` asks to restart or delete.
+
+        If the child does not exist or is not stopped, refuse the request and return None.
+        """
         child = self._children.get(event.key)
         if child is not None and child.state is ChildState.STOPPED:
             return child

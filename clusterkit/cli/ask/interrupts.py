@@ -29,7 +29,10 @@ def run_work(runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:
 
 
 def catch_signals(loop: asyncio.AbstractEventLoop, signals: Iterable[signal.Signals]) -> asyncio.Future[signal.Signals]:
-    """Return a future for the first signal. Later ones are ignored until the loop closes, so the cleanup completes."""
+    """Return a future that completes with the first of ``signals`` to arrive.
+
+    Later signals are ignored until the loop closes, so that they do not interrupt the cleanup.
+    """
     signalled: asyncio.Future[signal.Signals] = loop.create_future()
 
     def caught(which: signal.Signals) -> None:

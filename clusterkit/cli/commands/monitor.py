@@ -63,7 +63,7 @@ class Printer:
         return of_type and (not self._nodes or event.get("node") in self._nodes)
 
     def __call__(self, event: Event) -> None:
-        """Print an event if it passes; raises `Enough` after the last."""
+        """Print ``event`` if it passes the filters. Raises `Enough` once the requested number of events is printed."""
         if not self.wants(event):
             if event["type"] in _CONNECTION_EVENTS:
                 self._aside(event)

@@ -66,7 +66,7 @@ class Shop(GenServer):
 
     @call
     async def add(self, customers: list[str], item: str, timeout: float) -> list[dict[str, Any]]:
-        """Add an item to each customer's cart, wherever it runs."""
+        """Add ``item`` to each customer's cart, on whichever node the cart runs, and return the carts' replies."""
         carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
 

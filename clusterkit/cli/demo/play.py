@@ -239,7 +239,11 @@ class Play:
         return "" if is_complete else f"the carts are not fully replicated: {status}"
 
     async def _attempt_job(self) -> tuple[list[str], list[str]]:
-        """Have all nodes attempt this round's job. Return the nodes that claim a run, and the runs on record."""
+        """Have all nodes attempt this round's job, and return two lists.
+
+        The first list names the nodes that say they ran the job. The second has the runs that the job wrote to its
+        file.
+        """
         name = f"daily-report-{self.rounds + 1}"
         file = self._cluster.folder / f"{name}.txt"
         file.touch()
