@@ -59,7 +59,7 @@ class BackupCommands:
         return {"export": export, "block": pack_block(block)}
 
     async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> Answer:
-        """Check that this cluster can import an archive, and return the result.
+        """Raise an error if this cluster cannot import an archive, and otherwise return `Accepted` as a dict.
 
         Raises an error if the cluster cannot.
         """

@@ -57,7 +57,7 @@ class CachePeers:
         self._unsubscribe: Callable[[], None] = lambda: None
 
     def follow(self, callback: Callable[[str], None]) -> None:
-        """Call ``callback`` with the name of each node of the ring, and again when a node joins, leaves or changes."""
+        """Call ``callback`` with each member's name now, and later whenever a node joins, leaves or changes."""
         self._callback = callback
         self._unsubscribe = self._ring.own_metadata.follow(self._update_member)
         for member in self._ring.members:

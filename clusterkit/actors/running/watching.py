@@ -141,7 +141,7 @@ class ActorMonitors:
         return True
 
     def describe(self) -> list[tuple[str, str]]:
-        """Return the monitors and links that this actor has made and still waits for, each as its kind and a name."""
+        """Return a ``(kind, description)`` pair for each active monitor and link that this actor has made."""
         made = [("monitor", f"the monitor of {monitor.address}") for monitor in self._monitors]
         made += [("link", f"the link to {monitor.address}") for monitor in self._links.values() if monitor.is_live]
         return [*made, ("monitor_nodes", "monitor_nodes")] if self._undo else made

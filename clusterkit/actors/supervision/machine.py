@@ -204,7 +204,7 @@ class Supervision:
         return effects
 
     def _advance(self) -> None:
-        """Continue the current work, then the queued events, until a start or stop is awaited."""
+        """Handle the current event and then the queued events, until a child's start or stop must be awaited."""
         while self._awaited is None or self._awaited.state not in _UNDER_WAY:
             if self._work is not None:
                 self._awaited = next(self._work, None)

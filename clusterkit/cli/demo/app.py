@@ -72,7 +72,7 @@ class Shop(GenServer):
 
     @call
     async def add_once(self, customer: str, item: str, victim: int, timeout: float) -> dict[str, Any]:
-        """Add an item through a call that repeats itself until it has an answer."""
+        """Add ``item`` to a cart with a call that is retried until it is answered, and return the reply."""
         return await self._carts.idempotent().with_(timeout=timeout)[customer].add_slowly(item, victim)
 
     @call
