@@ -30,7 +30,7 @@ class CallersThread(Threads):
         self._start = start
 
     def start(self, work: Callable[[], object]) -> None:
-        """Hand the work to that thread."""
+        """Pass ``work`` to the ``start`` function that was given to the constructor, which chooses the thread."""
         self._start(work)
 
 
@@ -41,7 +41,7 @@ def has_timeout(record: JobRecord) -> bool:
 
 
 async def wake(table: JobTable, job_id: str, record: JobRecord) -> None:
-    """End the delay, the wait for a retry or the sleep of a job."""
+    """Make a job due now, which ends its initial delay, its wait for a retry or its sleep."""
     for key, step in (await Families(table).stored_steps(record.generation)).items():
         if 0 < step.until <= record.due:
             await table.store.put(key, step._replace(until=step.at).dump())

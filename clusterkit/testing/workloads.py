@@ -22,7 +22,7 @@ from clusterkit.testing.history import History, Operation
 
 
 def check_echo(history: History) -> list[str]:
-    """Check that every answer is the sent value."""
+    """Check that every answer equals the value that was sent, and return a description of each violation."""
     return [
         f"{operation.client} sent {operation.argument!r} and got {operation.result!r} back"
         for operation in history.named("echo")
@@ -31,13 +31,16 @@ def check_echo(history: History) -> list[str]:
 
 
 def check_unique_ids(history: History) -> list[str]:
-    """Check that no id was returned twice."""
+    """Check that no id was returned twice, and return a description of each violation."""
     counts = Counter(operation.result for operation in history.named("generate") if operation.ok)
     return [f"id {value!r} was handed out {count} times" for value, count in counts.items() if count > 1]
 
 
 def check_broadcast(history: History) -> list[str]:
-    """Check that every final read has all acknowledged values, and no read has unsent or duplicate ones."""
+    """Check a broadcast workload, and return a description of each violation.
+
+    Every final read must have all acknowledged values. No read may have a duplicate, or a value that was never sent.
+    """
     sent = history.named("broadcast")
     reads = [operation for operation in history.named("read", "final_read") if operation.ok]
     final = [operation for operation in reads if operation.name == "final_read"]
@@ -75,7 +78,11 @@ def _doubled(reads: Iterable[Operation]) -> list[str]:
 
 
 def check_counter(history: History) -> list[str]:
-    """Check that final reads sum all acknowledged and some unknown additions, and that other reads are possible."""
+    """Check a counter workload, and return a description of each violation.
+
+    A final read must be the sum of all acknowledged additions and of any subset of the additions with an unknown
+    outcome. Other reads must be within the bounds of `_out_of_bounds`.
+    """
     adds = [operation for operation in history.named("add") if not operation.failed]
     final = [operation for operation in history.named("final_read") if operation.ok]
     sums = _possible_sums(adds)
@@ -96,7 +103,10 @@ def _possible_sums(adds: list[Operation]) -> set[int]:
 
 
 def _out_of_bounds(adds: list[Operation], reads: list[Operation]) -> list[str]:
-    """Check that reads contain no more than was added before they returned. They may lag behind."""
+    """Describe each read whose result is outside the range that the additions begun before its return allow.
+
+    A read may lag behind the additions.
+    """
     wrong = []
     for read in reads:
         known = [operation.argument for operation in adds if operation.called <= read.returned]

@@ -26,7 +26,7 @@ class Notes:
         self._prefix = 64  # characters that a merge keeps; it only shrinks, so most merges take one pass
 
     def add(self, topic: str, time: float) -> None:
-        """Note a publication. This runs for every message."""
+        """Record that a message was published on ``topic`` at ``time``. This runs for every message."""
         if topic not in self.times:
             self.times[topic] = time
             self.size += _NOTE_COST + len(topic.encode())
@@ -46,15 +46,16 @@ class Notes:
 
 
 def overlaps(prefix: str, topic: str) -> bool:
-    """Return whether ``topic`` begins with ``prefix``, or is a pattern that can match a name which does."""
+    """Return whether ``topic`` begins with ``prefix``, or is a pattern that can match a name with that prefix."""
     head, star, _ = topic.partition(ALL)
     return head.startswith(prefix) or (bool(star) and prefix.startswith(head))
 
 
 def owed(ages: Mapping[str, float], served: float, time: float) -> list[tuple[str, float]]:
-    """Return the notes, as topics and times, for a node that has every message older than ``served`` seconds.
+    """Return the topic and time of each note about a publication that a node may have missed.
 
-    ``ages`` and ``served`` are both counted back from ``time``.
+    The node has every message that is older than ``served`` seconds. ``ages`` has the age of each topic's note. Both
+    ``ages`` and ``served`` are counted back from ``time``.
     """
     return [(topic, time - age) for topic, age in ages.items() if age <= served]
 

@@ -154,7 +154,10 @@ class Presence:
                 self._kernel.loop.call_soon_threadsafe(self.feed.end, context=self._context)
 
     async def __aenter__(self) -> Self:
-        """Begin, if that has not happened yet. On a client this asks the member, and may raise a `CallError`."""
+        """Start following the subscribers, unless that has started already.
+
+        On a client, this sends a request to the client's member, and may raise a `CallError`.
+        """
         if not self.feed.has_ended:
             self._kernel.home.check()
             begin, self._begin = self._begin, None

@@ -22,7 +22,7 @@ class PresenceChange(NamedTuple):
     has_joined: bool = True
 
     def left(self) -> "PresenceChange":
-        """Return the leave that belongs to this join."""
+        """Return the change in which the subscriber of this change leaves."""
         return self._replace(has_joined=False)
 
 
@@ -54,7 +54,7 @@ class PresenceQueue:
             self._merge()
 
     def put_gap(self, missed: int) -> None:
-        """Report changes that an earlier queue has merged."""
+        """Add ``missed`` changes, which an earlier queue has merged, to the count of the next `Lagged`."""
         self._missed += missed
 
     def _merge(self) -> None:
