@@ -94,7 +94,7 @@ class Occupancy(Generic[K]):
             self._idle[connection] = None
 
     def busy(self, connection: K) -> None:
-        """Note that a connection waits for an answer."""
+        """Mark a connection as waiting for an answer, so that it is not closed to make room."""
         if connection not in self._busy and self.discard(connection):
             self._busy.add(connection)
 
@@ -123,7 +123,10 @@ class Budget(Generic[K]):
         self._held: OrderedDict[K, int] = OrderedDict()  # longest without progress first
 
     def update(self, connection: K) -> list[K]:
-        """Measure a connection. Above the limit, return the longest stalled connections, for the caller to close."""
+        """Measure the size of a connection again, and return the connections that the caller must close.
+
+        While the total is above the limit, the connections that have been stalled for longest are chosen.
+        """
         self.discard(connection)
         self._add(connection, self._measure(connection))
         evicted = []

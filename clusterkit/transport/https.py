@@ -8,10 +8,10 @@ from clusterkit.errors import ConfigError
 
 
 def client_context(setting: str, ca: str, cert: str, key: str, public: ssl.SSLContext | None = None) -> ssl.SSLContext:
-    """Read the files of the settings ``<setting>_ca``, ``_cert`` and ``_key``, each of which may be empty.
+    """Return a TLS client context from the files of the settings ``<setting>_ca``, ``_cert`` and ``_key``.
 
-    ``public`` is a context with public CAs; the system's CAs, including SSL_CERT_FILE, are added to it. Without it
-    only ``ca`` is trusted. Raises `ConfigError`.
+    Each of the three paths may be empty. ``public`` is a context with public CAs; the system's CAs, including
+    SSL_CERT_FILE, are added to it. Without ``public``, only ``ca`` is trusted. Raises `ConfigError`.
     """
     context = public or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if public is not None:

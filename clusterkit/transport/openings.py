@@ -40,9 +40,10 @@ class Openings:
                 connection.cut(why)
 
     def has_second_dial(self) -> bool:
-        """Return whether another dial of ours is opening. A dial that has taken more than a second is cut instead.
+        """Return whether a connection that this node dialled is already opening.
 
-        Only one RESUME of ours may be in flight, because the peer could not tell which of two RESUMEs is older.
+        A dial that has taken more than a second is cut, and does not count. Only one RESUME of ours may be in flight,
+        because the peer could not tell which of two RESUMEs is older.
         """
         if self.has_fresh_dial:
             return True

@@ -38,7 +38,7 @@ class TokenBucket:
         return max(0.0, -self._level / self._rate)
 
     def give_back(self) -> None:
-        """Return a token that was not used."""
+        """Put an unused token back into the bucket."""
         self._level += 1
 
     def is_full(self, now: float) -> bool:

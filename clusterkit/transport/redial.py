@@ -129,7 +129,7 @@ class Reach:
 
     @property
     def next_deadline(self) -> float | None:
-        """When to step with `RedialTick`; None if no timer is needed."""
+        """The time at which `step` must be called with `RedialTick`; None if no timer is needed."""
         give_up = self._since + self._timeout if self._since is not None and not self.down else None
         return min((at for at in (give_up, self._dial_at) if at is not None), default=None)
 

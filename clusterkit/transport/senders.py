@@ -39,7 +39,7 @@ class Senders(Generic[T]):
             self.waiting.pop(answer, None)
 
     def let_in(self, put: Callable[[T], bool]) -> None:
-        """Queue the messages of the first senders, as long as ``put`` accepts them."""
+        """Pass the messages of the waiting senders to ``put``, oldest first, until ``put`` refuses a message."""
         while self.waiting:
             answer = next(iter(self.waiting))
             if not answer.done():

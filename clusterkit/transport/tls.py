@@ -73,7 +73,7 @@ class TLS:
 
     @cached_property
     def names(self) -> frozenset[str]:
-        """The DNS names of this side's certificate; empty if its own authorities do not accept it."""
+        """The DNS names of this side's certificate; empty if this side's trusted authorities reject the certificate."""
         with suppress(ssl.SSLError, ValueError):  # ValueError: the client context wants a host name
             return _dns_names(accepted_certificate(self.server, self.client))
         return frozenset()
@@ -258,7 +258,10 @@ class TlsStream:
                 return
 
     async def read(self, size: int) -> bytes:
-        """Return at least one byte; ``b""`` at the end, announced or not. Raises `ssl.SSLError` for an alert."""
+        """Return at least one byte, or ``b""`` at the end of the stream, with or without a close_notify.
+
+        Raises `ssl.SSLError` for a TLS alert.
+        """
         while True:
             data = self._decrypt(size)
             if data is not None:

@@ -81,7 +81,9 @@ class Compiled:
         self.parts = parts
 
     def check(self, allows_class: Callable[[type], bool]) -> Check:
-        """Return the check (`clusterkit.values.field_checks`). Raises `TypeError` if values cannot be checked.
+        """Return a function that checks a value against the annotation (`clusterkit.values.field_checks`).
+
+        Raises `TypeError` if values of this annotation cannot be checked.
 
         ``allows_class`` says whether the annotation may name a class that msgpack lacks.
 
@@ -114,7 +116,10 @@ def codec_of(annotation: Any) -> Codec:
 
 
 def compilers_in(cls: type) -> dict[type, Compile]:
-    """Return a `compile_annotation` for a class and for each of its bases, each with its own type variables."""
+    """Return a function like `compile_annotation` for ``cls`` and for each of its bases, by class.
+
+    Each function resolves the type variables of its own class.
+    """
     return {base: compiler.compile for base, compiler in _Compiler({}, {}).owners(cls).items()}
 
 
@@ -190,7 +195,10 @@ class _Compiler:
         return _Compiler(dict(zip(parameters, map(self._argument, args), strict=False)), self._known)
 
     def _argument(self, annotation: Any) -> Codec:
-        """Return the same codec for the same type argument, so that `_once` recognizes ``Box[int]`` again."""
+        """Return the codec of a type argument.
+
+        Equal arguments get the same codec object, so that `_once` recognizes a second occurrence of ``Box[int]``.
+        """
         variables = (annotation,) if isinstance(annotation, TypeVar) else getattr(annotation, "__parameters__", ())
         try:  # the text is a part of the key, because unions in another order are equal
             key = repr(annotation), annotation, *map(self.variables.get, variables)
@@ -201,7 +209,10 @@ class _Compiler:
         return self._known[key].codec
 
     def owners(self, kind: Any) -> dict[type, "_Compiler"]:
-        """Return a compiler for a class, which is ``self``, and for each of its bases."""
+        """Return the compilers for ``kind`` and for each of its bases, by class.
+
+        The compiler for ``kind`` is ``self``.
+        """
         found = {kind: self}
         for base in vars(kind).get("__orig_bases__", kind.__bases__):
             origin = get_origin(base) or base

@@ -100,7 +100,10 @@ def _is_standard(kind: type) -> bool:
 
 
 def is_moved(hint: Any, text: str, saved: int | None, modules: Collection[str]) -> bool:
-    """Return whether ``saved`` would be the checksum of an annotation's ``text`` if its types were in other modules."""
+    """Return whether the checksum ``saved`` can be explained by types of the annotation ``hint`` having moved.
+
+    That is so if ``saved`` would be the checksum of the annotation's ``text`` with its types in other modules.
+    """
     names = {(kind.__module__, getattr(kind, "__qualname__", kind.__name__)) for kind in named_types(hint)}
     return saved is not None and _is_moved(text, saved, tuple(sorted(names)), tuple(sorted(modules)))
 

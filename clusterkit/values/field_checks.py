@@ -72,7 +72,10 @@ def summary(error: Exception) -> str:
 
 
 def first_fit(members: Iterable[T], attempt: Callable[[T], Any]) -> Any:
-    """Return the first successful attempt on the members of a union, or raise the `Mismatch` with the longest path."""
+    """Call ``attempt`` with each member of a union, and return the first result.
+
+    If every call raises `Mismatch`, raise the error with the longest path.
+    """
     failures = []
     for member in members:
         try:

@@ -67,8 +67,8 @@ def former_module(home: str, kind: type) -> str:
 def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type | None:
     """Return the class that once had the qualified name ``home``, or None.
 
-    If the class has moved, it is the only loaded class of that name that ``fits``. If there are several, it is the
-    class that the module ``user`` has defined or imported.
+    If the class has moved, look for the only loaded class of the same name for which ``fits`` returns True. If there
+    are several such classes, choose the class that the module ``user`` has defined or imported.
     """
     if (found := class_at(home)) is not None:
         return found
@@ -85,7 +85,10 @@ def find_class(home: str, fits: Callable[[type], bool], user: str = "") -> type 
 
 
 def all_classes(root: type = object) -> list[type]:
-    """Return a class and all its subclasses. Of two definitions with the same bases, the later one comes later."""
+    """Return ``root`` and all its subclasses.
+
+    If two classes have the same bases, the class that was defined later comes later in the list.
+    """
     classes, seen = [root], set()
     for kind in classes:
         subclasses: list[type] = type.__subclasses__(kind)

@@ -112,9 +112,10 @@ def type_of(value: object) -> "MessageType | None":
 
 
 def sent_type_of(value: object) -> "MessageType | None":
-    """Like `type_of`, but also for a `NodeId` that no annotation has converted, unless it is to be stored.
+    """Like `type_of`, but also return a message type for a `NodeId` that no annotation has converted.
 
-    `NodeId` is not marked, because with an annotation it travels as a dataclass, which every release reads.
+    A `NodeId` that is being stored has no message type. `NodeId` is not marked with `message`, because with an
+    annotation it travels as a dataclass, which every release reads.
     """
     return _NODE_ID if type(value) is NodeId and not STORING.get() else type_of_class(type(value))
 

@@ -91,7 +91,7 @@ def _is_decoder(part: Any) -> bool:
 
 
 def input_names(kind: Any) -> dict[str, str]:
-    """Return the attribute of a model or a dataclass for each key that its JSON may have."""
+    """Return a map from each key that the JSON of a model or dataclass may have to the attribute for that key."""
     names = {name: name for name in getattr(kind, "__dataclass_fields__", ())}
     for name, field in (getattr(kind, "__pydantic_fields__", {}) | getattr(kind, "model_computed_fields", {})).items():
         alias = getattr(field, "validation_alias", field.alias)
@@ -121,7 +121,10 @@ def _has_own_schema(base: type) -> bool:
 
 
 def _converts(part: Any) -> bool:
-    """Return whether a part of a field's annotation may change what pydantic accepts. A constraint only narrows it."""
+    """Return whether a part of a field's annotation may make pydantic accept other input.
+
+    A constraint does not count, because it only narrows the accepted input.
+    """
     if isinstance(part, type) and issubclass(part, sys.modules["pydantic"].BaseModel):
         return False
     return any(hasattr(part, name) for name in ("__get_pydantic_core_schema__", "coerce_numbers_to_str", "metadata"))

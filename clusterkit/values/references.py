@@ -57,7 +57,7 @@ class ReferenceCodec(Codec):
         self._actor = actor if isinstance(actor, type) and actor is not Any else object
 
     def unpack(self, value: Any) -> Any:
-        """Give a reference the class of the annotation."""
+        """Unpack a value. A reference is returned as a reference to the actor class that the annotation names."""
         return value._as_class(self._actor) if isinstance(value, Reference) else super().unpack(value)  # noqa: SLF001
 
     def matches(self, value: Any) -> bool:

@@ -50,7 +50,7 @@ def describe(error: BaseException) -> Description:
 
 
 def group_fields(error: BaseException) -> dict[str, Any]:
-    """Return the ``message`` and the ``exceptions`` of a group, and nothing for any other exception."""
+    """Return the ``message`` and ``exceptions`` of an exception group, or an empty dict for any other exception."""
     if not issubclass(type(error), BaseExceptionGroup):
         return {}
     return {name: vars(BaseExceptionGroup)[name].__get__(error) for name in ("message", "exceptions")}

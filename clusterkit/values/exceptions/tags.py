@@ -77,7 +77,10 @@ _WRITERS[Placeholder] = "absent", lambda value: [str(value), repr(value)]
 
 
 def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
-    """Return whether every release can read a value, possibly as a list or a plain int."""
+    """Return whether every release can read ``value``, even if it arrives as a list or a plain int.
+
+    ``deeper`` is the number of levels of nesting that are still allowed.
+    """
     if isinstance(value, dict):
         return deeper > 0 and all(type(key) is str and is_payload(item, deeper - 1) for key, item in value.items())
     if isinstance(value, list | tuple):
