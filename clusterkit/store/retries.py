@@ -23,9 +23,10 @@ _FIRST_DELAY, _LONGEST_DELAY = 0.1, 1.0  # seconds
 
 
 async def retried(retries: int, attempt: Callable[[NoQuorum | None], Awaitable[T]]) -> T:
-    """Call ``attempt`` until it succeeds or no retries are left. It gets the previous attempt's error, or None.
+    """Call ``attempt`` until it succeeds or no ``retries`` are left, and return its result.
 
-    The ``executed`` and ``doubt`` of an error cover all attempts so far.
+    ``attempt`` receives the error of the previous attempt, or None the first time. The ``executed`` and ``doubt`` of an
+    error cover all attempts so far.
     """
     last, backoff = None, None
     while True:

@@ -85,7 +85,7 @@ def current_site() -> str:
 
 
 def normalized(settings: Settings) -> dict[str, Any]:
-    """Return the settings that were given, in a form in which equal ones compare equal."""
+    """Return the settings that were given, in a form in which equivalent values compare equal."""
     if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
         known = Settings.__annotations__
         advice = advice_for_keyword(unknown[0], known, SETTINGS)
@@ -116,7 +116,10 @@ def differ_in_encryption(first: dict[str, Any], second: dict[str, Any]) -> bool:
 
 
 def check_second_member(group: str, first: dict[str, Any], second: dict[str, Any]) -> None:
-    """Raise `ConfigError` if a process that requires encryption would also be a plain member."""
+    """Raise `ConfigError` if only one of a process's two members of ``group`` would require encryption.
+
+    ``first`` and ``second`` are the settings of the two members.
+    """
     if differ_in_encryption(first, second):
         raise ConfigError(
             f"this process would be two members of {group!r}, of which only one has encryption='required'. Set"

@@ -108,7 +108,7 @@ def _select(
     order: Order | None,
     only: Sequence[str],
 ) -> Declarations:
-    """Return ``declared`` with those of ``jobs`` added that no earlier call of ``work`` has given slots.
+    """Return ``declared``, extended by each of ``jobs`` that has no slots from an earlier call of ``work``.
 
     Raises `ConfigError` if functions share a name, if there is no job, or if ``only`` names an unknown job.
     """

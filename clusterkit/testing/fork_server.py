@@ -118,7 +118,7 @@ def _end(server: socket.socket, process: subprocess.Popen[bytes], owner: int) ->
 
 
 def _serve(requests: socket.socket) -> None:
-    """Fork for each request until the other end is closed."""
+    """Fork a program for each request that arrives on the socket ``requests``, until the peer closes the socket."""
     # SIGCHLD writes a byte to a pipe, so that one `select` waits for both exits and requests.
     ended, wakes = os.pipe()  # readable when a program has exited
     os.set_blocking(wakes, False)

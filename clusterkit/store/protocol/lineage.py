@@ -53,9 +53,9 @@ class Lineage(NamedTuple):
         return next((run.token for run in reversed(self.runs) if run.start < commit), "")
 
     def diverged_at(self, other: "Lineage") -> int | None:
-        """Return the stamp after which this file has saved promises or changes that the other file lacks.
+        """Return the stamp after which this file has saved promises or changes that the file of ``other`` lacks.
 
-        Return None if it has saved nothing since the files parted that others may rely on.
+        Return None if, since the two files diverged, this file has saved nothing that other members may rely on.
         """
         tokens = {run.token for run in other.runs}
         shared = max((place for place, run in enumerate(self.runs) if run.token in tokens), default=-1)
@@ -70,7 +70,10 @@ def unpack_lineage(fields: Sequence[Any]) -> Lineage:
 
 
 def with_mark(known: Sequence[Lineage], mark: Lineage) -> tuple[Lineage, ...]:
-    """Return the known marks of a replica, updated with a new mark. Two remain if they contradict each other."""
+    """Return the ``known`` marks of a replica, updated with ``mark``.
+
+    The result has two marks if they contradict each other, and never more than two.
+    """
     if any(old.contains(mark) for old in known):
         return tuple(known)
     return (*(old for old in known if not mark.contains(old)), mark)[:2]
@@ -79,11 +82,12 @@ def with_mark(known: Sequence[Lineage], mark: Lineage) -> tuple[Lineage, ...]:
 def disown(
     replicas: Mapping[int, Replica], former: str, new: str, diverged_at: int | None
 ) -> Iterator[tuple[int, dict[str, StoreEntry]]]:
-    """Prepare replicas for a new replica id. Yield the partitions that change, each with its changed entries.
+    """Prepare ``replicas`` for the ``new`` replica id, and yield each partition that changes with its changed entries.
 
-    Where the former id was the only voter, another file may have begun terms with the same numbers. If this file has only
-    held elections there, they are undone. If it has written, those values move to a new branch, which is merged later.
-    Any other replica has a state that other voters have seen too, and stays as it is.
+    In a partition whose only voter was the ``former`` id, another file may have begun terms with the same numbers. If
+    this file has only held elections in that partition, the elections are undone. If this file has written values
+    there, the values move to a new branch, which is merged later. The replicas of all other partitions stay unchanged,
+    because other voters have seen their state too.
     """
     for part, replica in replicas.items():
         if list(voters_of(replica.sets)) != [former] or not replica.status.has_data:

@@ -29,7 +29,10 @@ def meet(
     theirs: Mapping[str, StoreEntry],
     their_history: History,
 ) -> dict[str, StoreEntry | None]:
-    """Return the changes that merge a replica of another branch into ours; None for a delete."""
+    """Return the changes, by key, that merge the entries of another branch (``theirs``) into ``ours``.
+
+    A key that must be deleted maps to None.
+    """
     changes: dict[str, StoreEntry | None] = {}
     for key in {**ours, **theirs}:
         our, their = ours.get(key), theirs.get(key)
@@ -62,7 +65,7 @@ def _values(entry: StoreEntry | None) -> dict[tuple[Term, int], StoreEntry]:
 
 
 def _covers(history: History, entry: StoreEntry) -> bool:
-    """Return whether a branch has seen this value, so that it kept or replaced it."""
+    """Return whether the branch with ``history`` has seen ``entry``, and has therefore either kept or replaced it."""
     return history.covers(entry.term, entry.stamp)
 
 
@@ -86,7 +89,7 @@ def _key_aside(part: int, key: str, version: str) -> str:
 
 
 def check_merge(merge: object) -> Merge | None:
-    """Return a rule for merging; raises `ConfigError` for anything else."""
+    """Return ``merge`` if it is None, a function or the name of a merge rule. Otherwise raise `ConfigError`."""
     if merge is None or callable(merge) or (isinstance(merge, str) and merge in _RULES):
         return merge  # type: ignore[return-value]
     raise ConfigError(f"merge is {merge!r:.80}: it must be a function of two values, 'set', 'counter', 'map' or None")

@@ -57,7 +57,7 @@ class Tally:
 
     @property
     def quorate(self) -> list[Branch]:
-        """The branches that have data and a quorum. One is enough to be elected."""
+        """The branches that have data and a quorum of promises. One such branch is enough to win the election."""
         return [branch for branch in self.branches if branch.source and has_quorum(branch.sets, self._promises)]
 
     def lost(self, view: View) -> tuple[str, ...]:

@@ -50,7 +50,10 @@ def needs_ticket(operation: KeyOperation) -> bool:
 
 
 def query_about(write: KeyOperation) -> KeyOperation:
-    """Return the operation that asks whether a write was applied. To create a ticket, it names the write's kind."""
+    """Return the operation that asks whether ``write`` was applied.
+
+    If the write needs a ticket, the query carries the write's kind as its ``version``, which creates the ticket.
+    """
     kind = write.kind if needs_ticket(write) else None
     return KeyOperation("fence", write.part, write.key, version=kind, request=write.request)
 
@@ -61,7 +64,11 @@ def opens_ticket(operation: KeyOperation) -> bool:
 
 
 def apply_ticket(operation: KeyOperation, ticket: int) -> KeyOperation:
-    """Return the operation to decide. An outdated claim gets a version that no key has."""
+    """Return ``operation`` as it must be evaluated, given its ``ticket``. Only a claim is changed.
+
+    A claim that names the current ticket expects a missing key. An outdated claim gets a version that no key has, so
+    that it causes a conflict.
+    """
     if not _is_claim(operation):
         return operation
     if operation.version == _missing_version(ticket):
@@ -85,9 +92,9 @@ def record_outcome(operation: KeyOperation, ticket: int, outcome: Outcome) -> tu
 
 
 def next_claim(write: KeyOperation, outcome: Outcome) -> KeyOperation | None:
-    """Return the claim to send next, if only its ticket has refused ``write``; otherwise None.
+    """Return the claim to send next if ``write`` was refused only because of its ticket, and otherwise None.
 
-    Only a caller that still waits may send the new claim.
+    The new claim may be sent only by a caller that is still waiting for the write.
     """
     if outcome.code != CONFLICT or outcome.packed is not None or not _is_claim(write):
         return None

@@ -122,7 +122,10 @@ class Transfer:
 
 
 def read_log(part: int, replica: Replica, after: LogPosition, now: float, limit: int = _MAX_BYTES) -> LogPage:
-    """Answer `ReadLog`. Here and below, only a reply with a single change or value exceeds ``limit`` bytes."""
+    """Answer `ReadLog` with the changes after the position ``after``.
+
+    As in `read_keys` and `read_values`, the reply exceeds ``limit`` bytes only if it has a single change or value.
+    """
     if (changes := replica.since(after)) is None:
         return LogPage(None)
     changes = changes[: max(1, sum(size <= min(limit, _MAX_BYTES) for size in accumulate(map(size_of, changes))))]

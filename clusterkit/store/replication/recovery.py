@@ -42,7 +42,7 @@ class Recovery:
         self._bookkeeper = bookkeeper
 
     async def plan(self) -> RecoveryPlan:
-        """Return the partitions that are waiting, and for whom. Changes nothing."""
+        """Return the partitions that are blocked, and the members and replicas that they wait for. Changes nothing."""
         member = self._member
         census = await take_census(member)
         view, parts = member.view, sorted(census.blocked)

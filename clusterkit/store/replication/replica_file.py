@@ -220,7 +220,7 @@ class ReplicaFile:
 
     @property
     def is_removed(self) -> bool:
-        """Whether a write has found that the file has no name any more."""
+        """Whether a write has found that the file was removed from its directory."""
         return self._database.is_removed
 
     @classmethod
@@ -235,7 +235,10 @@ class ReplicaFile:
         return open_database(directory / FILE, _KIND, (_MARK, first), load)
 
     def discount_opening(self) -> None:
-        """Take this opening out of the count, so that a file which was refused as outdated is refused again."""
+        """Subtract this opening from the count of the file's openings.
+
+        A file that was refused as outdated is then also refused the next time that it is opened.
+        """
         self.opened -= 1
         self._database.write((_MARK, [self._mark()]))
 

@@ -42,7 +42,7 @@ class StoreServer(GenServer):
 
     @call(concurrent=True)
     async def work(self, seconds: float, packed: bytes) -> bytes:
-        """Decide operations, and return their outcomes within ``seconds``."""
+        """Execute a packed batch of store operations, and return their packed outcomes within ``seconds``."""
         return await self._service.work(seconds, packed)
 
     @call(concurrent=True)
@@ -67,7 +67,10 @@ class StoreServer(GenServer):
 
     @call(concurrent=True)
     async def compare(self, is_first: bool, packed: bytes) -> bytes:
-        """Take the marks of another member, and return this member's; see `clusterkit.store.replication.identity`."""
+        """Record the marks that another member has sent in ``packed``, and return this member's packed marks.
+
+        `clusterkit.store.replication.identity` explains marks.
+        """
         return self._service.identity.answer(packed, is_first=is_first)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference

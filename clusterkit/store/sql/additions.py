@@ -53,7 +53,11 @@ def arguments_of(operations: Sequence[KeyOperation]) -> tuple[list[Any], ...]:
 
 
 def outcome_of(operation: KeyOperation, answer: bytes | None) -> Outcome:
-    """Convert an answer of ``clusterkit_add``: the recorded id, an empty one if the turn is taken, or None."""
+    """Convert the ``answer`` of ``clusterkit_add`` for ``operation`` to an outcome.
+
+    ``answer`` is the id under which the addition was recorded. It is empty if the key's turn is taken, and None if
+    nothing was added.
+    """
     if answer == b"":
         return BUSY
     if answer is None or answer == operation.request + WITHDRAWN:

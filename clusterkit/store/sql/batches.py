@@ -46,7 +46,10 @@ class Batches:
         return Plan(operations, snapshot).outcomes
 
     async def write(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
-        """Decide and commit a batch, and start again whenever another process was faster."""
+        """Evaluate and commit a batch of operations, and return their outcomes.
+
+        The batch is evaluated anew whenever another process has committed a conflicting write first.
+        """
         await self._settle()
         operations = [queued.operation for queued in batch]
         if repeats := [write for write in operations if type(write) is RepeatedWrite and needs_ticket(write)]:
@@ -145,11 +148,12 @@ class Batches:
     async def _settle(self) -> None:
         """Make sure that no earlier attempt commits a conditional write or an addition from now on.
 
-        A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
-        and then be applied by its first attempt.
+        This is needed because a statement can outlive its connection. A write could otherwise be evaluated a second
+        time, be reported as a conflict, and then be applied by its first attempt.
 
-        This always ends with a commit. A statement that is cancelled while it waits for a synchronous standby is visible
-        although the standby lacks it, so its writes may be acknowledged only after a later commit has arrived there.
+        Ruling out an attempt always ends with a commit. A statement that is cancelled while it waits for a synchronous
+        standby is visible although the standby lacks it, so its writes may be acknowledged only after a later commit
+        has reached the standby.
         """
         for attempt_id in tuple(self._in_doubt):
             if not await self._record(attempt_id) and not (

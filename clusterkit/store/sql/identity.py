@@ -45,7 +45,11 @@ class Identity:
         return bool(identities) and self.current not in identities
 
     def update(self, found: str, earlier: Mapping[bytes, Earlier] | None = None) -> None:
-        """Take note of the identity of the tables, and of the records if they were read again."""
+        """Choose the current identity, and call the callbacks if it has changed.
+
+        ``found`` is the identity of the tables. ``earlier`` has the records of the members that run an earlier release,
+        and is None if the records were not read since the last call.
+        """
         if earlier is not None:
             before, self._earlier = earlier if self._earlier is None else self._earlier, earlier
             self._running = {

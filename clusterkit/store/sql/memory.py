@@ -17,16 +17,17 @@ class WriteMemory:
         self._seen: deque[tuple[int, float]] = deque(maxlen=_MAX_NOTES)
 
     def note(self, stamp: int, time: float) -> None:
-        """Record the stamp of the newest write."""
+        """Record that ``stamp`` was the stamp of the newest write at ``time``."""
         while self._seen and self._seen[-1][0] > stamp:  # the database was restored
             self._seen.pop()
         if not self._seen or stamp >= self._seen[-1][0] + _STEP:
             self._seen.append((stamp, time))
 
     def forgotten_at(self, first_request: int, *known: tuple[int, float]) -> float:
-        """Return a time by which all forgotten writes had been applied: those before the stamp ``first_request``.
+        """Return a time by which all forgotten writes had been applied.
 
-        ``known`` are further pairs of a stamp and a time, as `note` takes them.
+        The forgotten writes are those before the stamp ``first_request``. ``known`` are further pairs of a stamp and a
+        time, like the arguments of `note`.
         """
         if first_request <= 1:
             return -inf

@@ -83,7 +83,7 @@ async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, dead
 
 
 async def check_state_directory(directory: Path, database: Database | None) -> None:
-    """Raise `ConfigError` if the directory shows that the node's data is somewhere else than it would now look."""
+    """Raise `ConfigError` if the state directory shows that the node's data is not where the node would now read it."""
     from clusterkit.store.replication.replica_file import FILE  # noqa: PLC0415 - importing `Node` does without it
 
     note = directory / NOTE

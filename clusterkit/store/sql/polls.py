@@ -48,7 +48,10 @@ class Polled(NamedTuple):
 
 
 def new_poll(register: str, prefix: str, stamp: int | None) -> KeyOperation:
-    """Return a poll for a lane. Without a stamp it does not look for writers."""
+    """Return an operation that reads ``register``, and finds who has written keys with ``prefix`` since ``stamp``.
+
+    If ``stamp`` is None, the operation only reads the register.
+    """
     return KeyOperation(READ_REGISTER, _NO_STAMP if stamp is None else stamp, register, prefix.encode())
 
 

@@ -67,7 +67,10 @@ def read_secret(url: SqliteUrl, proposal: bytes | None) -> bytes | None:
 
 
 def _replace(path: Path, database: Path, secret: bytes) -> None:
-    """Replace a regular file that is refused. If several processes start together, only the first replaces it."""
+    """Replace the secret file at ``path`` with ``secret``, if it is a regular file that is unsafe or invalid.
+
+    If several processes start together, only the first process replaces the file.
+    """
     if not stat.S_ISREG(path.lstat().st_mode):
         return
     with no_fork, closing(wait_for_lock(path, create=False)):

@@ -240,7 +240,11 @@ def _unused_path(options: Mapping[str, str], of_service: str, environ: Mapping[s
 
 
 def _read_parameters(fields: list[str], *, is_sqlalchemy: bool) -> dict[str, str]:
-    """Decode the query. As in libpq the last value counts, but as in SQLAlchemy ``host`` and ``port`` add up."""
+    """Decode the fields of a URL's query, and return the parameters by name.
+
+    As in libpq, the last value of a repeated parameter counts. As in SQLAlchemy, however, repeated values of ``host``
+    and ``port`` are joined with commas.
+    """
     options: dict[str, str] = {}
     for part in fields:
         is_literal = not is_sqlalchemy and part.partition("=")[0] in _SECRETS  # for libpq, + is not a space
@@ -253,9 +257,10 @@ def _read_parameters(fields: list[str], *, is_sqlalchemy: bool) -> dict[str, str
 def _find_service(
     authority: str, database: str, options: dict[str, str], environ: Mapping[str, str], *, is_former: bool
 ) -> dict[str, str]:
-    """Add the host, port and root certificate of the URL's service to its options, and return the other entries.
+    """Add the host, port and root certificate of the URL's service to ``options``. Return the service's other entries.
 
-    PGSERVICE does not apply to a URL that names its host and its database, because it may be meant for another program.
+    PGSERVICE does not apply to a URL that names its host and its database, because the variable may be meant for
+    another program.
     """
     servers = _split_hosts(map(unquote, authority.split(",")))
     has_host = bool(servers[0][0] or options.keys() & {"host", "hostaddr"})

@@ -164,7 +164,10 @@ class PostgresDialect:
         return bool(rows and rows[0][0])
 
     async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
-        """Apply a plan that was made without reading and return no rows, or else return what should have been read."""
+        """Commit a ``plan`` that was made without reading, and return no rows.
+
+        If the plan is refused, return the rows of `LOAD` for ``keys`` and for the plan's requests.
+        """
         encoded = [key.encode() for key in keys]
         if (rows := await self._call(attempt, _ASSUMED, (encoded, *_arguments(plan)), _size_of(plan))) is None:
             return await self.query(LOAD, encoded, [change.request for change in plan.changes])

@@ -312,9 +312,10 @@ class Tables:
         self.can_add = (await raw.fetchrow(_META))["can_add"]
 
     async def _update_sharing(self, raw: Any, meta: Any) -> None:
-        """Create the routines by which commits share a sync, which earlier releases and some backups lack.
+        """Create the routines that let commits share a disk sync, if the routines are missing.
 
-        Everything works without them, only more slowly.
+        The tables of earlier releases and some backups lack the routines. Everything works without them, only more
+        slowly.
         """
         self.has_standby = meta["has_standby"]
         self.can_share = self.can_add and meta["can_share"]
@@ -361,7 +362,10 @@ class Tables:
 
 
 async def _add(raw: Any, part: Part) -> Any:
-    """Create a part for the owner of the other tables, or else for this role. Return the server's refusal, if any."""
+    """Create the objects of ``part`` as the owner of the other tables, or else as the connection's own role.
+
+    Return the server's error if it refuses, and otherwise None.
+    """
     error = await _execute_unless(_CANNOT_ADD, raw, _TAKE_TURNS + AS_OWNER + part.add())
     if error is None or part.routines:  # all roles run the routines, so only the owner may define them
         return error
