@@ -61,9 +61,10 @@ class Tally:
         return [branch for branch in self.branches if branch.source and has_quorum(branch.sets, self._promises)]
 
     def lost(self, view: View) -> tuple[str, ...]:
-        """Return the replicas without which the partition may continue; empty if it has to wait for a replica.
+        """Return the lost voters that the partition may continue without; empty if it must wait for a replica.
 
-        If all voters have answered and none has the data, their directories were restored from a time when they had none.
+        If all voters have answered and no voter has the data, all voters count as lost: their directories were restored
+        from a time before they had the data.
         """
         if not has_all_survivors(self.sets, self._promises, view.is_lost):
             return ()
@@ -81,7 +82,7 @@ class Tally:
         return is_covered and all(branch.source for branch in self.branches)
 
     def is_blocked(self, view: View) -> bool:
-        """Return whether the partition has no quorum among these replicas, or only one that lacks its data."""
+        """Return whether the partition has no quorum in this tally, or only a quorum that lacks the data."""
         return not (self.quorate if self.branches else has_quorum(self.sets, set(view.reachable(voters_of(self.sets)))))
 
     def missing(self) -> list[str]:

@@ -260,7 +260,7 @@ class ReplicaFile:
     # -- reading
 
     def load(self) -> dict[int, Replica]:
-        """Return the replicas by partition, and forget them, because they are read only once."""
+        """Return the replicas by partition, and drop the reference to them. A later call returns no replicas."""
         copies, self._copies = self._copies, {}
         return copies
 
@@ -355,7 +355,10 @@ class ReplicaFile:
     def write(
         self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> None:
-        """Write entries by partition and key, None for a missing key, and headers. On disk as a whole when this returns."""
+        """Write ``entries`` by partition and key, and ``headers``, atomically. They are on disk when this returns.
+
+        An entry is None if its key is missing.
+        """
         self.pack(entries, headers, clock)()
 
     def pack(

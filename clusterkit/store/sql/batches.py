@@ -135,7 +135,10 @@ class Batches:
         return outcomes
 
     async def _withdraw(self, addition: KeyOperation) -> Outcome:
-        """Make sure that an addition does not happen from now on. Return its outcome, which says if it has happened."""
+        """Prevent ``addition`` from being applied from now on.
+
+        Return an outcome that says whether the addition had already been applied.
+        """
         withdrawal = addition.request + additions.WITHDRAWN
         await self._record(withdrawal)
         recorded = {

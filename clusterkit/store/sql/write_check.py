@@ -45,7 +45,7 @@ class WriteCheck:
         self._refused_size = 0  # the bytes of the largest batch that the database has refused since then
 
     def watch(self, run: Run) -> Run:
-        """Wrap the function that runs the batches of a lane."""
+        """Return a wrapper of ``run`` (which runs a lane's batches) that starts testing writes when a batch fails."""
 
         async def watched(batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
             try:

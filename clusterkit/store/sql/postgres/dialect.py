@@ -94,7 +94,7 @@ class PostgresDialect:
         return await self._connections.use(lambda connection: self._tables.find_use(connection.raw))
 
     async def _check_former(self, former: Self) -> None:
-        """Raise `ConfigError` if this is a first start here, and an earlier release has left the data in ``former``.
+        """Raise `ConfigError` if the ring has no data here yet, and an earlier release has left data in ``former``.
 
         ``former`` is the database to which releases up to 0.3 connected with the same settings.
         """
