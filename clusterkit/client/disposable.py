@@ -57,11 +57,14 @@ class RemoteTable(Table):
         await self._ask(WRITE, "put", list(values), list(values.values()), ttl)
 
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
-        """Write or delete a value if the key has ``version``."""
+        """Write or delete a value if the key has ``version``, and return whether the version matched."""
         return bool(await self._ask(WRITE, "swap", key, version, value, ttl))
 
     async def add(self, key: str, amount: int, ttl: float | None) -> int | None:
-        """Add to a counter."""
+        """Add ``amount`` to a counter, and return the sum.
+
+        Return None if the key has no counter, or if the sum would be too large for a counter.
+        """
         total: int | None = await self._ask(WRITE, "add", key, amount, ttl)
         return total
 
@@ -114,7 +117,10 @@ def _is_value(value: Any) -> bool:
 
 
 def _first(entries: Iterable[tuple[str, Value]], room: int) -> list[Any]:
-    """Return as many entries as fit into ``room`` bytes, but at least one, and whether none was left out."""
+    """Return ``[first_entries, is_complete]``, with as many entries as fit into ``room`` bytes, but at least one.
+
+    ``is_complete`` is True if no entry was left out.
+    """
     taken: list[Any] = []
     for key, value in entries:
         room -= _ENVELOPE + len(key.encode()) + (len(value) if isinstance(value, bytes) else 0)

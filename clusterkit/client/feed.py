@@ -31,7 +31,7 @@ class Reader(Protocol):
         """Note that the stream has begun again, so items may be missing."""
 
     def ended(self, error: Exception | None) -> None:
-        """Note that nothing more comes: the client closes, or there is an error that will not pass."""
+        """Handle the end of the stream: the client is closing, or a permanent ``error`` has occurred."""
 
 
 class StreamPoller:

@@ -32,11 +32,14 @@ class KeyRelay:
         self.moved: set[Link] = set()  # the open connections of clients that have begun a recall
 
     def is_idle(self) -> bool:
-        """Return whether no message is open, and no client is recalling any."""
+        """Return whether no relayed message is in progress, and no client is recalling messages."""
         return not (self._open or self.moved)
 
     async def send(self, link: Link, send: Callable[[Relayed], Awaitable[T]], cast: list[Any] | None = None) -> T:
-        """Perform a request of the client on ``link``. Raises `NodeDown` with the reason `MOVED` if it is recalled."""
+        """Run ``send`` for a request of the client on ``link``, and return the result.
+
+        Raises `NodeDown` with the reason `MOVED` if the client recalls the request.
+        """
         task = task_of(self._node.kernel.loop)
         assert task is not None
         relayed = Relayed(link.peer.name, task)
@@ -62,7 +65,10 @@ class KeyRelay:
         return [relayed.cast for relayed in self._of(names) if relayed.withdraw() and relayed.cast]
 
     async def recall(self, names: Container[str]) -> list[Any]:
-        """Accept no more messages from the client with these names. Withdraw what waits, and return the casts."""
+        """Stop accepting messages from the client with these ``names``, and withdraw its waiting messages.
+
+        Return the casts among the withdrawn messages.
+        """
         self.moved.update(link for link in self._node.kernel.links if link.open and link.peer.name in names)
         for relayed in self._of(names):
             if relayed.cast is None:
@@ -71,9 +77,10 @@ class KeyRelay:
         return self._withdraw(names)
 
     async def recall_rest(self, names: Container[str]) -> list[Any]:
-        """Deal with the casts that were in flight during `recall`, and return those that can be withdrawn now.
+        """Withdraw and return the casts that were in flight during `recall` and can be withdrawn now.
 
-        The client asks for this after it has carried the parcels for all other receivers.
+        The casts that are still in flight are kept from being handled after the client's later messages. The client
+        requests this step after it has carried the parcels for all other receivers.
         """
         calls = {relayed.task: relayed.call for relayed in self._of(names) if relayed.cast and relayed.call}
         if answerable := [task for task, call in calls.items() if call.link is not None and call.link.open]:
@@ -98,7 +105,10 @@ class KeyRelay:
         return casts
 
     async def send_again(self, cast: list[Any], *, is_in_doubt: bool) -> None:
-        """Send a recalled cast from this member after all. Report it instead if its client may have sent it."""
+        """Send a recalled cast from this member after all.
+
+        With ``is_in_doubt``, the client may have sent the cast already, so it is reported as possibly lost instead.
+        """
         cls, key, handler, args, kwargs, headers = cast
         kernel, why = self._node.kernel, "its client has disconnected during a fail-over"
         if not is_in_doubt:

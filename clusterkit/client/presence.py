@@ -34,7 +34,10 @@ class RemotePresence:
         return (self._feed.topic,)
 
     async def deliver(self, items: list[Any]) -> None:
-        """Take items: each is a change, a count of merged changes, or the None that ends the list of subscribers."""
+        """Process the next items of the presence stream.
+
+        Each item is a change, a count of merged changes, or None, which marks the end of the list of subscribers.
+        """
         for fields in items:
             if fields is None:
                 self._catch_up()

@@ -135,7 +135,10 @@ class Streams:
         self._streams: dict[int, tuple[Stream, Subscription | None]] = {}
 
     async def open(self, number: int, items: Items, subscription: Subscription | None = None) -> None:
-        """Begin a stream, and raise what its source raises at the start. A watch has no ``subscription``."""
+        """Start the stream ``number``, and raise any error that its source ``items`` raises at the start.
+
+        ``subscription`` is None if the stream belongs to a watch.
+        """
         self.close(number)
         if len(self._streams) >= MAX_STREAMS:
             raise UsageError(

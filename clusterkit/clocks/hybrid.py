@@ -54,7 +54,7 @@ class HybridClock:
 
     @property
     def last(self) -> int:
-        """The greatest stamp issued or followed so far; 0 at first.
+        """The greatest stamp that this clock has issued, or has accepted in `observe`; 0 at first.
 
         >>> HybridClock().last
         0

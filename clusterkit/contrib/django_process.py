@@ -26,7 +26,7 @@ _accesses: list[tuple[str, dict[str, Any], Access]] = []
 def django_access(
     group: str, role: Role | None, settings: Mapping[str, Any], *, may_block_loop: bool = False
 ) -> Access:
-    """Return the access of a back end that becomes a member when its process handles a request."""
+    """Return an `Access` for a Django back end. The process becomes a member when it handles a request."""
     return Access(group, role, runs_web_server, _serving, may_block_loop=may_block_loop, **settings)
 
 

@@ -56,7 +56,7 @@ class _Span:
         span.end()
 
     def __getstate__(self) -> tuple[trace.SpanContext, int, bool]:
-        """Return what a job's child process tells its worker."""
+        """Return what a job's child process sends to its worker: the span's context, start time and failure flag."""
         return self.span.get_span_context(), self.started, self.has_failed
 
     def __setstate__(self, state: tuple[trace.SpanContext, int, bool]) -> None:

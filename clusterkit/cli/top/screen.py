@@ -18,7 +18,7 @@ Cells = Callable[[Row], tuple[Text, ...]]
 
 
 def draw(frame: Frame, height: int | None, note: str = "") -> Group:
-    """Draw a frame into ``height`` lines, or without a limit; ``note`` is an error to show."""
+    """Draw a frame in at most ``height`` lines, or in full if ``height`` is None. ``note`` is an error to show."""
     tables: list[tuple[Sequence[Any], tuple[str, ...], Cells]] = [
         (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), _member),
         (frame.shown_actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),

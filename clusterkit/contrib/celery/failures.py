@@ -32,9 +32,10 @@ class ExceptionInfo:
 
 
 def add_note(raised: Exception) -> None:
-    """Describe an exception, or the reason of a `Retry`, in a note. Arguments that cannot be stored become text.
+    """Add a note to ``raised`` with its class and arguments, or with those of its reason if it is a `Retry`.
 
-    The note is printed with the traceback, so it omits the arguments that the exception's own text omits.
+    Arguments that cannot be stored become text. The note is printed with the traceback, so the note omits any argument
+    that the exception's own text omits.
     """
     error = raised.exc if type(raised) is Retry and raised.exc is not None else raised
     with suppress(Exception):  # the class may have no text

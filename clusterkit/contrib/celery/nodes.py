@@ -67,7 +67,10 @@ def _has_loop() -> bool:
 
 
 def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
-    """Call a function that uses the blocking methods of a node. ``method`` names the caller in an error."""
+    """Call ``work``, which uses the blocking methods of a node, and return its result.
+
+    Raises `UsageError` on the node's own event loop. ``method`` names the caller in that error.
+    """
     if _has_loop() and cluster.runs_on_this_loop:
         raise UsageError(
             f"{method} would block the event loop that runs the node: use `await asyncio.to_thread({method}, ...)`"
@@ -84,7 +87,10 @@ def without_loop(work: Callable[[], T]) -> T:
 
 
 def send(cluster: Cluster, submit: Callable[[], None]) -> None:
-    """Store a task, or leave that to the ``async`` job in which the caller runs."""
+    """Call ``submit`` to store a task.
+
+    Inside an ``async`` job on the node's event loop, the job runs ``submit`` in the background instead.
+    """
     if cluster.runs_on_this_loop and (run := current_job(warn=False)).id:
         run.in_background(submit)
     else:

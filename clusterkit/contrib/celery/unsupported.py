@@ -117,7 +117,10 @@ def _as_refusal(error: E) -> E:
 
 
 def refuse_options(call: str, options: Mapping[str, Any], known: Mapping[str, str], otherwise: str) -> None:
-    """Raise `TypeError` if there are any options. It names all of them, so that one edit is enough."""
+    """Raise `TypeError` unless ``options`` is empty.
+
+    The error names all the unsupported options, so that the user can fix them in one edit.
+    """
     if options:
         advice = "; ".join(
             f"for {name}, {known.get(name, otherwise)}" if len(options) > 1 else known.get(name, otherwise)
@@ -132,7 +135,10 @@ def no_attribute(owner: str, name: str, known: Mapping[str, str], otherwise: str
 
 
 def refusing(module: str, known: Mapping[str, str]) -> Callable[[str], Any]:
-    """Return a module's ``__getattr__``. It raises `ImportError`, as an import hides an `AttributeError`'s text."""
+    """Return a module-level ``__getattr__`` that raises `ImportError` with advice for the names in ``known``.
+
+    `AttributeError` would not do, because an ``import`` statement hides that error's text.
+    """
 
     def refuse(name: str) -> Any:
         if name in known:

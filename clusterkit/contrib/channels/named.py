@@ -78,7 +78,7 @@ async def read_memberships(store: Store) -> Memberships:
 
 
 async def set_membership(store: Store, group: str, channel: str, seconds: float) -> None:
-    """Let a named channel be in a group for some seconds from now on; 0 removes it."""
+    """Make a named channel a member of ``group`` for the next ``seconds``. With 0 seconds, remove the channel."""
 
     def change(stored: Memberships | None) -> Memberships:
         memberships, now = stored or {}, wall_time()

@@ -85,7 +85,10 @@ def check_paths(**_: Any) -> list[Any]:
 
 
 def problems_of_setting(*, only_invalid: bool = False) -> list[str]:
-    """Describe what is wrong with the setting ``CLUSTERKIT``. ``only_invalid`` leaves out what is merely not used."""
+    """Return a message for each mistake in the setting ``CLUSTERKIT``.
+
+    With ``only_invalid``, report only invalid values, and not entries that are merely unused.
+    """
     given, problems = project_settings(), []
     if not isinstance(given.get("all_jobs", False), bool):
         problems.append("CLUSTERKIT['all_jobs'] must be True or False")

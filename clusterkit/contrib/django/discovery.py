@@ -34,7 +34,11 @@ class FoundJobs(NamedTuple):
     unread: list[str]
 
     def warnings(self, running: set[str], *, is_decided: bool) -> Iterator[str]:
-        """Describe what is left out. ``running`` has the paths of the jobs that modules have passed to ``work``."""
+        """Yield warnings about the jobs that this worker leaves out.
+
+        ``running`` has the paths of the jobs that modules have passed to ``work``. ``is_decided`` means that the user
+        has chosen the jobs explicitly, so that only name clashes are reported.
+        """
         others = [job for job in self.others if path_of(job) not in running]
         paths = {job_type(job).name: path_of(job) for job in self.jobs}
         for job in others:
@@ -64,9 +68,9 @@ def find_jobs(modules: Sequence[str], only: Sequence[str], *, all_jobs: bool) ->
 
 
 def _unread(package: ModuleType, *, imports: bool) -> Iterator[str]:
-    """Yield the modules of a package and its subpackages that are not imported, except tests.
+    """Yield the names of the modules in a package and its subpackages that are not imported yet, except tests.
 
-    With ``imports``, import them instead.
+    With ``imports``, import those modules instead of yielding their names.
     """
     for _, name, _ in pkgutil.iter_modules(vars(package).get("__path__", [])):
         if name not in ("test", "tests", "conftest", "__main__") and not name.startswith("test_"):

@@ -97,7 +97,10 @@ class Outages:
             logger.warning("the cache %r is unavailable, so reads miss and writes are dropped: %s", name, error)
 
     async def _probe(self) -> None:
-        """Read a key until that succeeds, or until no call was skipped during a try."""
+        """Read a key repeatedly until the store answers.
+
+        Stop early if no call to the store was skipped since the previous read began.
+        """
         try:
             while True:
                 self._has_skipped = False

@@ -307,9 +307,9 @@ def _call(result: TaskResult, options: JobOptions) -> Any:
 
 
 def _attempts(info: JobInfo, notes: list[list[Any]]) -> list[_Attempt]:
-    """Return the attempts of a task, as its ``notes`` in the store describe them.
+    """Return the attempts of a task, as the task's ``notes`` in the store describe them.
 
-    They are completed from the job's record, which also knows of an attempt that has timed out or crashed.
+    Missing details come from the job's record ``info``, which also covers an attempt that has timed out or crashed.
     """
     attempts = [_Attempt(*note) for note in notes[: info.attempts]]
     if info.started_at is not None:

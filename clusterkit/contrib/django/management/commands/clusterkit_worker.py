@@ -97,10 +97,10 @@ class Command(BaseCommand):
     def _check_queues(
         self, wanted: list[str], of_tasks: set[str], jobs: Sequence[Callable[..., Any]], only: list[str]
     ) -> str:
-        """Refuse an unknown queue, and return the queue of the jobs that name no queue.
+        """Raise `CommandError` if a ``wanted`` queue is unknown. Return the queue for jobs that name no queue.
 
-        That is ``""`` if Django's tasks use the queue "default". In such a project, ``--queue default`` selects the
-        tasks and must keep leaving those jobs out.
+        The result is ``""`` if Django's tasks use the queue "default". In such a project, ``--queue default`` selects
+        the tasks, and must keep leaving out the jobs that name no queue.
         """
         shared = self._node.shared
         kinds = [*map(job_type, jobs), *(kind for pool in shared.declared.slots.values() for kind in pool.kinds)]
