@@ -11,7 +11,7 @@ _ABOUT_A_MEMBER = re.compile(r"`clusterkit(?= (join|leave|meet|store create|stor
 
 
 def with_target(text: str, options: Sequence[str], node: str | None = None) -> str:
-    """Add the options that have selected a cluster to the commands in a message, so that they select it too.
+    """Return ``text`` with ``options`` added to each command in it, so that the commands select the same cluster.
 
     The commands that change one member also get the ``node`` that was selected with ``-d``.
 

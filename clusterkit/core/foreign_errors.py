@@ -90,7 +90,7 @@ def set_cause(error: BaseException, cause: BaseException | None) -> None:
 
 
 def copy_history(source: BaseException, target: BaseException) -> None:
-    """Give an exception the dictionary, notes, cause, context and traceback of another."""
+    """Copy the dictionary, notes, cause, context and traceback of the exception ``source`` to ``target``."""
     dict_of(target).update(dict_of(source))
     if _NOTES in dict_of(source):
         dict_of(target)[_NOTES] = notes_of(source)  # a list of its own

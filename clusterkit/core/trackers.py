@@ -30,10 +30,10 @@ EXPORTERS: Final[set[Callable[[], object]]] = set()
 
 
 def active_sentry() -> Any:
-    """Return the module ``sentry_sdk`` if the program has set it up, or None.
+    """Return the module ``sentry_sdk`` if the program has set up Sentry, and otherwise None.
 
-    If another process reports this process's failures, it is enough that the module is imported. Version 1 of the SDK
-    always gives None, because it has no scopes to fork.
+    If another process reports this process's failures, the module only has to be imported. With version 1 of the SDK
+    the result is always None, because that version has no scopes to fork.
     """
     sentry: Any = sys.modules.get(SENTRY)
     return sentry if hasattr(sentry, "get_isolation_scope") and (sentry.is_initialized() or _IS_RELAYED.get()) else None
@@ -43,10 +43,10 @@ def active_sentry() -> Any:
 
 
 def detach() -> None:
-    """Give the current context, which is a node's, scopes that belong to no request.
+    """Give the current context, which must be a node's context, Sentry scopes that belong to no request.
 
-    The scopes keep what the program has set at start-up, such as tags. But a node may also open during the first
-    request that needs it, and then its scopes start empty.
+    The scopes keep what the program has set at start-up, such as tags. But if the node opens during the first request
+    that needs the node, the scopes start empty.
     """
     if (sentry := active_sentry()) is None:
         return
@@ -146,7 +146,10 @@ class Tracked(NamedTuple):
 
 
 def starting_tags() -> dict[str, str] | None:
-    """Return the tags with which work begins in the current context, which is a node's. None without Sentry."""
+    """Return the Sentry tags that new work starts with, or None if Sentry is not active.
+
+    Call this function in a node's context.
+    """
     if (sentry := active_sentry()) is None:
         return None
     scopes = sentry.get_global_scope(), *(_BASE.get() or ())
@@ -155,7 +158,10 @@ def starting_tags() -> dict[str, str] | None:
 
 
 def adopt(tags: dict[str, str] | None) -> None:
-    """In a fresh interpreter, let work begin with a worker's `starting_tags`, plus the tags that imports have set."""
+    """In a fresh interpreter, make new work start with the Sentry ``tags``, plus the tags that imports have set.
+
+    ``tags`` is the result of `starting_tags` in the worker.
+    """
     _IS_RELAYED.set(tags is not None)
     if (sentry := active_sentry()) is not None:
         sentry.get_isolation_scope().update_from_kwargs(tags=tags)
@@ -184,7 +190,10 @@ def _untraced() -> ExitStack:
 
 @cache
 def _silent_scope(sentry: Any) -> Any:
-    """Return a scope whose client has no integrations. Sentry would pass over a client that says that it is inactive."""
+    """Return a Sentry scope whose client has no integrations.
+
+    The client claims to be active, because Sentry would skip an inactive client.
+    """
     client = type("SilentClient", (sentry.client.NonRecordingClient,), {"is_active": lambda _: True})
     scope = sentry.Scope()
     scope.client = client()

@@ -31,7 +31,10 @@ class WarningLimit:
         return key in self._quiet_until
 
     def allows(self, key: Hashable = None, *, now: float = 0.0) -> bool:
-        """Return whether to warn, and if so, record that. ``now`` is needed only with an ``interval``."""
+        """Return whether a warning for ``key`` is allowed now, and if so, record the warning as given.
+
+        ``now`` is needed only if this limit has an ``interval``.
+        """
         if now < self._quiet_until.get(key, -inf):
             return False
         self._quiet_until[key] = now + self._interval

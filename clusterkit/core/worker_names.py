@@ -29,7 +29,7 @@ def node_name(group: str, number: int, machine: str = "", tag: str = "") -> str:
 
 
 def whole_prefix(group: str, machine: str) -> str:
-    """Return what the names of a machine's nodes begin with, unless they have to be shortened."""
+    """Return the prefix of the names of a group's nodes on ``machine``. Names that had to be shortened may lack it."""
     host = re.sub("[^A-Za-z0-9_-]+", "-", machine.partition(".")[0])
     return f"{group}-{host}" if host else group
 

@@ -34,9 +34,10 @@ class History:
         self._pulses: Mapping[str, PulseReport] = {}
 
     def add(self, at: float, pulses: Mapping[str, PulseReport]) -> dict[str, dict[str, float | None]]:
-        """Add a point at a Unix time, and return the figures of each member.
+        """Add a chart point at the Unix time ``at``, computed from ``pulses``, and return each member's figures.
 
-        A member counts from its second pulse on, because the totals of a restarted member start again at zero.
+        A member's rates are included only from its second pulse on, because the totals of a restarted member start
+        again at zero.
         """
         durations: dict[int, float] = {}
         members: dict[str, dict[str, float | None]] = {}

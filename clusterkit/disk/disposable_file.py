@@ -102,10 +102,11 @@ class DisposableFile:
         return self._size // PAGE + self.log_pages > self._pages // 2
 
     def run(self, work: Work[T], make_room: Work[bool] | None = None) -> T:
-        """Run ``work`` on a connection, and repeat it if the file was busy or had to be thrown away.
+        """Run ``work`` on a connection, and return its result. Raises `StoreError`.
 
-        So ``work`` must change nothing if it fails. Work that writes comes with ``make_room``, which removes some rows,
-        or returns False if there are none. Raises `StoreError`.
+        ``work`` is repeated if the file was busy or had to be thrown away, so it must change nothing when it fails. If
+        ``work`` writes, also pass ``make_room``: a function that removes some rows, or returns False if there are no
+        rows.
         """
         began, renewals = 0.0, 0
         while True:
@@ -245,10 +246,10 @@ class DisposableFile:
             raise
 
     def _check_unused(self) -> None:
-        """Raise `Unfit` if a connection has the file open. Call this when the log or its index is missing.
+        """Raise `Unfit` if a connection has the file open. Call this when the log or the log's index is missing.
 
-        SQLite removes those two only when the last connection closes, after copying the log into the file. So if the
-        file is still open, something else has removed them, and writes may be missing.
+        SQLite removes the log and the index only when the last connection closes, after copying the log into the file.
+        So if the file is still open, something else has removed the log or the index, and writes may be missing.
         """
         with closing(connect(self.path, "mode=rw", timeout=_CLOSER_TIMEOUT)) as db:
             try:
@@ -367,7 +368,10 @@ def _is_busy(error: BaseException) -> bool:
 
 
 def _is_unfit(error: BaseException) -> bool:
-    """Return whether a new file may help. It does not if this process lacks a permission, memory or descriptors."""
+    """Return whether replacing the file with a new one may cure ``error``.
+
+    A new file does not help if this process lacks a permission, memory or descriptors.
+    """
     if isinstance(error, sqlite3.Error):
         is_io = getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_IOERR
         return is_io or find_fault(error) in ("damaged", "full", "refused")

@@ -53,7 +53,10 @@ def note_connection(file: FileId | None, *, has_locks: bool = True) -> None:
 
 
 def is_own(file: FileId) -> bool:
-    """Return whether the inherited connection to a file is one of ours, which `check_not_inherited` looks after."""
+    """Return whether clusterkit itself opened the inherited connection to ``file``.
+
+    `check_not_inherited` handles such connections.
+    """
     return file in _connected or file in _without_locks
 
 

@@ -19,10 +19,10 @@ _ESCAPE = re.compile(rb"\\([0-7]{3})")  # of a space, tab, newline or backslash
 
 
 def check_mount(database: Path) -> bytes | None:
-    """Warn if the log of a database is not next to the real file. ``database`` must be a resolved path.
+    """Warn if a mount separates a database's write-ahead log from the real database file.
 
-    Returns bytes that identify where such a log is. Returns None if the log is in its proper place, or if the system
-    does not list its mounts.
+    ``database`` must be a resolved path. Returns bytes that identify the location of the separated log. Returns None if
+    the log is next to the file, or if the system does not list its mounts.
     """
     sources = {}  # the device and the path on it, by mount point; the root is the empty path
     with suppress(OSError):

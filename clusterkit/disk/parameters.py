@@ -32,7 +32,10 @@ def parameter_limit(db: sqlite3.Connection) -> int:
 
 @lru_cache(16)
 def _with_table(sql: str, limit: int) -> str:
-    """Replace the parameters beyond a limit. The plus sign removes the column's affinity, which a parameter lacks too."""
+    """Return ``sql`` with each parameter after the first ``limit`` replaced by a read from a temporary table.
+
+    The plus sign in that read removes the column's affinity, because a parameter has no affinity either.
+    """
     parts = sql.split("?")
     read = "(SELECT +value FROM temp.clusterkit_parameter WHERE place = {}){}"
     return "?".join(parts[: limit + 1]) + "".join(read.format(*part) for part in enumerate(parts[limit + 1 :], 1))

@@ -36,7 +36,7 @@ class Program(NamedTuple):
     """
 
     def is_foreign_to(self, other: "Program") -> str:
-        """Return the evidence that two programs are separate sites, or an empty string."""
+        """Return the evidence that this program and ``other`` belong to separate sites, or "" if there is none."""
         if self.pid in (other.pid, other.parent) or self.parent == other.pid:
             return ""
         if self.is_test != other.is_test:
@@ -112,10 +112,10 @@ class SiteFile:
         self._site: Site | None = None
 
     def enter(self, own: Site, *, knows_stores: bool) -> Verdict | None:
-        """Judge a site, and publish it if it is admitted. Raises `StateError`.
+        """Check whether the site ``own`` may join, publish the site if so, and return the verdict.
 
-        ``knows_stores`` is False if another worker has the directory open. The result is then None if the verdict
-        depends on the directory's stores.
+        ``knows_stores`` is False if another worker has the directory open. In that case, the result is None if the
+        verdict depends on the directory's stores. Raises `StateError`.
         """
         try:
             with no_fork, closing(wait_for_lock(self._path.with_name("lock"))):

@@ -121,9 +121,10 @@ class StateFile:
     # -- writing
 
     def begin(self, wall_ms: int, chance: int, after: int = 0) -> int:
-        """Choose the next incarnation, above all earlier ones and above ``after``. It is on disk when this returns.
+        """Choose and return the next incarnation, which is above all earlier incarnations and above ``after``.
 
-        For ``wall_ms`` and ``chance``, see `clusterkit.core.identity.draw_incarnation`.
+        The incarnation is on disk when this method returns. For ``wall_ms`` and ``chance``, see
+        `clusterkit.core.identity.draw_incarnation`.
         """
         incarnation = draw_incarnation(wall_ms, chance, max(self.incarnation, after))
         self._write(incarnation, self.saved)
@@ -151,9 +152,10 @@ class StateFile:
             self.left.add(ring_id)
 
     def is_latest(self, file: str, opened: int) -> bool:
-        """Record how many times another file in this directory has been opened, to detect a restored older copy.
+        """Record that ``file``, another file in this directory, has been opened ``opened`` times, and return True.
 
-        Returns False, and records nothing, if that count was already reached before.
+        Returns False, and records nothing, if the recorded count is already at least ``opened``. That means that an
+        older copy of ``file`` was restored.
         """
         self._check_open()
         with _explained(self.directory), self._busy:

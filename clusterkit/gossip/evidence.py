@@ -60,7 +60,9 @@ class Evidence:
 
     @property
     def unformed(self) -> str:
-        """Why this node has no evidence that its ring is the whole cluster. Empty if it has. O(members + seeds).
+        """The reason why this node lacks evidence that its ring is the whole cluster, or "" if it has the evidence.
+
+        This costs O(members + seeds).
 
         A seed that appears later with another cookie counts only for `rejection`. Otherwise one misconfigured machine
         would make all members of a ring that needs no store fail their readiness probes.
@@ -137,7 +139,10 @@ class Evidence:
 
     @property
     def awaits_callers(self) -> bool:
-        """Whether this node is a seed that has just started alone. Members of a running ring would soon dial it."""
+        """Whether this node is a seed that has just started alone.
+
+        If a ring is already running, its members will soon dial this node.
+        """
         is_new = now() < self._entered_at + REVIEW_AFTER
         return is_new and self._dialer().table.is_seed and self._count_machines() == 1
 

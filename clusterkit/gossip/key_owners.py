@@ -80,7 +80,7 @@ class KeyOwners:
         return (member.node, member.weight) != (node, self._hashes.weight(name))
 
     def note(self) -> None:
-        """Remember the current owners, for `change`."""
+        """Remember the current owners of the keys, so that `change` can compare later owners with them."""
         self._noted = self.hashes.copy()
 
     def change(self) -> RingChanged | None:
@@ -143,7 +143,7 @@ class KeyMoves:
             self._keys.note()
 
     def after(self, event: object) -> None:
-        """Check for moved keys at the end of this turn, if the event may have moved any."""
+        """If ``event`` may have moved keys, check for moved keys at the end of this turn of the event loop."""
         if isinstance(event, _MOVING) and not self._pending and self._listeners.wants(RingChanged):
             self._pending = True
             asyncio.get_running_loop().call_soon(self._report)
