@@ -176,7 +176,9 @@ def sending(work: Work) -> AbstractContextManager[dict[str, str]]:
 def running(
     work: Work, normal: tuple[type[BaseException], ...] = (), wait: Wait | None = None
 ) -> AbstractContextManager[Any]:
-    """Run the `around` hooks around a block, in a `contextvars.Context` that the caller ends with the work.
+    """Return a context manager that runs the `around` hooks around a block.
+
+    The caller must use it in a `contextvars.Context` that is discarded when ``work`` ends.
 
     To the hooks, the ``normal`` exceptions look like a return.
     """

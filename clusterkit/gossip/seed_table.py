@@ -29,7 +29,7 @@ class SeedAddress(NamedTuple):
 
     @property
     def shown(self) -> str:
-        """The seed; with the address, if the seed is a host name.
+        """The seed as text for messages, followed by the resolved address if the seed is a ``dns+tcp://`` name.
 
         >>> SeedAddress("dns+tcp://members.example:7022", None, "10.0.0.1", 7022).shown
         'dns+tcp://members.example:7022 (10.0.0.1:7022)'
@@ -100,7 +100,7 @@ class SeedTable:
         return min(refusing, key=lambda record: record.refusal_rank).refusal if refusing else None
 
     def report(self, address: SeedAddress, problem: str, now: float, *, is_member: bool) -> SeedReport:
-        """Return a record in the form that the rules for creating a store need."""
+        """Return what is known about ``address`` as a `SeedReport`, which the rules for creating a store use."""
         record = self[address]
         report = SeedReport(address.shown, machine_of(address.host, address.port), SeedState.UNKNOWN, problem)
         if record.is_own or is_member:
@@ -132,7 +132,7 @@ class SeedTable:
             record.expected_name, record.expected_until = address.name or "", now + _EXPECTED_FOR
 
     def stop_dialling(self, address: SeedAddress) -> None:
-        """Record that the task of an address has ended."""
+        """Record that the task that was dialling ``address`` has ended."""
         self._records[address].is_dialling = False
         self._drop_if_blank(address)
 
@@ -173,7 +173,7 @@ class SeedTable:
         record.outcome_rank = record.outcome_rank or next(self._ranks)
 
     def clear_outcome(self, address: SeedAddress) -> None:
-        """Count an address neither as answering nor as failed."""
+        """Forget the outcome of the last dial of ``address``, so that it counts neither as answering nor as failed."""
         record = self._records[address]
         record.outcome, record.outcome_rank = None, 0
 

@@ -74,7 +74,7 @@ def _is_adapter(function: FunctionType) -> bool:
 
 
 def _works_without_loop(code: CodeType, names: set[str]) -> bool:
-    """Return whether code asks if a loop is running, or catches the error that it gets without a loop."""
+    """Return whether ``code`` checks for a running event loop, or catches the error that is raised without a loop."""
     if "_get_running_loop" in names or {"get_event_loop", "is_running"} <= names:
         return True
     if {"suppress", "RuntimeError"} <= names and names & (_GETS_LOOP | _STARTS):

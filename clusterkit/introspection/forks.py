@@ -51,7 +51,10 @@ def forget_event_loop() -> None:
 
 
 def renew_thread_pools() -> None:
-    """Let each ``ThreadPoolExecutor`` start new threads. It would otherwise count on the parent's threads."""
+    """Let each ``ThreadPoolExecutor`` start new threads after a fork.
+
+    A pool would otherwise rely on the parent's threads, which do not exist in the child.
+    """
     if (module := sys.modules.get("concurrent.futures.thread")) is not None:
         kind = vars(module)["ThreadPoolExecutor"]
         for pool in instances(kind):

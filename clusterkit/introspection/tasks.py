@@ -45,7 +45,10 @@ class SuspendedCall:
     # -- for calls of asyncio's own functions
 
     def awaited_futures(self) -> list[Any]:
-        """Return the futures for which the function waits through a future of its own."""
+        """Return the futures that this call waits for indirectly, as ``wait_for``, ``wait`` and a ``TaskGroup`` do.
+
+        Such a call is suspended at an internal future, and not at the returned futures themselves.
+        """
         if self.name == "wait_for" and asyncio.isfuture(self.variable("fut")):
             return [self.variable("fut")]
         if isinstance(group := self.variable("self"), asyncio.TaskGroup):
@@ -53,7 +56,10 @@ class SuspendedCall:
         return list(self.variable("fs") or ())
 
     def may_end_early(self, is_short: Callable[[object], bool]) -> bool:
-        """Return whether the function may return at the first of several results, or at a timeout that ``is_short``."""
+        """Return whether this call may return at the first of several results, or at a short timeout.
+
+        ``is_short(timeout)`` says whether a timeout counts as short.
+        """
         is_first = self.name == "wait" and self.variable("return_when") == asyncio.FIRST_COMPLETED
         if self.name == "_wait_for_one" or (is_first and len(self.variable("fs")) > 1):
             return True

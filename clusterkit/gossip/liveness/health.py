@@ -84,7 +84,7 @@ class RingLoad:
         self._arrived_at: dict[str, float] = {}  # when each member last appeared or connected
 
     def note(self, now: float) -> None:
-        """Record an event that is work for all members."""
+        """Record that an event at the time ``now`` causes work for all members, so that the ring counts as busy."""
         self._noted_at = now
 
     def note_arrival(self, name: str, now: float) -> None:
@@ -160,11 +160,11 @@ class LoopLag:
         return True
 
     def may_accuse(self, now: float) -> bool:
-        """Return whether this node's last stall is long enough ago."""
+        """Return whether enough time has passed since this node's last stall that it may accuse other members."""
         return now >= self.quiet_until
 
     def next_deadline(self, dues: Sequence[float], now: float) -> float | None:
-        """Return when to tick if verdicts are due at these times."""
+        """Return the time of the next tick, given the times ``dues`` at which verdicts are due; None without any."""
         if self._pulse <= now:
             self._pulse = now + self._timers.pulse
         if not dues:

@@ -40,7 +40,10 @@ class ActiveProbe:
 
     @property
     def silent_helpers(self) -> list[str]:
-        """The helpers that did not even report a timeout. If they are healthy, this node may be the problem."""
+        """The helpers of an indirect probe that did not even report a timeout.
+
+        If those helpers are healthy, this node may be the problem.
+        """
         return [helper for helper in self.helpers or () if helper not in self.nacks]
 
 
@@ -70,7 +73,7 @@ class Probes:
 
     @property
     def deadline(self) -> float | None:
-        """When the first probe is due. O(n)."""
+        """The earliest deadline of the probes in flight, or None if no probe is in flight. O(n)."""
         return min((probe.due for probe in self._running.values()), default=None)
 
     def is_probing(self, target: str) -> bool:
@@ -181,7 +184,10 @@ class Rotation:
                 self._at -= 1
 
     def next(self, wanted: Callable[[str], bool]) -> str | None:
-        """Return the next member for which ``wanted`` is true, or None after as many tries as there are members."""
+        """Return the next member for which ``wanted`` is true.
+
+        Return None if no such member is found in as many tries as there are members.
+        """
         for _ in range(len(self._order)):
             if self._at >= len(self._order):
                 self._at = 0

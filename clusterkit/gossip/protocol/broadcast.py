@@ -87,5 +87,8 @@ class Broadcast:
         return News(self._me, self._spread.next_number(), 0, False, (), (Accusation(name, claim, self._me),))
 
     def pass_on(self, members: Sequence[str], news: News) -> list[str] | None:
-        """Return the members to forward the news to, or None if it is our own or was seen in its tree before."""
+        """Return the members to forward ``news`` to.
+
+        Return None if the news comes from this node, or if this node has already seen it in the same tree.
+        """
         return self._spread.pass_on(members, news.origin, news.number, news.tree)

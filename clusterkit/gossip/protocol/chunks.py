@@ -82,7 +82,10 @@ class LargeMessages:
         return self._sending[0][:_AHEAD] if self._sending else []
 
     def receive(self, piece: Piece) -> bytes | None:
-        """Take a piece; return the whole message after its last piece. Pieces out of order are dropped."""
+        """Add ``piece`` to the incoming message. Return the whole message if it is now complete, and otherwise None.
+
+        A piece that arrives out of order is dropped.
+        """
         if piece.index == 0:
             self._came, self._count = [], piece.count
         follows = piece.index == len(self._came) and piece.count == self._count

@@ -51,7 +51,10 @@ class Fanout:
         return [(name, tree) for tree in (1, 2) for name in children(members, self._me, number, tree, self._me)]
 
     def pass_on(self, members: Sequence[str], origin: str, number: int, tree: int) -> list[str] | None:
-        """Return the members to forward the news to, or None if it is our own or was seen in this tree before."""
+        """Return the members to which this node forwards the news that ``origin`` and ``number`` identify.
+
+        Return None if the news comes from this node, or if this node has already seen it in ``tree``.
+        """
         key = (origin, number, tree)
         if key in self._seen or origin == self._me:
             return None

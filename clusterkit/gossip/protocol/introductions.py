@@ -72,7 +72,7 @@ class Introductions:
         return [name for name, started in self._dialling.items() if started + _DIAL_TIMEOUT <= now]
 
     def start_next(self, now: float) -> list[str]:
-        """Return the members to dial now."""
+        """Mark as many waiting members as being dialled as the limit allows, and return their names."""
         started = []
         while self._waiting and len(self._dialling) < self._limit:
             [name] = self._rng.sample(list(self._waiting), 1)

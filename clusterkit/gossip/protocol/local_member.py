@@ -39,11 +39,11 @@ class LocalMember:
         return self._ring.announce(self._me.host, self._me.port, self._meta, self._wall())
 
     def refute(self, inc: int) -> Claim:
-        """Claim to be alive with a higher number than an accusation had."""
+        """Store and return a claim that this node is alive. ``inc`` must be higher than the accusation's number."""
         return self._set_claim(inc, self.claim.ready)
 
     def set_ready(self, ready: bool) -> Claim | None:
-        """Claim to be ready for work or not; None if nothing changes."""
+        """Store and return a claim that says whether this node is ``ready``. Return None if ``ready`` is unchanged."""
         return None if ready == self.claim.ready else self._set_claim(self.claim.inc + 1, ready)
 
     def _set_claim(self, inc: int, ready: bool) -> Claim:

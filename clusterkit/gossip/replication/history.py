@@ -69,7 +69,7 @@ class ReplicaHistory:
         return dict(self._about.get(name, _NOTHING))
 
     def incarnations(self, name: str) -> Iterable[int]:
-        """Return the incarnations of the name that have a count."""
+        """Return the incarnations of ``name`` for which this history has an event count."""
         return self._incarnations.get(name, ())
 
     def logged(self) -> Collection[str]:
@@ -125,7 +125,7 @@ class ReplicaHistory:
             self._drop(writer)
 
     def drop_name(self, name: str) -> None:
-        """Drop all that is left of a name without counts."""
+        """Drop the log entries and the floor of ``name``, which must no longer have any event counts."""
         self.forget(name)
         self._incarnations.pop(name, None)
         if floor := self.floors.pop(name, 0):

@@ -64,14 +64,21 @@ class RingMap:
         return self._siblings.get(name, _NONE)
 
     def claim(self, name: str) -> Claim:
-        """Return the current claim about a name: alive and not ready, if there is none about its incarnation."""
+        """Return the current claim about ``name``.
+
+        If no claim is stored about the incarnation in its entry, the result says that the member is alive and not
+        ready.
+        """
         stored, entry = self._claims.get(name, _NO_CLAIM), self._entries.get(name)
         if entry is None or stored.incarnation >= entry.incarnation:
             return stored
         return Claim(entry.incarnation, 0, Rank.ALIVE, ready=False)
 
     def stored_claim(self, name: str) -> Claim | None:
-        """Return the stored claim about a name; None if there is none, or its incarnation is older than the entry's."""
+        """Return the stored claim about ``name``.
+
+        Return None if no claim is stored, or if the claim is about an older incarnation than the entry of ``name``.
+        """
         entry, stored = self._entries.get(name), self._claims.get(name)
         return None if stored is None or (entry is not None and stored.incarnation < entry.incarnation) else stored
 
@@ -142,7 +149,10 @@ class RingMap:
         self._read_claim(name)
 
     def _read_claim(self, name: str) -> None:
-        """Update the digest of claims, and drop the oldest claim about invisible names if there are too many."""
+        """Update the digest of claims with the current claim about ``name``.
+
+        If too many claims are about names that are not visible, drop the oldest of those claims.
+        """
         counted = self._counted.pop(name, None)
         if counted is not None:
             self.claims_digest ^= hash64("claim", name, *map(int, counted))

@@ -180,7 +180,7 @@ class Replica:
         return retired if raises_floor and writer != retired else None
 
     def _incorporate(self, change: Change, wall: float) -> list[Change]:
-        """Join one change; return the changes that waited for it."""
+        """Merge ``change`` into this replica, and return the parked changes that were waiting for it."""
         name, context = change.name, change.context
         siblings = self._joined(name, change.siblings, lambda writer, n: context.get(writer, 0) >= n, wall)
         risen = change.floor > self.history.floors.get(name, 0)
@@ -251,7 +251,10 @@ class Replica:
     def _joined(
         self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Writer, int], bool], wall: float
     ) -> Mapping[Dot, Entry]:
-        """Join our siblings of a name with the other side's, whose known events are given by ``covers``."""
+        """Return the join of our siblings of ``name`` with ``theirs``, the siblings of another replica.
+
+        ``covers(writer, n)`` says whether the other replica knows the n-th event of a writer.
+        """
         ours = self.map.siblings(name)
         if ours.keys() == theirs.keys():
             return ours
@@ -274,7 +277,7 @@ class Replica:
         self.map.set_siblings(name, siblings)
 
     def _follow(self, entry: Entry, wall: float) -> None:
-        """Let the hybrid clock follow the stamps of others (R2a)."""
+        """Advance the hybrid clock to the stamps in another replica's ``entry``, and record the clock skew (R2a)."""
         for stamp in (entry.announced, entry.weighed):
             self.skew = max(self.skew, self._hlc.observe(stamp.time, wall))
 

@@ -95,7 +95,10 @@ class RingState(Replica):
         return self.map.view
 
     def verdict(self) -> Verdict:
-        """Return whether this process is a member, according to the state that it has received so far (R11)."""
+        """Return whether this process is in the ring, removed, superseded or not announced yet (R11).
+
+        The verdict rests on the state that this process has received so far.
+        """
         if self.fence(self.me.name) >= self.me.incarnation:
             return Verdict.REMOVED
         if self.known(self.me.name) > self.me.incarnation:
@@ -114,7 +117,10 @@ class RingState(Replica):
         return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
 
     def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
-        """Add a node on a user's request, with a lower incarnation than any process that will join (R6a)."""
+        """Add a node on a user's request, and return the change.
+
+        The entry gets a lower incarnation than any process that will join under ``name`` (R6a).
+        """
         if name in self:
             raise UsageError(f"{name!r} is already a member")
         if (removed := max(self.fence(name), self.history.current.horizon)) == _TOP_INCARNATION:
@@ -220,11 +226,11 @@ class RingState(Replica):
     # -- agreement on retirement (R9)
 
     def retire(self) -> Change | None:
-        """Retire the counts of this name's older incarnations.
+        """Retire the event counts of this node's older incarnations, and return the change.
 
-        Returns None if there are none, or if this process is not in the ring. It also does so if some member has not
-        reported since the view last changed, because events of those incarnations that only that member knows would
-        be lost.
+        Return None if there are no such counts, or if this process is not in the ring. Also return None if some member
+        has not reported since the view last changed: that member may be the only one that knows some events of the
+        older incarnations, and those events would be lost.
         """
         name, incarnation = self.me
         old = [Writer(name, known) for known in self.history.incarnations(name) if known < incarnation]
@@ -272,11 +278,11 @@ class RingState(Replica):
         return is_true and writers <= MAX_NAMES and known + added <= 8 * MAX_NAMES
 
     def full_for(self, joining: Writer, change: Change | None) -> Full:
-        """Return the full state for a node that joins with that change about itself.
+        """Return the full state to send to the node ``joining``, which has sent ``change`` about itself.
 
-        If its incarnation is below the horizon, or it has restored the state of a forgotten incarnation, the state
-        gets a fence for it. A node of any release then starts again above the fence, without what it has restored
-        (R12).
+        If the node's incarnation is below the horizon, or the node has restored the state of a forgotten incarnation,
+        the result includes a fence for the node's name. A node of any release then restarts above the fence, without
+        the state that it has restored (R12).
         """
         full, clock = self.full(), self.history.current
         writers = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]
@@ -289,5 +295,5 @@ class RingState(Replica):
         return self.history.clock()
 
     def lacks(self, clock: Clock) -> bool:
-        """Return whether that clock covers an event that is not known here."""
+        """Return whether ``clock`` covers an event that this node does not know."""
         return not self.history.covers_clock(clock)
