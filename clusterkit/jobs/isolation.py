@@ -36,7 +36,10 @@ class Isolation(Protocol):
         """Move the rows that this thread has committed to an outbox of Django."""
 
     def run_call(self, call: Callable[[], T], refresh: Callable[[T], object] | None = None) -> T:
-        """Make a blocking call. An eager queue then runs the jobs that it wrote, and calls ``refresh(result)``."""
+        """Run the blocking function ``call``, and return its result.
+
+        An eager queue then runs the jobs that ``call`` has written, and calls ``refresh(result)``.
+        """
 
 
 current: Isolation | None = None

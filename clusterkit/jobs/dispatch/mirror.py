@@ -57,10 +57,10 @@ class Mirror:
         self._warnings = WarningLimit()
 
     def apply(self, key: str, packed: bytes | None) -> bool:
-        """Take a change of one of `KINDS`, and return whether it calls for a review.
+        """Apply a change of a record of one of the `KINDS`, and return whether the dispatcher needs to run a review.
 
-        A review costs time in proportion to the workers, so a mere renewal of a live worker's lease calls for none. The
-        exception is the oldest lease, whose renewals cause a review at regular intervals.
+        A review costs time in proportion to the number of workers, so the mere renewal of a live worker's lease does
+        not cause a review. The exception is the oldest lease, whose renewals cause reviews at regular intervals.
         """
         kind, _, name = key.partition("/")
         former = self.leases.get(name)

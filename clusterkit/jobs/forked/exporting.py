@@ -32,7 +32,7 @@ class Exporting:
         self._paid_at = 0.0  # in `machine_time`: when the waiting so far will be within its share
 
     def begin(self, *, has_failed: bool) -> bool:
-        """Ask for an export of the spans that have ended. Return whether to `wait` for it."""
+        """Request an export of the ended spans, and return whether the caller should `wait` for the export."""
         if not EXPORTERS:
             return False
         with self._changed:

@@ -64,7 +64,7 @@ class Loggers(NamedTuple):
 
     @classmethod
     def here(cls) -> "Loggers":
-        """Describe this process."""
+        """Return the current settings of all loggers in this process."""
         by_name = {
             log.name: (
                 log.level,
@@ -77,9 +77,9 @@ class Loggers(NamedTuple):
         return cls(logging.root.manager.disable, by_name)
 
     def imitate(self) -> list[logging.Handler]:
-        """Give this process the worker's loggers, whatever imports have done to them.
+        """Apply the worker's logger settings to this process, overriding whatever imports have configured.
 
-        Return the handlers to `forward`.
+        Return the stand-ins for the worker's handlers, which the caller passes to `forward`.
         """
         logging.disable(self.disabled_level)
         for name, (level, propagate, disabled, handlers) in self.by_name.items():

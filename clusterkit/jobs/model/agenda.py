@@ -26,13 +26,13 @@ class Agenda:
 
     @property
     def next_at(self) -> float:
-        """The first time at which there is something to do."""
+        """The earliest time at which a schedule is due; minus infinity if changed schedules need planning."""
         if self._changed:
             return -inf
         return self._order[0][0] if self._order else inf
 
     def put(self, name: str, at: float) -> None:
-        """Set the time of a name. Infinity removes it."""
+        """Record that the schedule ``name`` is due at the time ``at``. If ``at`` is infinity, remove the schedule."""
         if name in self._times:
             self._order.remove((self._times.pop(name), name))
         if at < inf:

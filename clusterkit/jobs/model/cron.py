@@ -141,7 +141,7 @@ class Declared(NamedTuple):
 
 
 def declared_schedules(workers: Mapping[str, WorkerRecord]) -> dict[str, Declared]:
-    """Return the schedules that some workers declare, by name."""
+    """Return the schedules that any of ``workers`` declares, by schedule name."""
     found: dict[str, list[tuple[float, str, Declaration]]] = {}
     for worker, record in workers.items():
         for name, declaration in record.schedules.items():
@@ -166,7 +166,7 @@ class Marks(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The stored field."""
+        """The text that is stored in the ``job`` field of the schedule's record."""
         return "\t".join(map(str, self)) if self.noticed or self.reached else self.job
 
 
@@ -186,9 +186,10 @@ class Plan(NamedTuple):
 
 
 def redefine(stored: ScheduleRecord | None, declared: Declaration, now: float) -> ScheduleRecord | None:
-    """Return the record for a new or changed schedule; None if the stored one fits.
+    """Return the record to store for a new or changed schedule, or None if ``stored`` matches ``declared``.
 
-    A changed timing or zone counts from now on, so that a deploy does not cause a run. So does the end of a pause.
+    After a change of the timing or zone, occurrences count from ``now``, so that a deploy does not cause a run. They
+    also count from ``now`` after the end of a pause.
     """
     rule, text = rule_of(declared.expression), (declared.expression, declared.timezone)
     if stored is None:
@@ -220,10 +221,10 @@ def plan(
     is_busy: bool,
     turn: Turn = Turn(),  # noqa: B008 - it is immutable
 ) -> Plan:
-    """Decide the next step of a schedule.
+    """Return the `Plan` for a schedule's next step: the record to store, and whether to enqueue a job.
 
-    ``since`` is the time since which running members have declared it, and ``is_busy`` says whether its last job is
-    unfinished.
+    ``since`` is the time since which running members have declared the schedule, and ``is_busy`` says whether the
+    schedule's last job is unfinished.
     """
     # A new or changed schedule is only stored in this step, and a paused schedule enqueues nothing.
     rule, record = rule_of(declared.expression), redefine(stored, declared, now)
@@ -303,11 +304,12 @@ def is_leftover(run: JobRecord, declared: Declaration, workers: Iterable[WorkerR
 
 
 def propose(name: str, declared: Declaration, occurrence: float, token: str) -> JobRecord:
-    """Return the job of an occurrence, as a proposal.
+    """Return the record of a proposed job for one ``occurrence`` of a schedule.
 
-    Release 0.3.0 would drop the newer options of a proposal that it completes. But it leaves a proposal alone if that
-    seems to lie beyond the cursor, and the schedule does not name its token. So a proposal with needs is ``enqueued``
-    in the far future and has its real time in ``due``, and `approval` adds a ``+`` to its token.
+    Release 0.3.0 would drop the newer options of any proposal that it completes. But that release ignores a proposal if
+    the proposal seems to lie beyond the schedule's cursor, and the schedule does not name the proposal's token. So a
+    proposal with needs is ``enqueued`` in the far future and has its real time in ``due``, and `approval` adds a ``+``
+    to its token.
     """
     rule, packed = rule_of(declared.expression), (declared.args, declared.kwargs)
     record = JobRecord(declared.job, PROPOSED, *packed, declared.priority, occurrence, schedule=name, token=token)

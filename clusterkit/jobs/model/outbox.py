@@ -43,7 +43,7 @@ class Placeholder(NamedTuple):
 
 
 def new_row(job_id: str, record: JobRecord, chance: bytes) -> Row:
-    """Return the row of a prepared job. ``chance`` has up to 12 bytes that make its id unique."""
+    """Return the outbox row of a prepared job. ``chance`` has up to 12 random bytes that make the row's id unique."""
     return Row(f"{round(record.enqueued * 1e6):0{_TIME_DIGITS}x}{chance.hex()}", job_id, packb(dump(record)))
 
 
@@ -56,7 +56,7 @@ def time_of(row_id: str) -> float:
 
 
 def hold(record: JobRecord, placeholder: Placeholder) -> JobRecord:
-    """Return the placeholder of a job."""
+    """Return a tentative copy of ``record`` whose token names ``placeholder``."""
     return propose(record, HELD + " ".join(placeholder))
 
 

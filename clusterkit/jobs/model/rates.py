@@ -28,10 +28,10 @@ class Block(NamedTuple):
 
 
 def apply_block(block: Block, holders: Holders, wall: float) -> Holders | None:
-    """Return the record after a block; None if nothing has to be written.
+    """Return ``holders`` with the changes in ``block`` applied, or None if nothing has to be written.
 
-    Giving a token back always writes. The new version defeats an earlier write whose outcome is unknown, which could
-    otherwise still add that token.
+    Giving a token back always causes a write. The record's new version makes an earlier write with an unknown outcome
+    fail, which could otherwise still add that token.
     """
     holders = holders.without(block.unused.__contains__, wall, 0.0)
     for token, started_by in block.started.items():

@@ -57,12 +57,12 @@ class StepOrder:
 
     @property
     def has_turns(self) -> bool:
-        """Whether a call with a position has yet to return, or to be passed over."""
+        """Whether any call that has a position has neither returned nor been passed over yet."""
         return bool(self._queue)
 
     @property
     def has_ends(self) -> bool:
-        """Whether a wait has ended that has no position yet."""
+        """Whether any wait has ended and has not been given a position yet."""
         return bool(self._fresh)
 
     @property
@@ -76,14 +76,17 @@ class StepOrder:
     # -- what the branches do
 
     def begin(self, key: str) -> None:
-        """Note that a call has begun. If it was passed over, the history continues from there."""
+        """Record that the call ``key`` has begun.
+
+        If that call was passed over earlier, the replay of the history continues from the call's position.
+        """
         if (position := self._positions.get(key)) is not None:
             self._begun.add(key)
             while self._passed and self._passed[-1][0] >= position:
                 self._queue.add(self._passed.pop())
 
     def place(self, key: str, wall: float) -> float:
-        """Give a position to a step that has just ended, before it is stored."""
+        """Give a position to the step ``key``, which has just ended and is not stored yet. Return the position."""
         self.leave(key)
         return self._add(key, wall - self._lag)
 
@@ -100,7 +103,10 @@ class StepOrder:
         return position
 
     def ready(self, key: str) -> bool:
-        """Note that a call could return. Return False if it has no position, and so need not wait for a turn."""
+        """Record that the call ``key`` is ready to return, and return whether it has to wait for its turn.
+
+        A call without a position need not wait.
+        """
         if key in self._positions:
             self._ready.add(key)
         return key in self._positions
@@ -125,11 +131,14 @@ class StepOrder:
     # -- deciding
 
     def next(self, wall: float, quiet: float, *, is_running: bool, is_looking: bool, is_leaving: bool) -> Turn | float:
-        """Return the call that returns now, or else the seconds after which to ask again if nothing happens.
+        """Return the `Turn` of the call that may return now, or else the seconds after which to call `next` again.
 
-        Ask only when the function has had time to react to the last turn. ``quiet`` is the time since any call began or
-        ended. ``is_running`` says whether a step runs, and ``is_looking`` whether a wait may be about to report its
-        end. While the job ``is_leaving`` its worker, its clock stands still.
+        That delay applies if nothing happens in the meantime. Call `next` only when the job's function has had time to
+        react to the last turn.
+
+        ``quiet`` is the time since any call began or ended. ``is_running`` says whether a step is running, and
+        ``is_looking`` whether a wait may be about to report its end. ``is_leaving`` says that the job is leaving its
+        worker, and the job's clock then stands still.
         """
         while self._queue and (key := self._queue[0][1]) not in self._begun:
             pause = min(self._history[key][1] * _MARGIN, _LONGEST_PAUSE)

@@ -46,7 +46,7 @@ def enqueued_time(record: JobRecord) -> int:
 
 
 def time_place(job_id: str, record: JobRecord) -> TimePlace:
-    """Return the place of a job."""
+    """Return a job's place in the order by time: when the job was enqueued, and then its id."""
     return TimePlace(enqueued_time(record), f"{job_id}/")
 
 

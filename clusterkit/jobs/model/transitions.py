@@ -71,7 +71,7 @@ def ttl_of(record: JobRecord) -> float | None:
 
 
 def is_held_by(record: JobRecord, token: str) -> bool:
-    """Return whether an attempt is the current one of a job."""
+    """Return whether the job is running, and its current attempt has ``token``."""
     return record.state == RUNNING and record.token == token
 
 
@@ -147,7 +147,10 @@ def progress(record: JobRecord, *, resets_retries: bool) -> JobRecord:
 
 
 def as_child(record: JobRecord, parent_id: str, parent: JobRecord) -> JobRecord:
-    """Make a new job a child, which takes its parent's place unless it has to keep the order of a key."""
+    """Return ``record`` as a child of the job ``parent``.
+
+    The child takes its parent's place in the queue, unless it has a concurrency key, whose jobs must stay in order.
+    """
     if record.key or parent.place >= record.enqueued:
         return record._replace(parent=parent_id)
     return record._replace(parent=parent_id, enqueued=parent.place, created=record.enqueued)
@@ -207,7 +210,10 @@ def release(record: JobRecord) -> JobRecord:
 
 
 def abandon(record: JobRecord, now: float) -> JobRecord:
-    """End an attempt that has started, and whose living worker cannot record how it ends."""
+    """End an attempt that has started, when its worker is alive but cannot record the outcome.
+
+    The returned job is back in the queue, or has failed if the attempt must not be repeated.
+    """
     if not record.token.endswith(ONCE):
         return release(record)
     error = f"WorkerLost: {member_of(record.worker)} stopped at its job_drain_timeout, or a failover lost the outcome"
@@ -229,10 +235,10 @@ def reconsider(record: JobRecord, fingerprint: str) -> JobRecord:
 
 
 def after_attempt(record: JobRecord, fingerprint: str, deadline: float, now: float) -> JobRecord:
-    """Adjust the record at the end of an attempt of a job whose arguments have been refused, now or earlier.
+    """Return the record after an attempt of a job whose arguments were refused in this or an earlier attempt.
 
-    If they fit the version ``fingerprint``, all refusals are forgotten. If not, the job fails once ``deadline`` has
-    passed.
+    If the arguments fit the function's version ``fingerprint``, all refusals are forgotten. Otherwise the job fails
+    once ``deadline`` has passed.
     """
     if fingerprint not in record.avoid.split():
         return record._replace(avoid="", unfit_since=0.0)

@@ -58,7 +58,7 @@ class Reach(NamedTuple):
         return self.run(work)
 
     def current_producer(self) -> Producer:
-        """Return the producer that `run` leads to now, and open its node or client if necessary."""
+        """Return the producer that `run` currently passes to its work, and open its node or client if necessary."""
         return self.run(lambda producer: asyncio.sleep(0, producer))
 
 
@@ -94,10 +94,11 @@ class ToStoreBlocking(Destination):
         self._reach = reach
 
     async def write(self, jobs: Prepared) -> list[Added]:
-        """Store the jobs.
+        """Store ``jobs``, and return what has become of each job.
 
-        A single job is written by this thread, if it can. A batch goes to the queue's event loop, where its writes
-        share commits, and so does a unique job, because calls for one key wait for each other there.
+        The calling thread writes a single job itself if possible. A batch goes to the queue's event loop, where its
+        writes share commits. A unique job goes there too, because calls for the same key wait for each other on that
+        loop.
         """
         job_id, record = jobs[0]
         if self._reach.store is None or len(jobs) > 1 or record.is_unique:

@@ -34,7 +34,10 @@ class PendingHandle(JobHandle[R_co]):
         return False
 
     async def result(self, timeout: Duration | None = None) -> R_co:
-        """Wait for the job and return its result. Without a ``timeout``, the job has a minute to arrive."""
+        """Wait for the job and return its result.
+
+        If ``timeout`` is None, the job must arrive in the queue within a minute.
+        """
         seconds, began = None if timeout is None else check_stored_seconds("timeout", timeout), now()
         if await self._arrives(seconds or LONG_WAIT):
             return await super().result(seconds and max(0.1, round(seconds - (now() - began), 1)))

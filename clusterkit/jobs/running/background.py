@@ -19,7 +19,7 @@ class Background:
         self._errors: list[BaseException] = []
 
     def start(self, function: Callable[[], object]) -> None:
-        """Have a function called in a copy of the caller's context."""
+        """Call ``function`` in the background thread, in a copy of the caller's context."""
         self._thread.start(partial(copy_context().run, self._call, function))
 
     def _call(self, function: Callable[[], object]) -> None:

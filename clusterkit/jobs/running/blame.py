@@ -35,7 +35,7 @@ class Failures:
         return bool(self._errors)
 
     def begin(self, key: str, work: Work) -> Description:
-        """Note that a call is made, and return what it looks like now."""
+        """Record a call of the step ``key``, and return a description of its function and current arguments."""
         name, number = split_key(key)
         self._calls[name] = number
         call = work.describe()
@@ -55,7 +55,7 @@ class Failures:
             self._unrepeated.setdefault(name, {}).setdefault(call.bucket(), []).append((key, call))
 
     def blame(self, error: BaseException) -> Blame:
-        """Describe how the exception of the function relates to the failures."""
+        """Return a `Blame` that says how ``error``, raised by the job's function, relates to the failed steps."""
         errors = self._errors.copy()
         raised_ids, chained_ids = {*map(id, _raised_by(error))}, {*map(id, chain_of(error))}
         raised = {key for key, failure in errors.items() if not raised_ids.isdisjoint(map(id, leaves_of(failure)))}

@@ -32,7 +32,10 @@ def like_a_request(*, keeps: bool = True) -> AbstractContextManager[None]:
 
 
 def with_own_connections(*, keeps: bool = True) -> AbstractContextManager[None]:
-    """Do what `like_a_request` does for code in a thread or on a loop of its own, to which nobody lends connections."""
+    """Return a block like that of `like_a_request`, for code that has its own database connections.
+
+    Such code runs in a thread or on an event loop of its own, and does not borrow connections from other code.
+    """
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None or not sys.modules["django.conf"].settings.configured:
         return nullcontext()

@@ -52,9 +52,9 @@ class Observer(Protocol):
         """Note that the hooks have been entered."""
 
     def calling(self) -> bool:
-        """Note that only the call of the function is left, and return whether that may still happen.
+        """Record that the job's function is about to be called, and return whether the call may still go ahead.
 
-        Only a job with a rate limit reports this.
+        This is called only for a job with a rate limit.
         """
 
     def failed(self, outcome: Outcome) -> None:
@@ -117,14 +117,17 @@ class Invocation(NamedTuple):
         return self._returned(result)
 
     def _leave_hooks(self, outcome: Outcome) -> Outcome:
-        """Return a success. Report a failure, and raise its exception for the hooks to see."""
+        """Return a successful ``outcome``. Report a failed outcome, and raise its exception for the hooks."""
         if outcome.error is None:
             return outcome
         self.observer.failed(outcome)
         raise outcome.error
 
     def _left_hooks(self, outcome: Outcome | None, error: BaseException, waiting: hooks.Wait) -> Outcome:
-        """Return the outcome after an exception has come out of the hooks. A hook may have raised it itself."""
+        """Return the attempt's outcome after ``error`` has propagated out of the hooks.
+
+        ``error`` is either the exception in ``outcome``, or an exception that a hook has raised.
+        """
         if outcome is None or error is not outcome.error:
             outcome = self._raised(error)
         _drop_own_frames(error)
@@ -178,7 +181,7 @@ class Invocation(NamedTuple):
         return hooks.running(self.work(), wait=waiting)
 
     def enter(self) -> None:
-        """Mark the current context as that of this attempt."""
+        """Make this attempt the current job in the current `contextvars` context."""
         CURRENT.set(self.job)
         if self.record.headers:
             self.job.headers = dict(self.record.headers)
@@ -204,7 +207,7 @@ class Invocation(NamedTuple):
         return Outcome(partial(transitions.give_up, **details), error)
 
     def _returned(self, result: Any) -> Outcome:
-        """Pack a result.
+        """Pack the function's ``result``, and return the outcome of the attempt.
 
         If the result cannot be stored, the job is not retried, since that would only repeat the side effects.
         """

@@ -121,19 +121,25 @@ class Run:
 
     @property
     def _is_reacting(self) -> bool:
-        """Whether a call has just returned, so that the function now acts on that and not on a timer."""
+        """Whether a call has just returned, so that the job's function is reacting to the call, not to a timer."""
         return wall_time() - self._returned_at <= _MOMENT
 
     # -- all calls
 
     def begin(self, key: str, step: Step, work: Work, *, is_nested: bool) -> Call:
-        """Note a call when it is made, since the task that awaits it may start later."""
+        """Record a call at the moment when the job's function makes it, and return its `Call`.
+
+        This cannot wait until the call is awaited, because the task that awaits the call may start later.
+        """
         pause = 0.0 if self._is_reacting else wall_time() - self._began
         begun = self._failures.begin(key, work)
         return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun)
 
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
-        """Await ``perform(call)`` unless the run is over, and then remove the call from those that are under way."""
+        """Return the result of ``perform(call)``, and then remove ``call`` from the calls that are under way.
+
+        If the run is over, raise `asyncio.CancelledError` instead of performing the call.
+        """
         is_open = call.takes_turns
         call.takes_turns = is_open and running_loop() is self._branches.loop
         try:
@@ -346,9 +352,9 @@ class Run:
         return self._branches.locks.setdefault(call.step.channel, asyncio.Lock()) if call.takes_turns else None
 
     async def _start(self, call: Call, awaited: Sleep) -> tuple[Step, End | None]:
-        """Store a wait if it is new, and look whether it has ended.
+        """Store a wait if it is new, and return its step and its `End`, which is None if no end was found.
 
-        Children are started even if their branch is cancelled meanwhile. Otherwise a later run might start them.
+        Child jobs are started even if their branch is cancelled meanwhile. Otherwise a later run might start them.
         """
 
         async def start() -> tuple[Step, End | None]:
@@ -402,9 +408,10 @@ class Run:
         await (self._branches.hold_back(call.key) if wait is None else self._branches.park(call.key, wait))
 
     def _suspend(self, others: list[Step] | None = None) -> None:
-        """Mark the job as suspended, and interrupt the calls that are waiting, so that its function ends.
+        """Mark the job as suspended, and interrupt the calls that are waiting, so that the job's function ends.
 
-        A call that takes no turns gives its own waits as ``others``, and raises `Suspended` itself.
+        A call that does not take turns with other calls passes its own waits as ``others``, and raises `Suspended`
+        itself.
         """
         if self.is_suspended:
             return

@@ -60,9 +60,9 @@ class SoftLimit:
         self._on_reached()
 
     def call(self, function: Callable[[], T]) -> T:
-        """Call a plain function under the limit.
+        """Call a plain ``function`` under the soft time limit, and return its result.
 
-        No limit applies in a simulation or outside the main thread. Only tests call it there.
+        No limit applies in a simulation or outside the main thread. Only tests call this method in those cases.
         """
         if self._left is None or threading.current_thread() is not threading.main_thread() or is_simulated():
             return function()

@@ -85,7 +85,7 @@ class Packer:
         self._parts = _MAX_PARTS
 
     def pack(self, error: BaseException) -> bytes:
-        """Return the stored form."""
+        """Return ``error`` as the bytes that are stored for a failed step."""
         return encode(self._fields(error, 0, self.lost))
 
     def _fields(self, error: BaseException, depth: int, lost: list[str]) -> dict[str, Any]:
