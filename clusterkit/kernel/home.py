@@ -69,5 +69,5 @@ class Home:
         self.thread = 0
 
     def give_up(self) -> None:
-        """Refuse everything in a forked child."""
+        """Make all further use of the node fail. Call this in a forked child process."""
         self.thread = 0

@@ -94,7 +94,11 @@ def _of_future(future: Any, limit: float, depth: int) -> Waiting | None:
 
 
 def _of_all(futures: Iterable[Any], limit: float, depth: int) -> Waiting | None:
-    """Combine the parts of a wait. The loosest part decides, because it may be the part in the cycle and ends soon."""
+    """Return how a wait for several ``futures`` waits for actors, or None if none of them does.
+
+    The result is the greatest `Waiting` among the futures, because the future that waits most loosely may be the one in
+    the cycle, and may end soon.
+    """
     parts = (_of_future(future, limit, depth - 1) for future in futures)
     return max((part for part in parts if part is not None), default=None)
 
@@ -127,7 +131,7 @@ def _of_task(task: asyncio.Task[Any], limit: float, depth: int) -> Waiting | Non
 
 
 def _blocks_of(call: SuspendedCall, limit: float) -> Iterator[Waiting]:
-    """Find the short timeout blocks that a coroutine is in."""
+    """Yield a `Waiting` for each active ``asyncio.timeout`` or short `deadline` block that a coroutine is in."""
     for block in call.held_objects():
         if type(block) is deadline and block.expires_at < now() + limit:
             yield Waiting.UNTIL_DEADLINE

@@ -30,7 +30,7 @@ class Relayed:
             call.link.detour.serves_clients = True
 
     def withdraw(self) -> bool:
-        """Take the message back and cancel its task, if no handler can have begun. Return whether that was so."""
+        """Take the message back and cancel its task, if no handler can have begun. Return whether it was taken back."""
         call = self.call
         if self.task.done() or self.task.cancelling():
             return False

@@ -68,7 +68,10 @@ class StoredHeaders(Remains, Mapping[str, Any]):
 
 
 def pack_remains(value: Any, error: BaseException) -> list[Any]:
-    """Return the stored form of an argument or attribute of an exception. Release 0.4.0 ignores its fourth part."""
+    """Return the stored form of ``value``, which is an argument or attribute of the exception ``error``.
+
+    The result is a list. Its optional fourth element holds HTTP headers, and release 0.4.0 ignores that element.
+    """
     numbers = {}
     with suppress(Exception):
         public = ((key, part) for key, part in vars(value).items() if key.isidentifier() and key[0] != "_")

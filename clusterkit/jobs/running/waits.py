@@ -62,7 +62,7 @@ class Sleep:
         """Return the result of the ended wait for the job's function. A sleep has none."""
 
     def give_up(self) -> bool:
-        """Note that the wait was cancelled. Return whether other waits should look again."""
+        """Note that this wait was cancelled. Return whether the other waits should check again if they have ended."""
         return False
 
 
@@ -88,7 +88,7 @@ class Children(Sleep):
         self._results = Results(kind.function)
 
     async def start(self, key: str, step: Step) -> Step:
-        """Store the step with the records of its children."""
+        """Store ``step`` with the records of its children, and return the stored step."""
         kind = self._kind
         step = self._timed(step)._replace(annotation=self._results.annotation, job=kind.name)
         with hooks.sending(hooks.Work("job", kind.name)) as headers:
@@ -103,7 +103,10 @@ class Children(Sleep):
         return stored
 
     async def look(self, key: str, _step: Step, _overview: Overview) -> End | None:
-        """Start the children that need it, and return how they have ended, if all have or their time is over."""
+        """Start the children that have yet to be started, and return how the wait has ended.
+
+        Return None while some children are unfinished and the timeout has not passed.
+        """
         end: End | None = await self._ask("children", key)
         return end
 
@@ -133,7 +136,10 @@ class Value(Sleep):
         return await super().start(key, step._replace(annotation=self._expected.annotation))
 
     async def look(self, _key: str, step: Step, overview: Overview) -> End | None:
-        """Reserve a value that was sent in time. Without one, return a `TimeoutError` once the time is over."""
+        """Reserve a value that was sent before the timeout, and return an `End` with that value.
+
+        If there is no such value, return None until the timeout has passed, and then an `End` with a `TimeoutError`.
+        """
         if step.ended:
             return End(step.ended, (step.result,))
 
@@ -172,7 +178,10 @@ class Value(Sleep):
         return None if problem else packed
 
     def described(self, step: Step, end: End | None) -> Step:
-        """Return the step with the value that it has taken, or else with the number and shape of the awaited value."""
+        """Return ``step`` as it should be stored: with the received value, if the wait has ended with a value.
+
+        While ``end`` is None, the step gets the number and the shape of the awaited value instead.
+        """
         if end is None:
             return step._replace(slot=self._slot, annotation=self._expected.annotation, result=self._expected.shape)
         return step if end.error else step._replace(slot=self._slot, result=end.results[0])

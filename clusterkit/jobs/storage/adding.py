@@ -70,7 +70,10 @@ class Adder:
         self._longest: dict[str, JobRecord] = {}  # for each pointer, the call under way that expires last
 
     async def add(self, job_id: str, record: JobRecord) -> Added:
-        """Enqueue a job, unless its id exists or a waiting job holds its key."""
+        """Enqueue a job, unless ``job_id`` exists or a waiting job holds the same unique key.
+
+        Return the id of the job that will do the work, and whether the new job was a duplicate.
+        """
         if not record.needs:
             return Added(job_id, not await self._table.add(job_id, record))
         began = wall_time()
@@ -186,7 +189,9 @@ class Adder:
     async def _perform(
         self, step: Step, key: _Key, job_id: str, record: JobRecord, own: Stored | None, later: _Call | None
     ) -> Added | None:
-        """Make the writes of a step. Return the job that does the work, or None to look again. Raises `Conflict`.
+        """Make the store writes that ``step`` requires, and return the job that will do the work.
+
+        Return None if the caller must read the unique key again. Raises `Conflict`.
 
         Of concurrent replacements from one producer, only the latest is written, and each of the others waits for its
         ``later`` call. In the same way, one write extends the deadline for all concurrent calls.

@@ -51,7 +51,10 @@ class Expiry:
             await self._table.store.put(_notice_of(job_id, record), wall_time())
 
     async def announce_again(self, job_id: str, record: JobRecord, began: float) -> None:
-        """Write a notice again if storing its job, since ``began``, took so long that a sweep may have deleted it."""
+        """Repeat `announce` if storing the job took so long that a sweep may have deleted the first notice.
+
+        ``began`` is the wall time at which storing the job began.
+        """
         if wall_time() > began + _IN_FLIGHT / 2:
             with suppress(ClusterError):  # the job is stored, so its producer must not see an error
                 await self.announce(job_id, record)
@@ -61,7 +64,10 @@ class Expiry:
         await self._table.store.delete(_notice_of(job_id, record))
 
     async def read(self, job_id: str) -> Stored | None:
-        """Return a job; None if it does not exist. A proposal is settled first, and an overdue job is dropped."""
+        """Return a job, or None if it does not exist.
+
+        A job that a schedule has proposed goes through `settle_proposal` first, and an overdue job is dropped.
+        """
         stored = await settle_proposal(self._table, job_id)
         if stored is None or not stored.record.expires:
             return stored
@@ -119,7 +125,10 @@ class Expiry:
                 await wait_for_event(self._has_earlier, min(left, _LONGEST_PAUSE) + 0.001)
 
     async def sweep(self, timeout: float = inf) -> float:
-        """Go through the notices that may be due, for about ``timeout`` seconds at most. Return when to do so again."""
+        """Review the notices that may be due, and return the wall time at which the next sweep is due.
+
+        The sweep stops after about ``timeout`` seconds.
+        """
         due: dict[str, float] = {}
         next_at, deadline = inf, now() + timeout
         async for key, written in self._table.store.items(NOTICES):
@@ -132,9 +141,9 @@ class Expiry:
         return min(next_at, await self._review(due)) if due else next_at
 
     async def _review(self, notices: dict[str, float]) -> float:
-        """Drop the overdue jobs of some notices, and delete the notices that are no longer needed.
+        """Drop the overdue jobs that ``notices`` refer to, and delete the notices that are no longer needed.
 
-        Return when to look at the remaining notices.
+        Return the earliest deadline of the remaining notices, or infinity if none remains.
         """
         ids = {key: key.split("/", 2)[2] for key in notices}
         jobs = await self.current(await self._table.read_many([*dict.fromkeys(ids.values())]))

@@ -35,7 +35,7 @@ class SentValue(NamedTuple):
 
 
 def address_of(name: str, slot: int) -> str:
-    """Return what identifies the n-th value of a name within its job."""
+    """Return the address, within its job, of the value that was sent under ``name`` with the number ``slot``."""
     return f"{_hashed(name)}/{slot}"
 
 

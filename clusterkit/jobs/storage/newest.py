@@ -69,7 +69,10 @@ class NewestFirst:
         return time_place(after, stored.record)
 
     async def _sort(self, before: TimePlace, limit: int) -> list[TimePlace]:
-        """Read all matching records, and return up to ``limit`` of the newest places that are older than ``before``."""
+        """Read all matching records, and return the `TimePlace` of each of the newest jobs older than ``before``.
+
+        The result has at most ``limit`` elements, newest first.
+        """
         newest: list[TimePlace] = []
         last: str | None = ""
         while last is not None:

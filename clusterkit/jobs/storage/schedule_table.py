@@ -62,9 +62,11 @@ class ScheduleTable:
 
 
 async def settle_proposal(table: JobTable, job_id: str) -> Stored | None:
-    """Return a job. If it is a proposal and its schedule has decided, enqueue or delete it first.
+    """Return a job, or None if it does not exist, after resolving it if it is a schedule's proposal.
 
-    Every reader has to do this, because a schedule shows the id of an occurrence's job as soon as it has decided.
+    A proposal is enqueued if its schedule has accepted it, deleted if the schedule has not, and unchanged while the
+    schedule has yet to choose. Every reader has to do this, because a schedule shows the id of an occurrence's job as
+    soon as it has accepted the proposal.
     """
     while (stored := await table.read(job_id)) is not None and (proposal := stored.record).state == PROPOSED:
         schedule, _ = await ScheduleTable(table.store).read(proposal.schedule)

@@ -84,7 +84,7 @@ class TimeIndex:
         return self._is_usable
 
     async def keep_up(self, deadline: float, *, creates: bool, will_trim: bool) -> None:
-        """Follow the log before it is trimmed, unless another member has just done so."""
+        """Update the index from the change log before the log is trimmed, unless another member has just done so."""
         if await self.is_usable(creates=creates):
             _, summary = await self._read_summary()
             if summary.scanned is not None or not 0 <= wall_time() - summary.caught_up_at < _FRESH:

@@ -53,10 +53,10 @@ class Waking:
         self._store = table.store
 
     async def words_for(self, generation: str, token: str, waits: Iterable[Step]) -> str:
-        """Return the ``waits_for`` of an attempt that ends at these waits.
+        """Return the record's ``waits_for`` field for an attempt that is suspended at ``waits``.
 
-        A wait for a value is given as `Value.described` returns it. This also stores the shapes, and a list that is too
-        long for the record.
+        A wait for a value must be given as `Value.described` returns it. This also stores the shapes of the awaited
+        values, and stores the list of waits separately if it is too long for the record.
         """
         words, shapes = [], {}
         for step in waits:
@@ -81,11 +81,14 @@ class Waking:
         return [word for word in words if word != _LINGERING]
 
     async def waits_without(self, record: JobRecord, group: str) -> bool:
-        """Return whether a job is suspended, and a group of its children is not among its waits."""
+        """Return whether a job is suspended, but is not waiting for its children in ``group``."""
         return record.state == WAITING and bool(record.waits_at) and {group, _ALL}.isdisjoint(await self._words(record))
 
     async def types_for(self, record: JobRecord, name: str, slot: int) -> list[type | None]:
-        """Return the type for each wait that would get a value now, with None for one that a sender cannot check."""
+        """Return the expected type of each wait that would receive the value ``slot`` sent under ``name``.
+
+        An element is None if a sender cannot check that wait's type.
+        """
         return [CHECKED_TYPES.get(kind) for kind in await self._kinds_for(record, name, slot)]
 
     async def shapes_for(self, record: JobRecord, name: str, slot: int) -> list[type | bytes | None]:
@@ -104,9 +107,9 @@ class Waking:
     # -- the three occasions
 
     async def after_suspension(self, job_id: str, record: JobRecord) -> bool:
-        """Wake a job that has begun to wait or to linger, if its wait is over already. Otherwise mark its children.
+        """Wake a job that has begun to wait or to linger, if the job's wait is over already.
 
-        Return whether the job's record was changed.
+        Otherwise mark unfinished children, so that their end is noticed. Return whether the job's record was changed.
         """
         words = await self._words(record)
         if await self._has_value(record, words):
@@ -121,7 +124,7 @@ class Waking:
         return await (self._linger(job_id, record, len(groups)) if any(marked) else self._wake(job_id, record))
 
     async def after_child(self, child_id: str, parent_id: str) -> None:
-        """Wake the parent of a child that has ended, or else mark another child."""
+        """Handle the end of a marked child: wake its parent, or mark another child that the parent still waits for."""
         if not await self._store.get(_mark_key(child_id)) or (parent := await self._table.read(parent_id)) is None:
             return
         if is_lingering(record := parent.record) and not await self._store.get(_mark_key(child_id, is_last=True)):
@@ -136,7 +139,7 @@ class Waking:
             await self._linger(parent_id, record, len(groups))
 
     async def after_value(self, job_id: str, record: JobRecord) -> None:
-        """Wake a job if a value has arrived that it waits for."""
+        """Wake a job if one of the values that the job waits for has arrived."""
         if await self._has_value(record, await self._words(record)):
             await self._wake(job_id, record)
 
@@ -148,7 +151,7 @@ class Waking:
         return any(await in_batches(BATCH, map(inbox.read, addresses)))
 
     async def _mark_one(self, record: JobRecord, groups: Sequence[str]) -> bool:
-        """Mark one unfinished child of some groups. Return False if all have ended."""
+        """Mark one unfinished child in ``groups``, and return True. Return False if all these children have ended."""
         for prefix in groups if len(groups) <= _MAX_WORDS else [_ALL]:
             wanted = None if prefix in groups else set(groups)
             children = [
@@ -208,8 +211,9 @@ def _list_key(generation: str, token: str) -> str:
 
 
 def _mark_key(child_id: str, *, is_last: bool = False) -> str:
-    """Return the key of the mark on a child.
+    """Return the store key that marks a child as awaited by its parent.
 
-    A lingering job ignores the marks that it has set in each group. It sets a second kind, with ``is_last``.
+    A lingering parent ignores the marks that it has set earlier in each group. It sets a second kind of mark, whose key
+    is selected by ``is_last``.
     """
     return f"{STEP}{child_id.partition('.')[0]}/{'last' if is_last else 'awaited'}/{child_id}"

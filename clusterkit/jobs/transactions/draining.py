@@ -43,7 +43,7 @@ class Outbox(Protocol):
     """Whether the table did not exist at the last `read`."""
 
     async def read(self, after: str, limit: int) -> list[Row]:
-        """Return the first rows that follow an id."""
+        """Return the first ``limit`` rows whose ids follow ``after``."""
 
     async def rows_of(self, job_id: str) -> list[Row]:
         """Return the rows of one job id, in their order. This may read the whole table."""
@@ -132,9 +132,10 @@ class Drain:
         self._decided |= {row.id: _Decided(row.job_id, jobs[row], marks[row.id]) for row in jobs if row.id in marks}
 
     async def _finish(self, *, keeps_unique: bool) -> set[str]:
-        """Turn the placeholders of the decided rows into jobs, and delete those rows: steps 3 and 4.
+        """Turn the placeholders of the rows that `_decide` has processed into jobs, and delete those rows.
 
-        Return the ids of the deleted rows. With ``keeps_unique``, one row of each unique key stays for a later call.
+        These are steps 3 and 4 of the module's docstring. Return the ids of the deleted rows. With ``keeps_unique``,
+        one row of each unique key stays for a later call.
         """
         unique = [(row_id, row.record) for row_id, row in self._decided.items() if row.record.is_unique]
         groups = {group[0]: group for group in duplicates(unique, wall_time())}

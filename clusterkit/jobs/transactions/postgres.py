@@ -102,7 +102,7 @@ class PostgresOutbox:
         self._database = database
 
     async def read(self, after: str, limit: int) -> list[Row]:
-        """Return the first rows that follow an id."""
+        """Return the first ``limit`` rows whose ids follow ``after``."""
         try:
             self.is_missing = self.is_missing and not await self._database.query(_DESCRIBE)
             return [] if self.is_missing else [Row(*row) for row in await self._database.query(_READ, after, limit)]

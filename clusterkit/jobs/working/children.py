@@ -43,7 +43,11 @@ class Parent(NamedTuple):
     is_over: asyncio.Event
 
     async def persist(self, action: Callable[[], Awaitable[T]]) -> T:
-        """Repeat an action through outages of the store, unless a task has outlived the attempt."""
+        """Repeat ``action`` through outages of the store, and return its result.
+
+        If ``action`` fails after the attempt is over, the calling task has outlived the attempt and gets a
+        ``CancelledError``.
+        """
         while True:
             with suppress(NoQuorum, StoreError):
                 return await action()
@@ -80,10 +84,10 @@ def _plan_key(generation: str, group: str, index: int) -> str:
 
 
 async def store_plan(parent: Parent, key: str, group: str, values: list[list[Any]]) -> str:
-    """Store the records of some children, so that every attempt starts the same ones. Return their group.
+    """Store the records of a step's children, so that every attempt starts the same children. Return their group.
 
-    The result is ``group``, unless an earlier attempt has begun to store the same items for this step. Then its group
-    is continued.
+    The result is ``group``, unless an earlier attempt has begun to store the same items for this step. In that case the
+    earlier attempt's group is continued and returned.
     """
     # Check the children, and add their parent's headers if those fit. The digest identifies the items.
     store, children, digest = parent.table.store, [], sha256()
@@ -139,11 +143,11 @@ class Children:
         self._read_size = _FIRST_READ
 
     async def look(self, until: float, wall: float) -> End | None:
-        """Start the children that need it, and return how they have ended.
+        """Start the children that have yet to be started, and return how the children have ended.
 
-        The result is None while some are unfinished and ``until`` has not passed.
-
-        The error is `JobFailed` or `JobCancelled` for the first child that has no result, or else `TimeoutError`.
+        The result is None while some children are unfinished and ``until`` has not passed. The result's error is
+        `TimeoutError` if they did not end in time, and otherwise `JobFailed` or `JobCancelled` for the first child that
+        has no result.
         """
         is_over = 0 < until <= wall
         if self._known < len(self._ids):
@@ -248,7 +252,10 @@ class Children:
             await self._parent.persist(partial(add_missing, batch, []))
 
     async def _start(self, start: Callable[[str], Awaitable[object]], children: list[str]) -> None:
-        """Start children. If their parent was cancelled or deleted meanwhile, cancel or delete them again."""
+        """Call ``start`` for each of the ``children``.
+
+        If their parent was cancelled or deleted meanwhile, cancel or delete the children that were just started.
+        """
         parent = self._parent
 
         @uninterrupted

@@ -17,10 +17,10 @@ _MAX_ERROR = 500  # characters
 
 
 async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> JobRecord:
-    """Return a job with the ``concurrency_key`` that this worker computes.
+    """Return ``record`` with the ``concurrency_key`` that this worker computes from the job's arguments.
 
-    If that fails, the job keeps the key that it has. A job without a key gets the error, and its attempt then refuses
-    to call the function.
+    If computing the key fails, the record keeps its stored key. A record without a key gets the error instead, and the
+    job's attempt then refuses to call the function.
     """
     if not kind.options.key_limit:
         return transitions.with_key(record, "")

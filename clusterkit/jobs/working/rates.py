@@ -46,9 +46,9 @@ class Rates:
         self._unanswered: dict[str, deque[str]] = {}  # by job name, the tokens that a late block may add
 
     def next_block(self, options: JobOptions) -> tuple[Block, Awaitable[list[str]]]:
-        """Return the block that is about to be written, and an awaitable for the limit's tokens after that write.
+        """Return the block of changes that will be written next, and an awaitable for the limit's tokens afterwards.
 
-        Add to the block before any await.
+        The caller must add its changes to the block before it awaits anything.
         """
         name, (limit, period) = options.name, options.rate
         if name not in self._open:
@@ -91,7 +91,7 @@ class RateLimit(ClusterLimit):
         return await written
 
     async def give_back(self, *, has_started: bool) -> None:
-        """Turn the token into a start, or else remove it."""
+        """Give back the token. With ``has_started``, the rate limit records a start of the job in the token's place."""
         block, written = self._rates.next_block(self._options)
         if has_started:
             block.started[self.token] = min(self.started_by, wall_time())

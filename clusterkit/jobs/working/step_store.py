@@ -86,7 +86,7 @@ class StepStore:
         return step
 
     def _stamp(self, time: float) -> float:
-        """Return a time that is later than all others of this job."""
+        """Return ``time``, increased if necessary so that it is later than all previous timestamps of this job."""
         self._latest = max(time, nextafter(self._latest, inf))
         return self._latest
 
@@ -146,7 +146,10 @@ class StepStore:
         return await Inbox(self._store, self._job.generation).read(address_of(name, slot))
 
     async def children(self, key: str) -> End | None:
-        """Start the children of a step that need it. Return how they have ended, once they have."""
+        """Start the children of the step ``key`` that have yet to be started, and return how the children have ended.
+
+        Return None while some children are unfinished and the step's timeout has not passed.
+        """
         step, record = self._steps[key], self._job.record
         children = self._children.get(key) or self._children.setdefault(key, Children(self._job, step))
         end = await children.look(0.0 if step.ended else step.until, max(wall_time(), record.due))
@@ -179,7 +182,7 @@ class StepStore:
         return stored
 
     async def _put_first(self, key: str, step: Step) -> Step:
-        """Write a step unless a result or a wait is stored under its key, and return the step that counts."""
+        """Write ``step`` unless a result or a wait is stored under ``key``. Return the step that the job must use."""
         version = ""
         while True:
             with suppress(Conflict):
@@ -256,7 +259,7 @@ class StepStore:
         self._job.is_over.set()
 
     async def note_awaited(self, job_id: str) -> None:
-        """Set `awaited`."""
+        """Record in `awaited` that the job's function is waiting for the job ``job_id``."""
         self.awaited = job_id
 
     async def suspend(self, waits: list[Step], is_leaving: bool) -> None:
@@ -312,7 +315,10 @@ class StepStore:
 
 
 def _described(waits: list[Step]) -> str:
-    """Return the ``waits_at`` of a record. Values come first, because a person may have to send them."""
+    """Return the text for a record's ``waits_at`` field, with one line for each wait.
+
+    Waits for values come first, because a person may have to send those values.
+    """
     lines = dict.fromkeys(f"{s.kind} {s.channel or s.name}" for s in sorted(waits, key=lambda step: not step.channel))
     text = "\n".join(lines).encode()
     return (text if len(text) <= _SHOWN else text[:_SHOWN].rpartition(b"\n")[0]).decode()

@@ -205,7 +205,10 @@ class AlarmClock:
             await self._listing.keep_trying(partial(self._load, known_too=is_outdated))
 
     async def _load(self, *, known_too: bool, alone: bool) -> bool:
-        """Read the times of this node's keys that have a notice for the next minutes. Return whether that succeeded."""
+        """Read the wake-up times of this node's keys that have a notice due in the next minutes.
+
+        Return whether the notices could be listed.
+        """
         until = wall_time() + HORIZON
         if (notices := await self._listing.own_notices(until, alone=alone)) is None:
             if now() >= self._scan_at:
@@ -234,9 +237,9 @@ class AlarmClock:
                 self._sort([key])
 
     async def read(self, keys: Sequence[str], on_repeated: Callable[[], object] | None = None) -> list[Needed]:
-        """Read the alarms of some keys, wake them in time, and return the notices that they need, urgent ones first.
+        """Read the alarms of ``keys``, and schedule their wake-ups. Return the notices that they need, urgent first.
 
-        An alarm that comes near while the other keys are read may have no notice yet, so its key is read again.
+        An alarm that becomes nearly due while the other keys are read may have no notice yet, so its key is read again.
         ``on_repeated`` is called for each key with a repeating alarm that has fired.
         """
         needed: dict[str, Needed] = {}

@@ -56,7 +56,7 @@ def ignored_delay(cls: type[GenServer], tag: str) -> str:
 
 
 def correct_alarms(alarms: dict[str, Alarm]) -> None:
-    """Bring back the repeating alarms that a wrong clock has moved too far ahead."""
+    """Reschedule the repeating alarms that a wrong clock has moved too far into the future."""
     time = wall_time()
     alarms.update({tag: alarm.corrected(time) for tag, alarm in alarms.items() if alarm.is_too_far(time)})
 

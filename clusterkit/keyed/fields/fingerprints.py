@@ -55,7 +55,7 @@ class Fingerprinter:
         self._pack = msgpack.Packer(strict_types=True, default=read).pack
 
     def take(self, values: dict[str, Any]) -> Fingerprint | None:
-        """Return the fingerprint of the fields, or None if they have none."""
+        """Return the fingerprint of the fields ``values``, or None if it cannot be computed."""
         try:
             pack = self._pack
             parts = {name: pack(_columns(value) if type(value) in _BULK else value) for name, value in values.items()}

@@ -53,7 +53,10 @@ class Comparison:
         self._path: list[Any] = []
 
     def form(self, value: Any, loaded: Any) -> Form:
-        """Return the form of a value, or None if it is loaded as it is."""
+        """Return the form of ``value``: the types that it has and that ``loaded``, its reloaded copy, has lost.
+
+        Return None if there is no difference that a form can record.
+        """
         kind = type(value)
         if kind is type(loaded) and kind not in _NAMES and (kind in SCALARS or registered_codec(kind)):
             return None  # None, or a class of which the program has said what its objects consist of
@@ -220,7 +223,10 @@ def _are_same_scalars(values: list[Any], loaded: list[Any]) -> bool:
 
 
 def _contents(values: list[Any]) -> list[Any]:
-    """Return the lengths and the parts of sequences, dicts or models of one class, and otherwise nothing."""
+    """Return one flat list of the lengths and the elements of ``values``.
+
+    The result is empty unless ``values`` are sequences, dicts or models, all of the same class.
+    """
     if len(kinds := set(map(type, values))) != 1:
         return []
     kind: Any = kinds.pop()

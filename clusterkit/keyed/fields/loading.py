@@ -172,7 +172,7 @@ class FieldLoader:
 
 
 def _is_model_extra(cls: type, name: str, saved: Mapping[str, int] | None) -> bool:
-    """Return whether a value is one of the extras that a model allows, and was not a field when it was saved."""
+    """Return whether ``name`` is an extra field that the model ``cls`` allows, and was not declared when saved."""
     return getattr(cls, "model_config", {}).get("extra") == "allow" and name not in (saved or ())
 
 

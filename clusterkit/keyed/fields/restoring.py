@@ -66,9 +66,10 @@ class StateRestorer:
         self._warn = warn
 
     def restore(self, actor: Any, packed: bytes, types: Mapping[str, int], failure: str = "") -> UnknownFields:
-        """Set an actor's saved fields, and return those that its classes lack.
+        """Set an actor's saved fields, and return the saved fields that the present classes lack.
 
-        ``failure`` is the error of an earlier attempt to ``migrate``, which is then not called again.
+        ``failure`` is the error of an earlier call of ``migrate``. If ``failure`` is set, ``migrate`` is not called
+        again.
         """
         trees, unknown = parse(packed), UnknownFields(shapes_of(packed))
         loader = FieldLoader(unknown, lambda: self._former_modules(types, unknown))
@@ -222,7 +223,10 @@ class StateRestorer:
         return values
 
     def _migrated(self, name: str, value: Any, unknown: UnknownFields, *, may_convert: bool) -> Any:
-        """Check a value that ``migrate`` returned. It may have dicts in place of objects. Raises `Mismatch`."""
+        """Check the ``value`` that ``migrate`` returned for the field ``name``, and return the value to set.
+
+        With ``may_convert``, the value may have dicts in place of objects, which are then converted. Raises `Mismatch`.
+        """
         codec = self._fields[name].codec
         try:
             tree = parse(self._packer.pack_field(name, value))[name]

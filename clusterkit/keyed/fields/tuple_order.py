@@ -38,7 +38,10 @@ class TupleOrder:
         self._done: set[int] = set()  # the ids of the reordered lists
 
     def to_present(self, kind: Any, parts: list[Any]) -> list[Any]:
-        """Put saved parts into the order of a class. Raises `MovedFieldsError`."""
+        """Return the saved ``parts`` of a named tuple in the present field order of its class ``kind``.
+
+        Raises `MovedFieldsError`.
+        """
         if not (saved := self._former_names(kind)) or len(parts) != len(saved):
             return parts
         self.has_changed = True

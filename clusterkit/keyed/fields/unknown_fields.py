@@ -89,7 +89,7 @@ class UnknownFields(dict[str, Any]):
 
 
 def _is_distinctive(value: Any) -> bool:
-    """Return whether another object can have this identical value only by copying it from its owner."""
+    """Return whether two objects can share ``value``, by identity, only if one has copied it from the other."""
     if isinstance(value, str | bytes | tuple | frozenset):
         return len(value) > 1 and not isinstance(value, Enum)
     if type(value) is int:

@@ -80,7 +80,7 @@ class Notice(NamedTuple):
 
     @staticmethod
     def unpack(name: str, value: Any) -> "Notice | None":
-        """Return the notice in an entry of the store, or None if it has none."""
+        """Return the notice in an entry of the store, or None if the entry is not a valid notice."""
         match name.split("/"), value:
             case [_, time, _], [1, str(key), str() | None as base, float(written)] if time.isdecimal():
                 return Notice(key, int(time), base, written)
@@ -140,7 +140,7 @@ class Coverage(NamedTuple):
 
     @staticmethod
     def unpack(value: Any) -> "Coverage | None":
-        """Return the record in a value of the store, or None if it has none."""
+        """Return the coverage in a value of the store, or None if the value is not a valid coverage."""
         match value:
             case [1, bytes(era), bytes(round_), list(places), float(fired), str(cursor)]:
                 return Coverage(era, round_, frozenset(places), fired, cursor)

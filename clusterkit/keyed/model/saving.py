@@ -232,10 +232,10 @@ class SavingMachine:
 
     @staticmethod
     def reply_during_alarm(unsaved: Unsaved, *, is_from_alarm: bool, is_awaited: bool, has_changed: bool) -> Reply:
-        """Decide what a reply has to wait for while the handler of an alarm is running.
+        """Return what a reply has to wait for while the handler of an alarm is running.
 
-        ``is_from_alarm`` says that the alarm sends the reply itself, and ``is_awaited`` that the alarm waits for it.
-        ``has_changed`` is False if the state is known to be the same as when an awaited call began.
+        ``is_from_alarm`` says that the alarm sends the reply itself, and ``is_awaited`` that the alarm waits for the
+        reply. ``has_changed`` is False if the state is known to be the same as when an awaited call began.
         """
         if is_awaited:  # so it cannot wait for the alarm
             return Reply.AFTER_SAVE if unsaved is Unsaved.MIXED and has_changed else Reply.AFTER_WRITE
@@ -245,7 +245,7 @@ class SavingMachine:
 
     @staticmethod
     def reply_when_spoiled(*, is_error: bool, is_from_terminate: bool) -> Reply:
-        """Decide about a reply whose changes can no longer be saved."""
+        """Return whether to send or to refuse a reply whose changes can no longer be saved."""
         return Reply.SEND if is_error or is_from_terminate else Reply.REFUSE
 
     # -- tasks

@@ -27,7 +27,7 @@ _ERA = 12  # bytes, which is the whole generation of an earlier release
 
 
 def view_of(holders: Iterable[tuple[NodeId, int]]) -> str:
-    """Return the view of a member that knows these holders, with their weights."""
+    """Return a member's view: a hash of the ``holders`` that the member knows, and of their weights."""
     known = sorted((node.name, node.incarnation, weight) for node, weight in holders)
     return sha256(repr(known).encode()).hexdigest()[:24]
 
@@ -67,7 +67,7 @@ class Views(NamedTuple):
 
     @property
     def era(self) -> bytes:
-        """Changes whenever a holder of an earlier release changes the entries."""
+        """The prefix of the generation that changes whenever a holder of an earlier release changes the entries."""
         return self.generation[:_ERA]
 
     @property
@@ -77,9 +77,10 @@ class Views(NamedTuple):
         return len(views) == 1 and UNSETTLED not in views
 
     def changed(self, me: str, entry: ViewEntry | None, gone: Collection[str], fresh: bytes) -> Self:
-        """Set the entry of the holder ``me``, or remove it if ``entry`` is None, and remove the holders that are gone.
+        """Return a copy in which the holder ``me`` has ``entry``, and the holders in ``gone`` are removed.
 
-        ``fresh`` is a value that has never been used before, for a new generation and a new barrier.
+        If ``entry`` is None, ``me`` is removed too. ``fresh`` is a value that has never been used before, for a new
+        generation and a new barrier.
         """
         entries = {label: other for label, other in self.entries.items() if label != me and label not in gone}
         must_wait = bool(gone) or (self.is_agreed and bool(entries))

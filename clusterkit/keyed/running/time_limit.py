@@ -11,9 +11,9 @@ _PAUSE = 1.0  # seconds between them
 
 
 async def finishes_within(timeout: float, work: Awaitable[object], abandon: Callable[[], object]) -> bool:
-    """Await ``work`` in the current task, and return False if it had to be cancelled.
+    """Await ``work`` in the current task, and return whether it finished within ``timeout`` seconds.
 
-    If it keeps running after several cancellations, ``abandon`` is called.
+    After the timeout, ``work`` is cancelled. If it keeps running after several cancellations, ``abandon`` is called.
     """
     loop, task, cancels = asyncio.get_running_loop(), asyncio.current_task(), 0
     assert task is not None
