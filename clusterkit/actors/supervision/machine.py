@@ -170,7 +170,7 @@ class Supervision:
         return {key: child.state for key, child in self._children.items()}
 
     def spec(self, key: Key) -> ChildSpec | None:
-        """Return a child of the list, or None."""
+        """Return the `ChildSpec` of the child ``key``, or None if there is no such child."""
         child = self._children.get(key)
         return None if child is None else child.spec
 
@@ -204,7 +204,7 @@ class Supervision:
         return effects
 
     def _advance(self) -> None:
-        """Continue the current work, then the queued events, until a start or stop is awaited."""
+        """Handle the current event and then the queued events, until a child's start or stop must be awaited."""
         while self._awaited is None or self._awaited.state not in _UNDER_WAY:
             if self._work is not None:
                 self._awaited = next(self._work, None)
@@ -454,7 +454,10 @@ class Supervision:
         return ()
 
     def _stopped(self, event: RestartRequested | DeleteRequested) -> _Child | None:
-        """Return the child of a request. If it does not exist or is not stopped, answer the request and return None."""
+        """Return the stopped child that ``event`` asks to restart or delete.
+
+        If the child does not exist or is not stopped, refuse the request and return None.
+        """
         child = self._children.get(event.key)
         if child is not None and child.state is ChildState.STOPPED:
             return child

@@ -66,13 +66,13 @@ class Shop(GenServer):
 
     @call
     async def add(self, customers: list[str], item: str, timeout: float) -> list[dict[str, Any]]:
-        """Add an item to each customer's cart, wherever it runs."""
+        """Add ``item`` to each customer's cart, on whichever node the cart runs, and return the carts' replies."""
         carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
 
     @call
     async def add_once(self, customer: str, item: str, victim: int, timeout: float) -> dict[str, Any]:
-        """Add an item through a call that repeats itself until it has an answer."""
+        """Add ``item`` to a cart with a call that is retried until it is answered, and return the reply."""
         return await self._carts.idempotent().with_(timeout=timeout)[customer].add_slowly(item, victim)
 
     @call

@@ -220,7 +220,7 @@ class ReplicaFile:
 
     @property
     def is_removed(self) -> bool:
-        """Whether a write has found that the file has no name any more."""
+        """Whether a write has found that the file was removed from its directory."""
         return self._database.is_removed
 
     @classmethod
@@ -235,7 +235,10 @@ class ReplicaFile:
         return open_database(directory / FILE, _KIND, (_MARK, first), load)
 
     def discount_opening(self) -> None:
-        """Take this opening out of the count, so that a file which was refused as outdated is refused again."""
+        """Subtract this opening from the count of the file's openings.
+
+        A file that was refused as outdated is then also refused the next time that it is opened.
+        """
         self.opened -= 1
         self._database.write((_MARK, [self._mark()]))
 
@@ -257,7 +260,7 @@ class ReplicaFile:
     # -- reading
 
     def load(self) -> dict[int, Replica]:
-        """Return the replicas by partition, and forget them, because they are read only once."""
+        """Return the replicas by partition, and drop the reference to them. A later call returns no replicas."""
         copies, self._copies = self._copies, {}
         return copies
 
@@ -352,7 +355,10 @@ class ReplicaFile:
     def write(
         self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> None:
-        """Write entries by partition and key, None for a missing key, and headers. On disk as a whole when this returns."""
+        """Write ``entries`` by partition and key, and ``headers``, atomically. They are on disk when this returns.
+
+        An entry is None if its key is missing.
+        """
         self.pack(entries, headers, clock)()
 
     def pack(

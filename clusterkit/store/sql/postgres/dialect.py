@@ -94,7 +94,7 @@ class PostgresDialect:
         return await self._connections.use(lambda connection: self._tables.find_use(connection.raw))
 
     async def _check_former(self, former: Self) -> None:
-        """Raise `ConfigError` if this is a first start here, and an earlier release has left the data in ``former``.
+        """Raise `ConfigError` if the ring has no data here yet, and an earlier release has left data in ``former``.
 
         ``former`` is the database to which releases up to 0.3 connected with the same settings.
         """
@@ -164,7 +164,10 @@ class PostgresDialect:
         return bool(rows and rows[0][0])
 
     async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
-        """Apply a plan that was made without reading and return no rows, or else return what should have been read."""
+        """Commit a ``plan`` that was made without reading, and return no rows.
+
+        If the plan is refused, return the rows of `LOAD` for ``keys`` and for the plan's requests.
+        """
         encoded = [key.encode() for key in keys]
         if (rows := await self._call(attempt, _ASSUMED, (encoded, *_arguments(plan)), _size_of(plan))) is None:
             return await self.query(LOAD, encoded, [change.request for change in plan.changes])
