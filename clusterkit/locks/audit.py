@@ -21,7 +21,7 @@ _MAX_REGISTERS = 100_000  # that are searched for lost releases
 
 
 def compare(known: Sequence[tuple[Ticket, Versioned]], answer: Versioned) -> None:
-    """Move requests back to the backend's ``answer`` if a failover has undone the state that they knew.
+    """Reset requests to the backend's ``answer`` if a failover has undone the register state that they had seen.
 
     ``known`` has each request with the state that it had seen before the backend was asked.
     """
@@ -31,7 +31,11 @@ def compare(known: Sequence[tuple[Ticket, Versioned]], answer: Versioned) -> Non
 
 
 class Audit:
-    """Checks the locks of one `clusterkit.locks.client.LockClient`, using its requests and its access to registers."""
+    """Finds and repairs the changes of one node's locks that a failover of the database has undone.
+
+    ``tickets`` holds the requests of the node's `clusterkit.locks.client.LockClient`, by key and number. ``read`` and
+    ``change`` are that client's methods for accessing a register.
+    """
 
     def __init__(
         self,
@@ -47,7 +51,11 @@ class Audit:
         self._epoch: bytes | None = None  # in which the releases were last checked
 
     async def prepare(self) -> bool:
-        """Call this before a session begins. Return whether the backend can lose changes, so that `run` is needed."""
+        """Return whether the backend can lose changes in a failover, in which case the caller must start `run`.
+
+        Call this before a session begins. The first call notes the backend's `EPOCH`, by which `run` detects a
+        failover.
+        """
         if self._epoch is None and getattr(self._registers, "may_go_back", False):
             self._epoch = (await self._read(EPOCH)).value
         return self._epoch is not None
@@ -73,9 +81,10 @@ class Audit:
                     self._epoch = epoch
 
     async def _check_holders(self, key: str) -> None:
-        """Revoke a lock from those of this node's holders that its record no longer has.
+        """Revoke the lock ``key`` from each holder on this node whose request is missing from the lock's record.
 
-        A holder that is back in the queue keeps the lock: the requests before it were released, and only that was lost.
+        A holder whose request is back in the queue keeps the lock. The requests ahead of it were released, and the
+        failover has lost only those releases.
         """
         if holders := [ticket for ticket in self._tickets.get(key, {}).values() if not ticket.is_waiting]:
             record = LockRecord.unpack((await self._read(key)).value)

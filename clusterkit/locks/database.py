@@ -35,7 +35,7 @@ _MAX_DIGITS = 64
 
 
 def label_of(node: NodeId, process: Record) -> str:
-    """Return the label of a node that runs in a process."""
+    """Return the label that identifies ``node`` and its ``process`` in a database; see the module's docstring."""
     number = 1 << _TOP | int(process.system or "0", 16) << _SYSTEM | process.pid << _PID | node.incarnation
     return f"{node.name}/{number}"
 
@@ -55,7 +55,9 @@ def incarnation_in(label: str) -> int:
 
 
 def process_in(label: str) -> Record:
-    """Return the process in a label, or in a session id that begins with one. Any other id gives pid 0 (unknown).
+    """Return a `Record` with the system and pid that a label encodes.
+
+    ``label`` may also be a session id that begins with a label. For any other id the pid is 0, which means unknown.
 
     >>> process = process_in(label_of(NodeId("a", "", 0, 7), Record("", "a", system="0f" * 8, pid=9)) + "/5f3a")
     >>> process.system, process.pid, process_in("a/5f3a").pid
@@ -67,7 +69,7 @@ def process_in(label: str) -> Record:
 
 
 class DatabaseRegisters:
-    """Registers in a database that the node opens and closes."""
+    """`Registers` in the node's database. The node, not this class, opens and closes the database."""
 
     def __init__(self, database: Database) -> None:
         self.may_go_back = not isinstance(database.url, SqliteUrl)
@@ -92,7 +94,7 @@ class DatabaseRegisters:
         return Versioned(int(version), value)
 
     async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002
-        """Replace a value if the register is still as it was seen."""
+        """Replace a register's value if its state is still ``seen``; see `Registers.change` for the result."""
         operation = KeyOperation(CHANGE_REGISTER, 0, REGISTER + key, value, version=register_state(*seen))
         code, value, version, *_ = await self._database.submit(operation)
         return code == OK, Versioned(int(version), value)
@@ -109,7 +111,7 @@ class DatabaseRegisters:
         return self._files is not None and self._files.has_ended(session)
 
     async def begin(self, session: str) -> None:
-        """Lock a file for a session, and free the registers of sessions whose process has exited."""
+        """With SQLite, lock a file for a session, and free the registers of sessions whose process has exited."""
         if (files := self._files) is None:
             return
         await self._run(files, partial(files.folder.mkdir, mode=0o700, exist_ok=True))

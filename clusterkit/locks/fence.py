@@ -77,7 +77,10 @@ class Fence:
                 self._thread = 0
 
     def _raised(self, name: str, token: int) -> AbstractContextManager[None]:
-        """Check and record a token before the block. Return a context manager that keeps other processes out."""
+        """Record ``token`` as the highest token of the lock ``name``, or raise `StaleToken` if it is lower than that.
+
+        Return the context manager for the fence's block. If the fence has a file, it keeps other processes out.
+        """
         if (file := self._file) is None:
             _compare(name, token, self._highest.get(name, 0))
             self._highest[name] = token
@@ -91,7 +94,10 @@ class Fence:
 
     @contextmanager
     def _alone(self, file: SqliteFile, name: str, token: int) -> Iterator[None]:
-        """Keep other processes out. The token is already on disk, in case this process dies inside the block."""
+        """Keep other processes out of the fence while the block runs. Raises `StaleToken` if a higher token came first.
+
+        The caller has already committed ``token`` to the file, so that it is kept if this process dies in the block.
+        """
         with ExitStack() as stack:
             with KIND.explained(file.path):
                 stack.enter_context(self._writers.held(WRITE_TIMEOUT))

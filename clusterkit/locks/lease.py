@@ -32,7 +32,10 @@ class Observer:
         self._first: dict[str, tuple[int, float]] = {}  # by session: the version, and when it was first seen
 
     def is_silent(self, session: str, version: int, lease: float, now: float) -> bool:
-        """Return whether a session has had the same version for its whole lease. Take ``now`` after the read."""
+        """Note the ``version`` of a session's register, and return whether it is unchanged for a whole ``lease``.
+
+        If so, the session's node has stopped renewing it. ``now`` must be a time from after the register was read.
+        """
         seen, since = self._first.get(session, (-1, now))
         if seen != version:
             self._first[session] = version, now

@@ -95,7 +95,10 @@ class Lock:
         return self
 
     async def enter(self, *, once: bool = False) -> bool:
-        """Wait for the lock. With ``once``, return False if the job with this name is already done."""
+        """Wait for the lock, and return True once it is held.
+
+        With ``once``, return False without holding the lock if the run-once job with this name is already done.
+        """
         me = asyncio.current_task()
         if (me, self.name) in self._locks.entered:
             raise UsageError(
@@ -133,18 +136,21 @@ class Lock:
         return True
 
     async def finish(self) -> None:
-        """Record that the job with this name is done. Raises `LockLost` if another node may run it again."""
+        """Record that the run-once job with this name is done.
+
+        Raises `LockLost` if the lock was lost first. Another node may then run the job again.
+        """
         ticket = self._held()
         assert self._client is not None
         if not await self._client.finish(ticket):
             raise self._loss(ticket)
 
     def keep_until(self, task: asyncio.Task[None]) -> None:
-        """Keep the lock after the block has finished, until this task has finished too."""
+        """Delay the release of the lock until ``task`` has finished, even if the block ends earlier."""
         self._keeper = task
 
     def _lost(self) -> None:
-        """Cancel the block."""
+        """Count the loss of the lock, and cancel the task that runs the block."""
         self._locks.counters["lost"] += 1
         if self._task is not None and not self._task.done():
             self._is_cancelled = True

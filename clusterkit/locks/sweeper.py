@@ -28,7 +28,10 @@ _LEAD = 10_000  # ballots by which a sweep exceeds the highest one that it knows
 
 
 class Sweeper:
-    """The sweeps of one voter. ``ask(voter, handler, *arguments)`` calls the actor of any voter, including this one."""
+    """Deletes free registers from the files of all voters, on behalf of the voter ``name``.
+
+    ``ask(voter, handler, *arguments)`` calls the actor of any voter, including this voter.
+    """
 
     def __init__(self, name: str, voters: Sequence[str], ask: Callable[..., Awaitable[Any]]) -> None:
         self._voters = voters
@@ -51,7 +54,10 @@ class Sweeper:
                 await self._ask(voter, "forget", list(accepted), list(ballot))
 
     async def _ask_all(self, kind: str, ballot: Ballot, states: Mapping[str, Versioned]) -> dict[str, list[Slot]]:
-        """Return the slots of the registers for which every voter agrees."""
+        """Ask every voter to promise ``ballot``, or to accept ``states`` under it, depending on ``kind``.
+
+        Return the voters' slots by key, but only for the registers for which all voters agreed.
+        """
         agreeing: dict[str, list[Slot]] = {key: [] for key in states}
         changes = [[key, *seen] for key, seen in states.items()]
         for voter in self._voters:

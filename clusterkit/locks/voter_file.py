@@ -53,7 +53,10 @@ Row = tuple[str, str, str, int, bytes | None]
 
 
 class VoterFile:
-    """The open file of one voter. Create it with `open`. ``token`` is a random text for this run."""
+    """The open file of one voter. Create it with `open`.
+
+    ``token`` is a random text that identifies this opening of the file in the file's `lineage`.
+    """
 
     def __init__(self, file: SqliteFile, token: str = "") -> None:
         self.path = file.path
@@ -103,7 +106,7 @@ class VoterFile:
 
     @contextmanager
     def _commit(self) -> Iterator[None]:
-        """Run a transaction, and count it if it has changed anything."""
+        """Run the block in a transaction. If it changes anything, add one to the number of commits in `lineage`."""
         db, commits = self._db, self.lineage.commits
         with transaction(db):
             before = db.total_changes
@@ -120,7 +123,7 @@ class VoterFile:
             self.marks = marks
 
     def rename(self, new_id: str) -> None:
-        """Give a file that has never voted another id."""
+        """Change the id of this file to ``new_id``. Does nothing if the file has already entered an epoch."""
         if not self.epoch:
             with self._access():
                 self._db.execute("UPDATE voter SET id = ?", (new_id,))
@@ -171,13 +174,13 @@ class VoterFile:
     # -- deleting free registers
 
     def free(self, limit: int) -> dict[str, Slot]:
-        """Return registers that have no value. O(registers)."""
+        """Return the slots of up to ``limit`` registers that have no value, by key. O(registers)."""
         query = "SELECT * FROM slot WHERE value IS NULL AND key < ? LIMIT ?"
         with self._access():
             return {row[0]: slot_of(row) for row in self._db.execute(query, (_FLOOR, limit))}
 
     def forget(self, keys: Iterable[str], ballot: Ballot) -> None:
-        """Delete those registers that are free, and whose state was accepted under this ballot."""
+        """Delete the registers in ``keys`` that are free and whose state was accepted under ``ballot``."""
         with self._access(), self._commit():
             for key in keys:
                 if (slot := self._find(key)) is not None and slot.accepted == ballot and slot.seen.value is None:
@@ -219,7 +222,7 @@ class VoterFile:
         self.id, self.epoch, self.files = new_id or self.id, epoch, dict(files)
 
     def rows(self, after: str) -> list[Row]:
-        """Return the slots of the next keys, as many as fit into a message. The list is empty at the end."""
+        """Return the rows of the keys that follow ``after``, as many as fit into a message, or [] if there are none."""
         found: list[Row] = []
         room = _PAGE
         with self._access():

@@ -32,7 +32,10 @@ AskForVote = Callable[[str, str, str, Ballot, Versioned], Awaitable[Vote]]
 
 
 class VoterRegisters(LeasesOnly):
-    """Registers that are available while a majority of the voters is. ``keys`` lists one voter's registers."""
+    """`Registers` that are replicated on the voters, and are available while a majority of the voters is running.
+
+    ``keys(voter, prefix, limit)`` lists the keys of one voter's registers.
+    """
 
     def __init__(
         self, node: str, voters: Sequence[str], ask: AskForVote, keys: Callable[[str, str, int], Awaitable[list[str]]]
@@ -59,11 +62,13 @@ class VoterRegisters(LeasesOnly):
         return (await self._propose(key, None, None))[1]
 
     async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002 - voters write everything to disk
-        """Replace a value if its version is still the one that was seen."""
+        """Replace a register's value if its version is still that of ``seen``; see `Registers.change`."""
         return await self._propose(key, seen, value)
 
     async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
-        """Change a register, or only make sure that a majority has its current state.
+        """Set a register to ``value`` if it has the ``expected`` version. Return whether it was set, and its state.
+
+        If ``expected`` is None or outdated, this only makes sure that a majority has accepted the current state.
 
         A node that changes a register constantly must not starve the others. A new ballot therefore leads by more than
         that node can catch up, a promise is kept for the caller's next attempt, and a node whose state is refused

@@ -65,7 +65,10 @@ class Floor(NamedTuple):
         return self._replace(promised=max(self.promised, slot.promised), version=max(self.version, slot.seen.version))
 
     def fill(self, slot: Slot | None, voter: str) -> Slot:
-        """Return the state of a register, which may be missing or have only a promise.
+        """Return the slot to use for a register whose stored ``slot`` may be missing (None) or have only a promise.
+
+        Such a register may have been deleted, so it gets the floor's version. A slot with an accepted state is returned
+        unchanged.
 
         Voters have different floors. Each therefore claims to have accepted its floor under a ballot of its own, below
         all real ones, so that a reader must first get a majority to accept one version.
@@ -91,7 +94,7 @@ def parse_vote(packed: Sequence[Any]) -> tuple[bool, Slot]:
 
 
 def promise(slot: Slot, ballot: Ballot) -> Slot | None:
-    """Promise a ballot; None if it is not above the promised one.
+    """Return ``slot`` with ``ballot`` promised, or None if the slot has already promised that ballot or a higher one.
 
     >>> promise(Slot(), Ballot(1, 1, "a")).promised
     Ballot(epoch=1, number=1, proposer='a')
@@ -101,15 +104,21 @@ def promise(slot: Slot, ballot: Ballot) -> Slot | None:
 
 
 def accept(slot: Slot, ballot: Ballot, seen: Versioned) -> Slot | None:
-    """Accept a state and promise the next ballot to the same proposer. Return None if a higher one is promised."""
+    """Return the slot of a voter that accepts the state ``seen``, or None if ``slot`` has promised a higher ballot.
+
+    The new slot also promises the next ballot to the same proposer.
+    """
     return Slot(ballot.above(ballot.proposer), ballot, seen) if ballot >= slot.promised else None
 
 
 def newest(slots: Sequence[Slot]) -> Slot:
-    """Return the slot that was accepted last."""
+    """Return the slot whose state was accepted under the highest ballot."""
     return max(slots, key=lambda slot: slot.accepted)
 
 
 def is_chosen(slots: Sequence[Slot]) -> bool:
-    """Return whether the answering majority has one state. If so, no later state was chosen before the request."""
+    """Return whether all ``slots``, which come from a majority of the voters, have accepted the same ballot.
+
+    If so, their state is chosen, and no later state had been chosen when the voters were asked.
+    """
     return len({slot.accepted for slot in slots}) == 1
