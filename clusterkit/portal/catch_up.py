@@ -13,7 +13,7 @@ KeyEvent: TypeAlias = KeyPut | KeyDeleted | Synced
 
 
 class CatchUp:
-    """The keys that the reader of one watch has already seen.
+    """Filters the events of one watch, so that its reader is not told again about keys that it has already seen.
 
     >>> known = CatchUp()
     >>> known.take(KeyPut("ada", "1", "7")), known.take(KeyPut("bob", "1", "8")), known.take(Synced())

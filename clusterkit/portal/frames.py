@@ -14,7 +14,7 @@ MAX_LENGTH = 2 << 20
 
 
 def frame(number: int, message: bytes) -> bytes:
-    r"""Return a message with its header.
+    r"""Return the frame for an encoded ``message`` of the type ``number``: the header, followed by the message.
 
     >>> frame(2, b"ada")
     b'\x00\x00\x00\x02\x00\x00\x00\x03ada'
@@ -86,6 +86,6 @@ class Frames:
         return number, message
 
     def _release(self) -> None:
-        """Free the bytes that are taken, which a silent connection would otherwise hold indefinitely."""
+        """Drop the bytes of the frames already taken from the buffer, so that an idle connection does not keep them."""
         if self._at:
             self._data, self._at = self._data[self._at :], 0

@@ -78,7 +78,11 @@ async def _ask_about(store: Store, kind: str, request: Any, version: str | None)
 
 
 def _once(request: Any) -> WriteId | None:
-    """Return the id by which a ring applies a request only once, however often it is sent; None if it has no id."""
+    """Return the write id in the request's field ``once``, or None if that field is empty.
+
+    A ring applies a write with such an id only once, however often it is sent. Raises `ConfigError` if the id is too
+    long.
+    """
     if len(request.once) > _MAX_ONCE:
         raise ConfigError(f"once has {len(request.once):,} bytes; the maximum is {_MAX_ONCE}")
     if not request.once:
@@ -119,7 +123,7 @@ ORDERED = frozenset({proto.SetRequest, proto.GetRequest})
 
 
 def watch_response(request: int, event: StoreEvent) -> PortalMessage:
-    """Return an event of the watch with this id as a message."""
+    """Convert a store's ``event`` to the ``WatchResponse`` for the watch whose request had the id ``request``."""
     kinds = proto.WatchResponse
     match event:
         case KeyPut(key, value, version):

@@ -15,7 +15,10 @@ from clusterkit.store.protocol.tickets import expects_value
 
 
 class Repeater:
-    """Sends the requests of one client. While it asks about a write, later requests for that key stay behind it."""
+    """Sends the requests of one client, and repeats a write only after asking whether it was already applied.
+
+    While it waits for that answer, it holds back later requests for the same key, so that they keep their order.
+    """
 
     def __init__(self) -> None:
         self._last_held: dict[str, asyncio.Event] = {}  # by key; set when that request is sent

@@ -19,7 +19,10 @@ _KILL_AGAIN = 0.5  # seconds; by then, a worker that was starting when the lease
 
 
 def main(file: str) -> None:
-    """Kill the workers in ``file`` whenever a lease expires."""
+    """Read the remaining seconds of each lease from standard input, and kill the workers in ``file`` when they pass.
+
+    When the input ends, because the agent is gone, wait until the last lease expires, kill the workers and return.
+    """
     signal.signal(signal.SIGALRM, lambda *_: kill_all(file))
     while news := os.read(0, 4096):
         signal.setitimer(signal.ITIMER_REAL, max(0.001, float(news.split()[-1])))

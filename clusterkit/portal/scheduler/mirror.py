@@ -16,7 +16,11 @@ logger = logging.getLogger("clusterkit.scheduler")
 
 
 class Mirror(Generic[T]):
-    """The values below a prefix, by the rest of their key. ``read`` returns None for a value that should be ignored."""
+    """A local copy of the values whose keys begin with ``prefix``, indexed by the rest of the key.
+
+    ``read`` parses a value, and returns None if the value should be ignored. ``changed`` is called when the copy is
+    complete, and after each later change.
+    """
 
     def __init__(
         self, keys: PortalKeys, prefix: str, read: Callable[[str], T | None], changed: Callable[[], object]

@@ -7,7 +7,7 @@ Everything that must survive the agent is in its folder:
 ``workers.json``  the pid and start time of each process, for the next agent and for `guard`
 ``lease``         when the lease expires, for each `keeper`
 ``exits/``        ``ID.code`` has the exit code of a worker, until the agent no longer needs it
-``logs/``         the output of each worker; see `logs`
+``logs/``         the output of each worker; see `rotate_logs`
 ================  ===================================================================================
 
 Rules:
@@ -357,7 +357,7 @@ class WorkerProcesses:
         }, self._machine
 
     def _sum_up(self) -> dict[str, tuple[float, int]]:
-        """Return the processor time and memory of each session that a worker leads."""
+        """Return the processor seconds and memory bytes of each worker, summed over its Unix session."""
         workers = {worker.pid: name for name, worker in self.running.items()}
         sums: dict[str, tuple[float, int]] = {}
         for pid in psutil.pids() if workers else ():

@@ -20,7 +20,11 @@ MAX_GAP = 5.0  # seconds between two readings; in a longer gap, a backup with an
 
 
 class Reading(NamedTuple):
-    """The item in the key, and the workers that were known at the time ``at``, before the key was read."""
+    """One read of the key ``StopWorker``.
+
+    ``item`` is the key's content, or None if the key is missing. ``workers`` and ``versions`` describe the workers'
+    records as they were known at the time ``at``, just before the read.
+    """
 
     at: float
     workers: Mapping[str, Worker]
@@ -53,7 +57,7 @@ def decide(last: Reading, reading: Reading, now: float) -> dict[str, str] | str 
 
 
 def unknown_names(text: str, workers: Mapping[str, Worker]) -> list[str]:
-    """Return the task or the ids in a valid order that match none of the workers."""
+    """Return the names in the valid stop order ``text`` that match none of the ``workers``: a task, or worker ids."""
     order = read_object(text)
     if "taskName" in order:
         return [] if _named(text, workers) else [order["taskName"]]
