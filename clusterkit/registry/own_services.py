@@ -149,7 +149,7 @@ class OwnServices:
             self._announce({service: own for service, own in self._services.items() if service not in found})
 
     def _change(self, own: OwnService, offer: Offer) -> None:
-        """Announce a changed service."""
+        """Replace the offer of the service ``own`` with ``offer``, and announce it. An error changes nothing."""
         self.check_open()
         if self._services.get(offer.service) is not own:
             raise UsageError(f"{offer.module!r} of {offer.resource!r} is not registered any more: register it again")
@@ -197,7 +197,10 @@ class OwnServices:
         )
 
     def actor_starts(self, name: str, started: asyncio.Future[None]) -> None:
-        """Announce withheld services again as soon as another actor of this name has started."""
+        """Note that an actor named ``name`` is starting, so that its withheld services are announced again.
+
+        That happens when the future ``started`` completes without an error.
+        """
         if any(own.is_withheld and own.offer.module == name for own in self._services.values()):
             started.add_done_callback(lambda _: self._actor_started(name, started))
 
