@@ -11,7 +11,7 @@ _modules: dict[str, str] = {}
 
 
 def provide(protocol: str, module: str) -> None:
-    """Say which module implements the protocol of this name."""
+    """Register ``module``, given by its dotted name, as the implementation of the protocol named ``protocol``."""
     _modules[protocol] = module
 
 
