@@ -31,7 +31,10 @@ def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Fu
 
 
 def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
-    """Block until the coroutine has ended. Raises `TimeoutError` after ``timeout`` seconds."""
+    """Run ``work`` on ``loop``, block until it has ended, and return its result.
+
+    Raises `TimeoutError` after ``timeout`` seconds.
+    """
     done = _submit(loop, work)
     try:
         return done.result(timeout)
@@ -40,7 +43,7 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeou
 
 
 async def arun_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
-    """Await the coroutine from any event loop, also from ``loop`` itself."""
+    """Run ``work`` on ``loop``, and await its result. The caller may be on any event loop, including ``loop``."""
     if asyncio.get_running_loop() is loop:
         return await work
     return await asyncio.wrap_future(_submit(loop, work))
@@ -57,13 +60,19 @@ def finish(work: Awaitable[T]) -> T:
 
 
 class WaitingThread:
-    """Lets a thread that waits for a coroutine run functions for it, such as queries in the thread's transaction."""
+    """Lets a coroutine run functions in the thread that is blocked waiting for that coroutine.
+
+    An example is a query that must be part of that thread's database transaction.
+    """
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
 
     def run_on(self, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
-        """Do what `run_on` does, and meanwhile call what is given to `start` and `call`. Use it once."""
+        """Run ``work`` on ``loop`` and block for its result, like the function `run_on`. Call this method only once.
+
+        While it waits, the calling thread runs the functions that are passed to `start` and `call`.
+        """
         began = loop.time()
         done = _submit(loop, work)
         done.add_done_callback(lambda _: self._calls.put(None))
@@ -81,11 +90,11 @@ class WaitingThread:
         return None
 
     def start(self, function: Callable[[], object]) -> None:
-        """Have the thread call a function, and do not wait for that."""
+        """Queue ``function`` for the waiting thread, and return without waiting for the call."""
         self._calls.put(function)
 
     async def call(self, function: Callable[[], T]) -> T:
-        """Have the thread call a function, and return its result."""
+        """Run ``function`` in the waiting thread, and return its result."""
         answer: Future[T] = Future()
         self.start(partial(_answer, answer, function))
         return await asyncio.wrap_future(answer)
