@@ -1,4 +1,4 @@
-"""``Config.encryption`` for the tools that take no other field of `Config` from the environment or its file."""
+"""Reads only the setting ``Config.encryption``, for tools that take no other field of `Config` from the environment."""
 
 import logging
 from collections.abc import Mapping

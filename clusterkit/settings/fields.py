@@ -119,7 +119,11 @@ def read_config(
 
 
 def _is_overridden(name: str, base: Config) -> bool:
-    """Return whether the program has set a field, or has chosen the lock backend that excludes it."""
+    """Return whether the program's own `Config`, ``base``, overrides outside values for the field ``name``.
+
+    It does if it sets that field. It also does if it chooses the other lock backend: ``etcd`` overrides ``voters``, and
+    ``voters`` overrides all etcd fields.
+    """
     return base.is_set(name) or bool(base.etcd if name == "voters" else name.startswith("etcd") and base.voters)
 
 
@@ -140,7 +144,11 @@ def _inner_types(outer: str, inner: str) -> tuple[Any, ...]:
 
 
 def _filled(name: str, base: Any, table: Mapping[str, Any]) -> Any:
-    """Build the dataclass of a field from ``table``. A ``base`` of another type becomes its first argument."""
+    """Return the dataclass instance for the `Config` field ``name``, with the inner fields that ``table`` sets.
+
+    ``base`` is the value that was given for the field as a whole, or None. An instance of the dataclass, such as a
+    profile, supplies the other inner fields. A value of another type becomes the first argument of the dataclass.
+    """
     cls = _table_of(FIELDS[name])
     try:
         return replace(base, **table) if isinstance(base, cls) else cls(*([] if base is None else [base]), **table)

@@ -80,7 +80,7 @@ def _instead_of(name: str) -> str:
 
 
 def of_cookie(cookie: object, origin: str = "CLUSTERKIT_COOKIE") -> Iterator[Mistake]:
-    """Find a cookie that is a path or a shell expression.
+    """Yield a `Mistake` if the text of a cookie looks like a path or a shell expression.
 
     No file is looked up, because audit logs and network file systems would then see every real secret.
     """
@@ -93,7 +93,7 @@ def of_cookie(cookie: object, origin: str = "CLUSTERKIT_COOKIE") -> Iterator[Mis
 
 
 def of_database(url: object, origin: str = "CLUSTERKIT_DATABASE") -> Iterator[Mistake]:
-    """Find a comment after a SQLite URL."""
+    """Yield a `Mistake` if a SQLite URL ends in a comment, which would become part of the file's name."""
     if isinstance(url, str) and url.strip().lower().startswith("sqlite") and _COMMENT.search(url):
         yield Mistake(
             f"{origin} is {url!r}, and its comment is part of the file's name",
@@ -103,6 +103,6 @@ def of_database(url: object, origin: str = "CLUSTERKIT_DATABASE") -> Iterator[Mi
 
 
 def of_environment(environ: Mapping[str, str]) -> Iterator[Mistake]:
-    """Find the mistakes that a command should report, without checking its cookie."""
+    """Yield the mistakes in the environment variables that a command should report. The cookie is not checked."""
     yield from of_variables(environ)
     yield from of_database(environ.get("CLUSTERKIT_DATABASE"))

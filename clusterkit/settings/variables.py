@@ -75,7 +75,11 @@ class Variables:
         return self._found[name][1] if name in self._found else ""
 
     def get(self, name: str, check: Callable[[str], object] = str) -> str | None:
-        """Return a value, or None if it is not set. A `ConfigError` from ``check`` gets the variable's name."""
+        """Return the value of the variable ``name``, or None if it is not set.
+
+        ``check`` is called to validate the value. If it raises `ConfigError`, the value's origin is added to the
+        message.
+        """
         if name not in self._found:
             return None
         text, origin = self._found[name]
