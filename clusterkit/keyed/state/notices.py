@@ -1,4 +1,8 @@
-"""The notices of one class in the store. `clusterkit.keyed.model.notices` has their rules and their format."""
+"""Reads and writes the notices of one actor class in the store.
+
+A *notice* says that a key may have an alarm from some time on. `clusterkit.keyed.model.notices` has the rules and the
+format.
+"""
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
@@ -32,12 +36,18 @@ class NoticeStore:
         self._store = store
 
     async def add(self, key: str, time: int, base: str | None) -> None:
-        """Write a notice. It gets a new version even if it exists, which defeats a removal that is under way."""
+        """Write a notice that ``key`` may have an alarm from ``time`` on.
+
+        An existing notice gets a new version, so a concurrent `remove` of the former version has no effect.
+        """
         notice = Notice(key, time, base, wall_time())
         await self._store.put(notice.name, notice.pack())
 
     async def add_missing(self, needed: Sequence[Needed]) -> None:
-        """Write a notice for each of these keys, unless it has one at its ``time`` or an earlier ``recorded``."""
+        """Write a notice for each key in ``needed`` that lacks one.
+
+        A key already has a notice if there is one at `Needed.time`, or at `Needed.recorded` if that time is earlier.
+        """
         names = {need: {notice_name(need.key, time) for time in _times_of(need)} for need in needed}
         found = await self._store.get_many([name for either in names.values() for name in either])
         missing = [Notice(need.key, need.time, None, wall_time()) for need in needed if names[need].isdisjoint(found)]
@@ -56,7 +66,7 @@ class NoticeStore:
                 await self._store.delete(stored.notice.name, version=stored.version)
 
     async def until(self, time: float) -> AsyncIterator[Notice]:
-        """Iterate over the notices up to a Unix time, in order. The cost does not depend on the later ones."""
+        """Iterate over the notices up to the Unix time ``time``, in order. Later notices do not add to the cost."""
         async for name, value in self._store.items(NOTICES):
             if (notice := Notice.unpack(name, value)) is not None:
                 if notice.time > time:
@@ -68,7 +78,11 @@ class NoticeStore:
         return Coverage.unpack(await self._store.get(COVERAGE))
 
     async def begin_round(self, coverage: Coverage, former: Coverage | None) -> Coverage:
-        """Replace the coverage, unless another member has begun a round since ``former``. Return the stored one."""
+        """Store ``coverage`` as the start of a new round, and return the coverage that the store has afterwards.
+
+        ``former`` is the coverage that the caller last read. If another member has begun a round since then, that
+        member's coverage stays.
+        """
 
         def replace(value: Any) -> Any:
             stored = Coverage.unpack(value)
@@ -78,7 +92,10 @@ class NoticeStore:
         return Coverage.unpack(await self._store.update(COVERAGE, replace)) or coverage
 
     async def extend(self, coverage: Coverage) -> Coverage | None:
-        """Add to the coverage, unless another round has begun. Return the stored one."""
+        """Merge ``coverage`` into the stored coverage, unless another round has begun.
+
+        Return the coverage that the store has afterwards, or None if it has none.
+        """
 
         def merge(value: Any) -> Any:
             stored = Coverage.unpack(value)
