@@ -117,11 +117,13 @@ class UnreadChanges(Generic[C]):
 
 
 class WatchQueue(UnreadChanges[TableChange]):
-    """The unread changes of one watcher, of the keys that begin with ``prefix``, or only of that key if it ``is_key``.
+    """The unread changes of one watcher of a `LocalStore`.
 
-    The state is read from the table, so it costs no memory. For a reader that is behind, at most one change waits for
-    each key that exists or that the reader knows, and that change shares its value with the table. A key that was
-    created and deleted in the meantime costs nothing.
+    The watcher follows the keys that begin with ``prefix``, or with ``is_key`` only the key that equals ``prefix``.
+
+    The initial state is read from the table, so it costs no memory. For a reader that is behind, at most one change
+    waits for each key that exists or that the reader knows, and that change shares its value with the table. A key that
+    was created and deleted in the meantime costs nothing.
 
     >>> from clusterkit.store.limits import pack
     >>> table = Table([("ada", Record(pack(1), 1))])
@@ -138,7 +140,7 @@ class WatchQueue(UnreadChanges[TableChange]):
         self._passed: str | None = ""  # the last key of the state that was taken; None after `Synced`
 
     def put(self, event: TableChange) -> None:
-        """Add a change, after the table has it."""
+        """Queue a change if the reader needs it. The change must already have been applied to the table."""
         if self._matches(event.key, self._prefix) and (self._passed is None or event.key <= self._passed):
             self._wait(event._replace(before=event.before and _KNOWN))
 

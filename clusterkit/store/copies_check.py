@@ -21,9 +21,10 @@ _SHARE = 0.2  # of an operation's timeout, if that is less
 
 
 async def find_other_copies(backend: Backend, name: str, copies: int, in_use: Sequence[int] | None = None) -> list[int]:
-    """Return the other numbers of copies under which a store has data, unless it has data under ``copies``.
+    """Return the numbers of copies, other than ``copies``, under which the store ``name`` has data.
 
-    ``in_use`` replaces the backend's quick guess of all numbers. Raises `NoQuorum`.
+    The result is empty if the store also has data under ``copies``. ``in_use`` lists the numbers to try, and defaults
+    to `Backend.copies_in_use`, which is only a quick guess. Raises `NoQuorum`.
     """
     in_use = await backend.copies_in_use() if in_use is None else in_use
     others = [number for number in in_use if number != copies]
@@ -68,11 +69,13 @@ class CopiesCheck:
         self._is_stopped = False
 
     async def confirm(self, probe: KeyOperation | None, timeout: float | None) -> float:
-        """Raise `ConfigError` if the store has its data under other ``copies``. Return what is left of ``timeout``.
+        """Raise `ConfigError` if the store has its data under another number of copies.
 
-        If there is no quick answer, the cluster may still be starting. In that case ``probe``, a read in the partition
-        that the operation needs, waits as the operation would and raises the same error. The check then gets one more
-        chance. Operations that need no quorum have no probe.
+        Otherwise return the seconds of ``timeout`` that remain for the caller's operation.
+
+        If the check gets no quick answer, the cluster may still be starting. In that case this method runs ``probe``, a
+        read in the partition that the operation needs. The probe waits as the operation would, and raises the same
+        error. The check then gets one more chance. ``probe`` is None for operations that need no quorum.
         """
         self._kernel.check_loop()
         if timeout is None and probe is not None:

@@ -24,10 +24,14 @@ BUSY = Outcome(CONFLICT, version="busy")
 
 
 class Addition(KeyOperation):
-    """A "put" that adds a packed list of amounts to a number. Its outcome has the former value.
+    """A "put" operation that makes the back end add amounts to the number stored under a key.
 
-    Its ``ttl`` is for a missing key, and its ``version`` is the key of a turn to respect, if any. Without amounts, it
-    withdraws the addition with its ``request``, or returns the outcome of that addition if it is too late.
+    ``packed`` is the list of amounts, and the outcome has the key's former value. ``ttl`` applies only if the key is
+    missing. ``version``, if set, names the key's *turn* (`clusterkit.store.updates`): while another node has that turn,
+    the outcome is `BUSY`.
+
+    An addition without amounts withdraws the earlier addition that has the same ``request``. If that addition has
+    already been applied, its outcome is returned instead.
     """
 
     __slots__ = ()
@@ -61,7 +65,7 @@ def fits_addition(amount: float | None) -> bool:
 
 
 def sums(former: bytes | None, amounts: Sequence[float]) -> list[float]:
-    """Return the number after each amount of an `Addition`.
+    """Return the running totals of an `Addition`, starting from the packed value ``former``, or from 0 if it is None.
 
     >>> sums(pack(1), [2, 0.5]), sums(None, [-1])
     ([3, 3.5], [-1])
@@ -70,8 +74,9 @@ def sums(former: bytes | None, amounts: Sequence[float]) -> list[float]:
 
 
 class Receipt(NamedTuple):
-    """A write with an unknown outcome, and the result of one increment in it. It travels in `NoQuorum.request`.
+    """The data needed to retry an increment whose write has an unknown outcome. It travels in `NoQuorum.request`.
 
+    The fields describe the write, and ``result`` is the number that the increment returns if the write succeeds.
     Sending that write again settles the outcome. The write is acknowledged if it was applied or still can be. After a
     conflict it is certain that the increment has not counted.
 

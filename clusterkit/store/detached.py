@@ -1,7 +1,8 @@
-"""The stores of a database on separate connections, which do not count as a member.
+"""Access to the stores in a database through separate connections, without counting as a member.
 
-They serve the callers that block a member's own event loop: these stores need nothing from that loop, and only tell it
-of their commits. They also serve commands without a member, whose commits the members find at their next poll.
+These stores serve callers that block a member's own event loop. The stores need nothing from that loop, and only notify
+the member of their commits. They also serve commands that run without a member. The members find the commits of such a
+command at their next poll.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -22,7 +23,7 @@ from clusterkit.store.stores import StoreFactory
 
 
 class _Place:
-    """The parts of a kernel that stores need: the member's name and settings, but the current event loop."""
+    """A stand-in for the `Kernel` that stores need, with the member's name and settings but the current event loop."""
 
     def __init__(self, node: NodeId, config: Config) -> None:
         self.id, self.config, self.home = node, config, Home(node.name)
@@ -49,7 +50,10 @@ class _DetachedBackend(DatabaseBackend):
 
 
 class DetachedStores(StoreFactory):
-    """Stores without watches and exports. Create it with `open` or `without_member`."""
+    """A `StoreFactory` with its own database connections, which supports neither watches nor exports.
+
+    Create it with `open` or `without_member`.
+    """
 
     @classmethod
     async def open(cls, kernel: Kernel, member: SqlBackend) -> Self:
