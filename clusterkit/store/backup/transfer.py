@@ -57,7 +57,7 @@ class BackupReport:
 
 
 class Accepted(NamedTuple):
-    """The answer of a cluster that can take an archive."""
+    """The result of `Target.check` for a cluster that can import the archive."""
 
     block_size: int
     why_no_locks: str
@@ -78,7 +78,11 @@ class Target(Protocol):
     """A cluster into which an archive is imported."""
 
     async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> Accepted:
-        """Raise unless the cluster can take these stores, each with its number of copies, and a value of this size."""
+        """Raise an error unless the cluster can import the archive. Nothing is written.
+
+        ``stores`` has the name and the number of copies of each store, and ``largest`` is the size of the largest value
+        in bytes. ``needs_locks`` says whether the archive has fences or `Node.once` records.
+        """
 
     async def write(self, block: Block, created: float, *, keep_existing: bool, locks: bool) -> Written:
         """Write the rows of a block. ``created`` comes from the archive's header."""
@@ -115,7 +119,10 @@ class _Contents:
 async def export_archive(
     file: File, blocks: AsyncIterator[Block], progress: Progress | None, *, allow_empty: bool = False
 ) -> BackupReport:
-    """Write blocks to a file. Raises `ArchiveError`, and what reading the blocks raises."""
+    """Write ``blocks`` to ``file`` as an archive, and return a report of its contents.
+
+    Raises `ArchiveError`. Errors from iterating over ``blocks`` propagate.
+    """
     name, contents = name_of(file, "write"), _Contents()
     async with _opened(writing(file), name, "write") as opened:
         writer = ArchiveWriter(opened)
@@ -136,7 +143,11 @@ async def export_archive(
 
 
 def _has_more(file: File, contents: _Contents) -> bool:
-    """Return whether a path has an archive with a kind of data that these contents lack. Blocks."""
+    """Return whether ``file`` is an existing archive with a kind of data that the new export, ``contents``, lacks.
+
+    The kinds are values, fences and `Node.once` records. A file that cannot be read also gives True, unless it is
+    damaged. This function blocks.
+    """
     if not isinstance(file, str | PathLike) or not Path(file).expanduser().is_file():
         return False
     try:
