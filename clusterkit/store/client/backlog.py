@@ -63,7 +63,7 @@ class WatchBacklog(UnreadChanges[KeyUpdate]):
         self._is_reading = page.last != ""
 
     def _is_in(self, page: Page, update: KeyUpdate) -> bool:
-        """Return whether this page or a later page includes a change."""
+        """Return whether the change ``update`` is already reflected in ``page``, or will be in a later page."""
         if update.key <= self._passed:
             return False
         if page.last and update.key > page.last:

@@ -19,9 +19,9 @@ from clusterkit.store.protocol.entries import NO_TERM, Term
 from clusterkit.store.protocol.replica import Replica
 
 PARTIAL = -1
-"""In the place of a partition in a request: the reader may know partitions that it has not listed."""
+"""A marker that a request lists like a partition. It says that the reader may know partitions that are not listed."""
 IGNORED = (1 << 63) - 1
-"""The stamp for a partition whose changes the reader does not want. No change is later."""
+"""The stamp that a reader sends for a partition whose changes it does not want. No change has a later stamp."""
 _FIELDS = 8
 _MAX_PREFIXES = 32  # that are sent with each request
 _NOTHING = Position(NO_TERM, 0)
@@ -42,7 +42,8 @@ def covering(prefixes: Collection[str]) -> tuple[str, ...]:
 class StoreNews(NamedTuple):
     """The changes of a partition after the stamp ``since``, up to ``position``.
 
-    ``updates`` is flat, and None if the leader does not remember them all, or never had the change ``since``.
+    ``updates`` has the fields of the `KeyUpdate`s in one flat list. It is None if the leader does not remember all of
+    these changes, or never had the change with the stamp ``since``.
     """
 
     part: int
@@ -52,9 +53,11 @@ class StoreNews(NamedTuple):
 
 
 class NewsBuilder:
-    """The news for a reader that has seen the changes up to ``stamps``, for the keys with one of ``prefixes``.
+    """Builds a member's reply to a reader that asks for changes, with one `StoreNews` for each partition.
 
-    The news fits into ``room`` bytes, except for a single large value. The reader asks again for the rest.
+    ``stamps`` alternates between a partition and the stamp of the last change that the reader has seen in it. Only keys
+    with one of ``prefixes`` are included. The reply fits into ``room`` bytes, except for a single large value. The
+    reader asks again for the rest.
     """
 
     def __init__(self, prefixes: tuple[str, ...], stamps: Sequence[int], room: int) -> None:
@@ -115,7 +118,7 @@ def pack_news(news: StoreNews) -> list[Any]:
 
 
 def news_in(fields: Sequence[Any]) -> Iterator[StoreNews]:
-    """Cut a flat sequence into news.
+    """Yield each `StoreNews` in a flat sequence of fields, as `pack_news` produces them.
 
     >>> news = StoreNews(768, 3, Position(Term(1, "a/1", "b"), 7), None)
     >>> list(news_in([*pack_news(news), *pack_news(news)])) == [news, news]
@@ -137,7 +140,7 @@ class Progress:
         """Whether a leader has contradicted what the reader has seen."""
 
     def include(self, positions: Mapping[int, Position]) -> None:
-        """Begin at these positions, in partitions that the reader has not followed so far."""
+        """Add the starting ``positions`` of partitions that the reader has not followed so far."""
         self._positions.update(positions)
 
     def stamp(self, part: int) -> int:
@@ -150,7 +153,11 @@ class Progress:
         return positions == mine or all(part in mine and mine[part].stamp >= at.stamp for part, at in positions.items())
 
     def enter_branches(self, positions: Mapping[int, Position]) -> bool:
-        """Continue in later branches of partitions. Return whether there were any, so that changes may be missing."""
+        """Move to ``positions`` in each partition that is now on a later branch, and return whether there was any.
+
+        A partition begins a new branch after a merge or the loss of its quorum. The reader may then have missed
+        changes.
+        """
         known = self._positions
         later = [part for part, at in positions.items() if at != known.get(part) and self._is_later_branch(part, at)]
         for part in later:
@@ -183,7 +190,7 @@ class Progress:
         return position.term.branch != known.branch and position.term.ballot > known.ballot
 
     def take(self, news: StoreNews) -> list[KeyUpdate] | None:
-        """Return the updates that the reader has not seen, or None if changes were missed."""
+        """Advance the reader past ``news``, and return the updates that are new, or None if changes were missed."""
         part, since, position, updates = news
         if self._is_later_branch(part, position):
             self._advance(part, position)

@@ -35,7 +35,10 @@ class Scope(NamedTuple):
 
 
 class KeyScope(Scope):
-    """Only the key ``prefix`` matters. A back end may treat it like any other scope, because the watch skips the other keys."""
+    """A scope for watching a single key, which is ``prefix``.
+
+    A back end may treat it like any other scope, because the watch skips the longer keys with that prefix.
+    """
 
     @property
     def part(self) -> int:
@@ -69,7 +72,7 @@ class KeyUpdate(NamedTuple):
 
 
 class Position(NamedTuple):
-    """How far a partition was read: up to the change ``stamp``, which is of this term or of an earlier term."""
+    """How far a partition was read: up to the change with ``stamp``, which was made in ``term`` or an earlier term."""
 
     term: Term
     stamp: int
@@ -84,7 +87,7 @@ def update_of(
 
 
 def updates_in(fields: Sequence[Any]) -> Iterator[KeyUpdate]:
-    """Cut a flat sequence into updates.
+    """Iterate over the `KeyUpdate`s whose fields are in one flat sequence.
 
     >>> list(updates_in([768, "ada", b"x", "1", None, 0, False]))
     [KeyUpdate(part=768, key='ada', packed=b'x', version='1', siblings=None, stamp=0, expired=False)]
@@ -95,10 +98,10 @@ def updates_in(fields: Sequence[Any]) -> Iterator[KeyUpdate]:
 def page_of(
     copies: Mapping[int, Replica], prefix: str, after: str, now: float, room: int
 ) -> tuple[list[KeyUpdate], str]:
-    """Return the first keys after ``after``, and the last of these keys ("" if there are no more).
+    """Return the first keys with ``prefix`` after ``after``, with their values, from the replicas in ``copies``.
 
-    They fit into ``room`` bytes, except for a single large value. The first key costs O(partitions), and each further
-    key O(log partitions).
+    The second result is the last key of the page, or "" if no more keys follow. The page fits into ``room`` bytes,
+    except for a single large value. The first key costs O(partitions), and each further key O(log partitions).
     """
     start = max(prefix, after + "\0") if after else prefix  # the first string that may be one of these keys
     sources = [
@@ -182,7 +185,11 @@ class Gathering:
         return self._missing
 
     def _note(self, read: Sequence[Any]) -> None:
-        """Take the positions of the page that is being added."""
+        """Record the positions in ``read``, and make the page that is being added the source for those partitions.
+
+        ``read`` has the form of `MemberPage.read`. A partition that was already read in the same or a later term is
+        skipped.
+        """
         parts, numbers, leaders, branches, stamps = (read[at::_READ] for at in range(_READ))
         terms = map(from_fields, repeat(Term), zip(numbers, leaders, branches, strict=True))
         positions: Any = map(from_fields, repeat(Position), zip(terms, stamps, strict=True))
@@ -209,7 +216,10 @@ class Gathering:
 def _supporters(
     voters: Iterable[str], promises: Mapping[str, Mapping[str, Sequence[int]]], leader: str, read: Sequence[Any]
 ) -> list[str]:
-    """Return the voters whose last promises, in all partitions of ``read``, are for the terms in which they were read."""
+    """Return the ``voters`` that confirm ``leader`` in every partition of ``read``.
+
+    A voter confirms the leader if its last promise is for the term in which the leader read the partition.
+    """
     terms = set(zip(read[::_READ], read[1::_READ], strict=True))
     given = {voter: promises.get(voter, {}).get(leader, ()) for voter in voters}
     return [voter for voter, flat in given.items() if not terms.difference(zip(flat[::2], flat[1::2], strict=True))]
