@@ -1,6 +1,8 @@
-"""Data that may be lost, for the Django cache and the rate limits: no syncs, no change log, and always a size limit.
+"""Stores for data that may be lost, which the Django cache and the rate limits use.
 
-Read `table` first, which says what each place has to provide, and `store`, which is what the back ends use. The places
-are `sqlite`, `postgres`, and `ring` for members without a database. A client asks a member: see
-`clusterkit.client.disposable`. Nothing here is part of the public interface.
+They do not sync to disk, keep no change log, and always have a size limit.
+
+Read `table` first, which defines the interface of the storage, and then `store`, which the cache and the rate limits
+call. `sqlite` and `postgres` implement that interface for databases, and `ring` for members without a database. A
+client asks a member: see `clusterkit.client.disposable`. Nothing here is part of the public interface.
 """

@@ -1,6 +1,6 @@
 """A disposable store in PostgreSQL: its part of the table of `clusterkit.store.sql.postgres.disposable_table`.
 
-Each operation is one statement. While all connections are in use, reads and additions are collected, and share one.
+Each operation is one statement. While all connections are in use, reads and additions are collected into batches.
 Statements that lock several rows do so in the order of their keys, or skip locked rows, so they cannot deadlock.
 """
 
@@ -116,7 +116,7 @@ class PostgresTable(Table):
         return [*map((await self._read(keys)).get, keys)]
 
     async def row(self, key: str) -> Row | None:
-        """Return an entry, or None."""
+        """Return the value, version and ttl of a key, or None if the key is missing."""
         for number, value, version, ttl in await self._run(_ROW, self._key(key)):
             return Row(number if value is None else value, str(version), ttl)
         return None
@@ -145,7 +145,7 @@ class PostgresTable(Table):
         await self._write(values, _PUT, [*map(self._key, values)], numbers, data, new_version(), ttl)
 
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
-        """Write or delete a value if the key has ``version``."""
+        """Write a value if the key has ``version``, and return whether it had. A ``value`` of None deletes the key."""
         if value is None:
             return bool(await self._run(_REMOVE, self._key(key), int(version), may_repeat=False))
         columns = self._key(key), *_columns(value), new_version()
@@ -154,7 +154,7 @@ class PostgresTable(Table):
         return bool(await self._write({key: value}, _CHANGE, *columns, ttl, int(version)))
 
     async def add(self, key: str, amount: int, ttl: float | None) -> int | None:
-        """Add to a counter in one statement."""
+        """Add to a counter in one statement, and return the sum, or None in the cases that `Table.add` names."""
         if ttl == KEEP:
             rows = await self._write({key: amount}, _ADD, self._key(key), amount, new_version())
         elif self._server.is_busy:
@@ -198,7 +198,7 @@ class PostgresTable(Table):
         await self._run(_DELETE, [*map(self._key, keys)])
 
     async def clear(self) -> int:
-        """Delete all keys."""
+        """Delete all keys, and return how many there were."""
         return await self._delete_all(_CLEAR, self._first, self._end)
 
     async def _sweep(self) -> None:
@@ -209,10 +209,11 @@ class PostgresTable(Table):
             self._shrinking = self._tasks.spawn(self._shrink(), "shrink")
 
     async def _shrink(self) -> None:
-        """Cut off the empty end of a table that has grown during a long transaction.
+        """Return the free space at the end of the table to the disk, if the table far exceeds its stores' limits.
 
-        The server polls for an exclusive lock for seconds, so this is not part of a sweep, for which writes wait.
-        Standbys replay that lock, which can cancel a dump there, so a table of the usual size is left alone.
+        A table grows like that during a long transaction. Shrinking it needs an exclusive lock, for which the server
+        polls for seconds. So it is not part of a sweep, because writes wait for sweeps. Standbys replay that lock,
+        which can cancel a dump there, so a table of the usual size is left alone.
         """
         with suppress(ClusterError):
             [(is_bloated,)] = await self._run(_IS_BLOATED, sum(self._server.limits.values()), timeout=_SWEEP_TIMEOUT)

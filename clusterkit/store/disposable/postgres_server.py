@@ -1,7 +1,7 @@
 """`Server`: runs the statements of the disposable stores of one PostgreSQL database.
 
-It has its own places in the node's pool, so that a statement never queues behind a commit that waits for the disk.
-Nothing is kept in a session, so a pooler may stand in between.
+It has its own share of the connections in the node's pool, so that a statement never queues behind a commit that waits
+for the disk. No state is kept in a database session, so a connection pooler may be used.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ _NO_TABLE, _NOT_ALLOWED = "42P01", "42501"
 
 
 class _Statement:
-    """One statement over all its tries. ``executed`` says whether it may have been applied."""
+    """A statement that may be tried several times. ``executed`` says whether any try may have been applied."""
 
     def __init__(self, sql: str, arguments: Sequence[Any]) -> None:
         self.sql, self.arguments = sql, arguments
@@ -54,7 +54,7 @@ class Server:
         return self._running >= _PLACES
 
     def explain(self, failure: str) -> str:
-        """Return the message of a timeout."""
+        """Return the error message for a database that did not answer. ``failure`` is the cause, if known."""
         return f"database {self._url} did not answer{f': {failure}' if failure else ' in time'}"
 
     async def run(
@@ -85,9 +85,9 @@ class Server:
         raise NoQuorum(self.explain(failure), executed=statement.executed)
 
     async def _try(self, statement: _Statement, connection: Connection) -> Sequence[Sequence[Any]] | StoreError:
-        """Run a statement on a connection.
+        """Run a statement on a connection, and return its rows, or a `StoreError` if the table is missing or forbidden.
 
-        A refusal is returned and not raised, because an exception would close the connections that durable data needs
+        That error is returned and not raised, because an exception would close the connections that durable data needs
         too.
         """
         if not self._prefix:

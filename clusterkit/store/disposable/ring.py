@@ -18,7 +18,7 @@ _MIN_TTL = 0.001  # seconds
 
 
 class _NoCounter(Exception):
-    """`Table.add` does not apply."""
+    """Aborts the update in `RingTable.add`: the key is missing or holds no counter, or the sum would be too large."""
 
 
 def store_name(name: str) -> str:
@@ -38,7 +38,7 @@ class RingTable(Table):
         return {key: value for key, (_, value) in (await self._store.get_many(keys)).items()}
 
     async def row(self, key: str) -> Row | None:
-        """Return an entry, or None."""
+        """Return the value, version and ttl of a key, or None if the key is missing."""
         item = await self._store.item(key)
         return Row(item.value[1], item.version, item.ttl) if item.exists else None
 
@@ -57,7 +57,7 @@ class RingTable(Table):
         await self._sweeps.wrote(values)
 
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
-        """Write or delete a value if the key has ``version``."""
+        """Write a value if the key has ``version``, and return whether it had. A ``value`` of None deletes the key."""
         if ttl == KEEP:
             left = (await self._store.item(key)).ttl
             ttl = None if left is None else max(left, _MIN_TTL)
@@ -72,7 +72,10 @@ class RingTable(Table):
         return True
 
     async def add(self, key: str, amount: int, ttl: float | None) -> int | None:
-        """Add to a counter. The concurrent additions of a member share their write."""
+        """Add to a counter, and return the sum, or None in the cases that `Table.add` names.
+
+        Concurrent additions to one key on the same member share a write.
+        """
 
         def increase(stored: Any) -> list[Any]:
             if stored is None or not isinstance(stored[1], int) or abs(stored[1] + amount) >= MAX_NUMBER:
@@ -95,13 +98,16 @@ class RingTable(Table):
         await self._store._delete_many(keys)  # noqa: SLF001 - it is not part of the public interface
 
     async def clear(self) -> int:
-        """Delete all keys."""
+        """Delete all keys, and return how many there were."""
         keys = [key async for key, _ in self._store.items()]
         await self.delete(keys)
         return len(keys)
 
     async def _sweep(self) -> None:
-        """Keep the latest entries that fit. The store removes expired ones itself."""
+        """Evict the oldest entries, so that the rest fit into `KEPT_SHARE` of the size limit.
+
+        The ring's store removes expired entries itself.
+        """
         found = [(written, key, size_of(key, value)) async for key, (written, value) in self._store.items()]
         room, evicted = self._size * KEPT_SHARE, []
         for written, key, size in sorted(found, reverse=True):

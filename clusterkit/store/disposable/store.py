@@ -36,7 +36,7 @@ def _decode(value: Value) -> Any:
 
 
 class DisposableStore:
-    """A store of at most ``size`` bytes. A value of more than a quarter of that counts as evicted when it is written.
+    """A store of at most ``size`` bytes. A value larger than a quarter of ``size`` is not kept, as if it were evicted.
 
     ``max_value`` is the size of the largest value that one operation can carry. If the store `blocks`, its methods
     never suspend, and any thread may call them. Otherwise they belong to the event loop of its node.
@@ -66,7 +66,7 @@ class DisposableStore:
         return {key: _decode(found[key]) for key in listed if key in found}
 
     def get_now(self, keys: Sequence[str]) -> dict[str, Any] | None:
-        """Do what `get_many` does, in any order and without coroutines.
+        """Return the values of those ``keys`` that exist, in any order. Unlike `get_many`, this is a plain function.
 
         Return None unless the store `blocks` and there are 1 to `MAX_KEYS` keys.
         """
@@ -103,7 +103,7 @@ class DisposableStore:
         return encoded
 
     async def put(self, key: str, value: Any, *, version: str | None = None, ttl: float | None = None) -> None:
-        """Write a value. Raises `Conflict` unless the key has ``version``."""
+        """Write a value. If ``version`` is given, raises `Conflict` unless the key has that version."""
         encoded, ttl = self._fit(key, value), check_ttl(ttl)
         if encoded is None:
             await self.delete(key, version=version)
@@ -133,7 +133,7 @@ class DisposableStore:
             yield batch
 
     async def delete(self, key: str, *, version: str | None = None) -> None:
-        """Delete a key. Raises `Conflict` unless it has ``version``."""
+        """Delete a key. If ``version`` is given, raises `Conflict` unless the key has that version."""
         if version is None:
             await self.table.delete((key,))
         elif not (await self.table.swap(key, version, None, None) if version else await self.table.row(key) is None):
@@ -182,7 +182,11 @@ class DisposableStore:
         return await self._update(key, lambda value: add(key, 0 if value is None else value, amount), ttl, KEEP)
 
     async def add_to_counter(self, key: str, amount: Any, ttl: float | None = KEEP) -> int | None:
-        """Do what `Table.add` does. Also return None for an amount that a counter cannot take."""
+        """Add ``amount`` to an integer counter with `Table.add`, and return the sum.
+
+        Return None, and change nothing, if `Table.add` does so, or if ``amount`` is not an int that fits into a
+        counter.
+        """
         return await self.table.add(key, amount, ttl) if type(amount) is int and abs(amount) < MAX_NUMBER else None
 
 

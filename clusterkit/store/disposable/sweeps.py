@@ -17,7 +17,7 @@ _WRITE_WAIT, _CLOSE_WAIT = 10.0, 2.0  # seconds for which a write, and the closi
 
 
 def size_of(key: str, value: Value | None) -> int:
-    """Return the number of bytes that an entry counts."""
+    """Return the number of bytes that an entry counts towards the size limit of its store."""
     return OVERHEAD + 2 * len(key) + (len(value) if isinstance(value, bytes) else 0)
 
 
@@ -32,7 +32,10 @@ class Sweeps:
         self._is_closed = False
 
     async def wrote(self, values: Mapping[str, Value | None]) -> None:
-        """Count a write. If the last sweep is still running when the next one is due, wait for it."""
+        """Count the bytes of a write, and start a sweep if one is due.
+
+        If the previous sweep is still running at that point, first wait for it, for a limited time.
+        """
         self._bytes_left -= sum(map(size_of, values, values.values()))
         if self._bytes_left < 0:
             await self._wait(_WRITE_WAIT)

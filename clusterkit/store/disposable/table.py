@@ -46,11 +46,14 @@ class Table(ABC):
 
     @abstractmethod
     async def row(self, key: str) -> Row | None:
-        """Return an entry, or None."""
+        """Return the value, version and ttl of a key, or None if the key is missing."""
 
     @abstractmethod
     async def page(self, prefix: str, after: str) -> list[tuple[str, Value]]:
-        """Return some of the first entries that begin with ``prefix`` and follow ``after``; none at the end."""
+        """Return the next keys after ``after`` that begin with ``prefix``, in order and with their values.
+
+        The page may have any length. It is empty only if there are no more such keys.
+        """
 
     @abstractmethod
     async def put(self, values: Mapping[str, Value], ttl: float | None) -> None:
