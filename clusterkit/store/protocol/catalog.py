@@ -79,7 +79,7 @@ def record_key(part: int) -> str:
 
 
 def first_record(branch: str, voters: tuple[str, ...]) -> ReplicaStatus:
-    """Return the record of a partition that does not exist yet."""
+    """Return the record for a partition that does not exist yet, with ``voters`` as its first configuration."""
     return ReplicaStatus(Term(0, "", branch), LogPosition(NO_TERM, 0), (voters,), NO_CLOCK)
 
 
@@ -94,7 +94,7 @@ def unpack_record(packed: bytes) -> ReplicaStatus:
 
 
 def records_of(catalog: Replica | None, part: int) -> list[ReplicaStatus]:
-    """Return the record of a partition, if there is one. After two stores have merged there may be several."""
+    """Return the catalog's records of ``part``: one or none, or possibly several after two stores have merged."""
     entry = _entry(catalog, record_key(part))
     return [] if entry is None else [unpack_record(version.packed) for version in (entry, *entry.siblings)]
 
@@ -117,7 +117,11 @@ def text_of(catalog: Replica | None, key: str) -> str:
 
 
 def is_complete(catalog: Replica) -> bool:
-    """Return whether every partition has a record. A catalog that was merged or has lost its quorum must check again."""
+    """Return whether the catalog is known to have a record of every existing partition.
+
+    After a merge or the loss of its quorum, the catalog has a new branch. The result is then False until the records
+    have been checked again.
+    """
     return text_of(catalog, COMPLETE) == catalog.term.branch
 
 

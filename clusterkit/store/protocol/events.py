@@ -16,7 +16,10 @@ from clusterkit.store.protocol.replica import ReplicaStatus
 
 
 class Submit(NamedTuple):
-    """Decide operations in order. The result is `Decided`, at the latest after ``timeout`` seconds."""
+    """Asks this member, as leader, to decide ``operations`` in order.
+
+    The result is `Decided`, at the latest after ``timeout`` seconds.
+    """
 
     operations: Sequence[KeyOperation]
     timeout: float
@@ -48,7 +51,7 @@ class Tick(NamedTuple):
 
 
 class ViewChanged(NamedTuple):
-    """Gossip has news."""
+    """This member's view of the ring's members has changed."""
 
     view: View
 
@@ -72,14 +75,14 @@ class Campaign(NamedTuple):
 
 
 class Invite(NamedTuple):
-    """Let the leader of a partition contact replicas that may have another branch of it."""
+    """Asks the leader of ``part`` to contact ``replicas``, which may have another branch of that partition."""
 
     part: int
     replicas: Sequence[str]
 
 
 class Discovered(NamedTuple):
-    """Gossip says that the ring has a store, whose catalog had these voters at a stamp."""
+    """Gossip says that the ring already has the store ``store``, whose catalog had the voters ``sets`` at ``stamp``."""
 
     store: str
     sets: ReplicaSets
@@ -91,7 +94,7 @@ class Departed(NamedTuple):
 
 
 class Forget(NamedTuple):
-    """This member votes in no partition, and has joined another ring: its replicas belong to the former ring."""
+    """Discard this member's replicas, which belong to a former ring. It has joined another ring, and votes nowhere."""
 
 
 Event: TypeAlias = (
@@ -169,12 +172,15 @@ class Conflicted(NamedTuple):
 
 
 class Forced(NamedTuple):
-    """A partition continues without a quorum, so acknowledged writes may be lost, unless it ``is_complete``."""
+    """A partition continues without a quorum and without the replicas in ``lost``.
+
+    Acknowledged writes may be lost, unless ``is_complete`` is True.
+    """
 
     part: int
     lost: tuple[str, ...]
     is_complete: bool = False
-    """Whether every quorum had a replica that survives."""
+    """Whether every possible quorum includes a surviving replica, so that no acknowledged write is lost."""
 
 
 Effect: TypeAlias = Send | Respond | Decided | Campaigned | Save | Committed | CatalogChanged | Conflicted | Forced

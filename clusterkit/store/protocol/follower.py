@@ -17,7 +17,10 @@ from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 
 
 def live_leader(context: Context, replica: Replica) -> str:
-    """Return the leader that a replica has no reason to replace; empty if it needs a new one."""
+    """Return the leader that ``replica`` follows, or "" if the replica needs a new leader.
+
+    A leader counts only if it is this member or one of the partition's voters.
+    """
     leader = replica.leader
     return leader if leader == context.me or (leader and leader in voters_of(replica.sets)) else ""
 
@@ -25,9 +28,11 @@ def live_leader(context: Context, replica: Replica) -> str:
 def promise(
     context: Context, part: int, ballot: tuple[int, str], depose: Callable[[int], object], *, insist: bool
 ) -> ReplicaStatus | Refusal:
-    """Promise a term, and return the replica's status. ``depose`` ends this member's own leadership of a partition.
+    """Promise to accept no term of ``part`` before ``ballot``, and return the replica's status, or else a `Refusal`.
 
-    A replica with a live leader refuses, so that a member with a bad link cannot disturb a working partition.
+    The replica refuses if it has promised a later term. Unless the candidate sets ``insist``, it also refuses while it
+    follows another live leader, so that a member with a bad link cannot disturb a working partition. ``depose`` ends
+    this member's own leadership of a partition.
     """
     replica, candidate = context.replica(part), ballot[1]
     if not insist and (leader := live_leader(context, replica)) not in ("", candidate):
@@ -67,7 +72,11 @@ def adopt(context: Context, request: Adopt, depose: Callable[[int], object]) -> 
 
 
 def append(context: Context, request: Append) -> tuple[list[int], bool]:
-    """Apply changes. Return the partitions that refuse them or do not follow this leader, and whether there were changes."""
+    """Apply the changes in a leader's `Append` request to this member's replicas.
+
+    Return the partitions that refuse their changes or do not follow this leader, and whether the request had any
+    changes.
+    """
     refused: dict[int, None] = {}
     replicas, now, leader = context.replicas, context.now, request.leader
 
@@ -113,9 +122,10 @@ def _apply(context: Context, part: int, replica: Replica, change: Change) -> Non
 
 
 def release(context: Context, parts: Iterable[int], *, keep: bool) -> None:
-    """Stop caring about partitions that this member no longer votes in.
+    """Mark this member's replicas of ``parts`` as released, and delete their data where that is safe.
 
-    Data on disk is deleted only if the partition has its full number of replicas on other disks. The catalog is never deleted.
+    Partitions that this member still votes in or leads are skipped. Data on disk is deleted only if ``keep`` is False
+    and the partition has its full number of replicas on other disks. The catalog is never deleted.
     """
     for part in parts:
         replica = context.replicas.get(part)
@@ -133,7 +143,7 @@ def release(context: Context, parts: Iterable[int], *, keep: bool) -> None:
 
 
 def delete(context: Context, part: int) -> None:
-    """Turn a replica into a tombstone."""
+    """Delete all entries of the replica of ``part``. It stays as a tombstone, with its promise and configuration."""
     replica = context.replicas[part]
     keys = list(replica.entries)
     replica.clear()

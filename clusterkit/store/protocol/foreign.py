@@ -11,7 +11,7 @@ from clusterkit.store.protocol.quorum import has_quorum
 
 
 class Claim(NamedTuple):
-    """The store that the member ``name`` knows."""
+    """A member's statement of which store it has. ``name`` is the name of that member."""
 
     name: str
     stores: frozenset[str] = frozenset()
@@ -23,7 +23,7 @@ class Claim(NamedTuple):
 
 
 class Screening(NamedTuple):
-    """One member's decision about the others, by their names."""
+    """The result of `screen`: which other members this member must avoid because of their stores, and why."""
 
     hidden: frozenset[str] = frozenset()
     """The members that this member must not work with."""
@@ -36,7 +36,10 @@ class Screening(NamedTuple):
 
 
 def screen(me: Claim, others: Sequence[Claim], reachable: Collection[str]) -> Screening:
-    """Decide with whom a member works. ``reachable`` has the replica ids that it can reach, including its own."""
+    """Decide which of the ``others`` the member ``me`` must not work with, if the ring has several stores.
+
+    ``reachable`` has the replica ids that the member can reach, including its own.
+    """
     claims = [claim for claim in (me, *others) if claim.stores]
     families = _families({claim.stores for claim in claims})
     if len(families) < 2:
@@ -61,7 +64,7 @@ def screen(me: Claim, others: Sequence[Claim], reachable: Collection[str]) -> Sc
 
 
 def _families(stores: Collection[frozenset[str]]) -> list[frozenset[str]]:
-    """Join the sets that overlap."""
+    """Merge the sets of store identities that overlap, and return the resulting disjoint sets."""
     families: list[frozenset[str]] = []
     for one in stores:
         related = [family for family in families if family & one]

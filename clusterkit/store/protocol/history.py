@@ -26,10 +26,14 @@ def clock_at(position: LogPosition) -> VectorClock:
 
 
 def trimmed(clock: VectorClock, before: VectorClock, entries: Iterable[StoreEntry]) -> VectorClock:
-    """Return the clock of a new branch without the old branches from which no value is left. O(entries) if it has many.
+    """Return ``clock`` without the old branches from which no value in ``entries`` comes.
 
-    Branches that have just been merged stay, so that their replicas are overwritten. A replica of a forgotten branch is merged
-    like one of another ring. That loses nothing, but may bring back keys that were deleted since.
+    The latest `MAX_BRANCHES` branches always stay. So do those that have changed since the clock ``before``: they have
+    just been merged, and their replicas must be overwritten. The cost is O(entries) if the clock has more branches than
+    that.
+
+    A replica of a forgotten branch is merged like a replica of another ring. That loses nothing, but may bring back
+    keys that were deleted since.
     """
     branches = sorted((key for key in clock if _SEPARATOR not in key), key=clock.get)
     if clock == before or not (old := set(branches[:-MAX_BRANCHES])):
@@ -40,7 +44,7 @@ def trimmed(clock: VectorClock, before: VectorClock, entries: Iterable[StoreEntr
 
 
 class History:
-    """A clock, read for comparisons.
+    """A parsed form of a replica's vector clock, which answers whether the replica has seen a change.
 
     >>> history = History(clock_at(LogPosition(Term(1, "a/1", "b"), 9)))
     >>> history.covers(Term(1, "a/1", "b"), 9), history.covers(Term(2, "c/1", "b"), 5), history.covers(Term(1, "a/1", "x"), 1)

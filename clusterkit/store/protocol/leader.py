@@ -45,7 +45,10 @@ class Round:
 
 
 class FollowerState(Enum):
-    """How far a leader has got with one follower. The state only moves down this list, and may skip entries."""
+    """The stage that a leader has reached in bringing one follower up to date.
+
+    The state only moves down this list, and may skip entries.
+    """
 
     PROBING = auto()
     """The follower's last position is unknown. `Prepare` asks for it."""
@@ -85,7 +88,7 @@ class Progress:
         self._become(FollowerState.BEHIND)
 
     def download(self) -> None:
-        """Freeze the leader's replica for the follower to read."""
+        """Take a snapshot of the leader's replica for the follower to download."""
         self._become(FollowerState.DOWNLOADING)
         self.leader.snapshot = Snapshot(self)
 
@@ -135,7 +138,7 @@ class Snapshot:
 
 
 class Leader:
-    """One term of one partition."""
+    """This member's state as the leader of one partition, for one term."""
 
     def __init__(self, part: int, replica: Replica) -> None:
         self.part = part
@@ -206,9 +209,10 @@ class Leader:
         )
 
     def can_dismiss(self, follower: str, status: ReplicaStatus) -> bool:
-        """Return whether a follower is a tombstone that the partition does not need.
+        """Return whether ``follower`` is a tombstone (a replica without data) that the partition does not need.
 
-        That happens when the follower's `ReplicaOffer` has crossed its `Release`.
+        The leader meets such a follower when the follower's `ReplicaOffer` and the leader's `Release` were in flight at
+        the same time.
         """
         is_tombstone = status.knows and not status.has_data
         return is_tombstone and follower not in (*self.voters, *self.target, *voters_of(status.sets))
