@@ -253,7 +253,7 @@ def count_jobs(
 
     rows = []
     for name, found in sorted(groups.items()):
-        # Find the workers for the ordinary lane, and for each lane with jobs that are not done, failed or cancelled.
+        # "" is the ordinary lane, whose workers are listed even if it has no jobs.
         served = {lane: takers(name, lane, workers) for lane in {"", *(g.lane for g in found if g.state not in FINAL)}}
         members, waiting = _members(chain(*served.values())), [g for g in found if g.state == WAITING and g.number]
         queues = sorted({queue_in(group.lane) for group in found} - {""})
