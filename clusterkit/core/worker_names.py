@@ -16,8 +16,8 @@ def short_digest(text: str) -> str:
 def node_name(group: str, number: int, machine: str = "", tag: str = "") -> str:
     """Name a node of a group. ``machine`` is the name of its machine, of which only the first label is used.
 
-    ``tag`` is a `short_digest` for machines whose first labels are equal. A name that is too long ends in a digest of
-    the label, because the host names of containers differ in their last letters.
+    ``tag`` is a `short_digest` for machines whose first labels are equal. If a name with a label is too long, its
+    prefix is cut and followed by a digest of the whole prefix, since containers' host names differ only at the end.
 
     >>> node_name("chat", 2), node_name("chat", 2, "web 7.example"), node_name("chat", 2, "web.example", "0a1b2c")
     ('chat-2', 'chat-web-7-2', 'chat-web.0a1b2c-2')

@@ -74,7 +74,7 @@ class Lock:
         return self._held().token
 
     def check(self) -> None:
-        """Raise `LockLost` unless this node still holds the lock. Does no I/O."""
+        """Raise `LockLost` if the lock has been lost, or `UsageError` if it was not acquired. Does no I/O."""
         ticket = self._held()
         if not ticket.is_held:
             raise self._loss(ticket)

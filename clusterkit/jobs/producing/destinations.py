@@ -77,7 +77,10 @@ class Destination(ABC):
 
 
 class ToStore(Destination):
-    """The store, for a caller on the event loop of the queue. Any loop may use the queue of a test."""
+    """Writes jobs to the store, for an async caller.
+
+    The caller must be on the queue's event loop, unless the queue is the isolated queue of a test.
+    """
 
     async def write(self, jobs: Prepared) -> list[Added]:
         """Store the jobs."""

@@ -306,7 +306,7 @@ class Run:
                 if self._is_over and (self._owner.is_cancelled or not self.is_suspended):  # nobody can handle it
                     raise
 
-                # Store the exception before the function gets it. This run raises the original, and later runs a copy.
+                # Store the exception before the function gets it. This run raises the original; a replay raises a copy.
                 failed = self._with_failure(call.step._replace(annotation="", result=b""), error)
                 if (stored := await self._store(call, failed)).exception != failed.exception:
                     if isinstance(error, SoftTimeout):  # it came while the result was stored, and must not get lost

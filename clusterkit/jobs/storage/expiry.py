@@ -74,7 +74,7 @@ class Expiry:
         return (await self.current({job_id: stored})).get(job_id)
 
     async def current(self, jobs: dict[str, Stored]) -> dict[str, Stored]:
-        """Return some jobs that were just read, after dropping the overdue ones."""
+        """Mark the overdue jobs in ``jobs`` as expired in the store, and return all of ``jobs``, updated."""
         wall = wall_time()
         overdue = {job_id: job for job_id, job in jobs.items() if transitions.is_overdue(job.record, wall)}
         if overdue:
