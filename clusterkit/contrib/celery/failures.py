@@ -32,7 +32,7 @@ class ExceptionInfo:
 
 
 def add_note(raised: Exception) -> None:
-    """Add a note to ``raised`` with its class and arguments, or with those of its reason if it is a `Retry`.
+    """Add a note to ``raised`` with its class and arguments. For a `Retry`, the note describes the reason instead.
 
     Arguments that cannot be stored become text. The note is printed with the traceback, so the note omits any argument
     that the exception's own text omits.

@@ -48,7 +48,7 @@ class Batches:
     async def write(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
         """Evaluate and commit a batch of operations, and return their outcomes.
 
-        The batch is evaluated anew whenever another process has committed a conflicting write first.
+        The batch is evaluated again whenever another process has committed a conflicting write first.
         """
         await self._settle()
         operations = [queued.operation for queued in batch]
