@@ -1,17 +1,30 @@
 """Single cases of a client's messages and locks during a fail-over, which the law of clients seldom or never draws."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from unittest.mock import patch
 
 import pytest
 
-from clusterkit import CallTimeout, Config, GenServer, NodeDown, NoQuorum, call, cast, connect, hooks
+from clusterkit import (
+    CallTimeout,
+    ClusterError,
+    Config,
+    GenServer,
+    Mailbox,
+    NodeDown,
+    NoQuorum,
+    call,
+    cast,
+    connect,
+    hooks,
+)
 from clusterkit.client.connection import Connection
 from clusterkit.runtime import now
 from clusterkit.store.ring import RingBackend
 from clusterkit.testing import SimCluster
+from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import COOKIE
 
 pytestmark = pytest.mark.simulation
@@ -395,3 +408,94 @@ async def test_the_first_lock_waits_for_a_member_as_long_as_it_may():
         async with client.lock("import") as lock:
             assert lock.token
         await restarting
+
+
+# -- programs that a fail-over must not harm
+
+
+class Printer(GenServer):
+    mailbox = Mailbox(2, overflow="block")
+
+    @cast
+    async def print(self) -> None:
+        for _ in range(10):  # in steps, so that a pause prolongs it
+            await asyncio.sleep(0.1)
+
+
+async def test_a_client_that_returns_to_a_stalled_member_recalls_no_casts():
+    async with cluster(1) as (sim, client):
+        await sim.run("a", sim["a"].start(Printer(), name="printer"))
+        printer, actor = client.ref(Printer, "printer").with_(timeout=30).proxy, await actor_on(sim, client, "a")
+
+        async def fill_printer():  # one of these casts is answered on the former connection, after the stall
+            for _ in range(6):
+                await printer.print()
+
+        filling = asyncio.create_task(fill_printer())
+        for number in range(40):
+            await actor.note(number, 0.1)
+        await asyncio.sleep(0.3)
+        sim.pause("a")
+        asyncio.get_running_loop().call_later(4.5, sim.resume, "a")
+        await asyncio.sleep(4.3)
+        for number in range(40, 45):
+            await actor.note(number, 0.1)
+        await filling
+        await asyncio.sleep(10)
+        assert handled == [*range(45)]
+
+
+async def test_recalled_casts_of_a_class_that_only_the_former_member_holds_delay_calls_briefly(caplog):
+    async def start_on_a(node):
+        await node.start(Log(), name="log")
+        if node.id.name == "a":
+            node.actors(Log)
+
+    async with (
+        SimCluster(3, app=start_on_a) as sim,
+        connect(sim.address("a"), cookie=COOKIE, network=sim.world.network("x")) as client,
+    ):
+        await asyncio.sleep(3)
+        sim.partition("a", ["b", "c"])
+        number = 0
+        while client.member.name == "a":
+            with suppress(ClusterError):
+                await client.actors(Log)[str(number := number + 1)].note(number)
+            await asyncio.sleep(0.5)
+        await client.ref(Log, "log", on="c").with_(timeout=12).proxy.ask(0)
+        assert "to a key of Log may be lost" in caplog.text
+
+
+async def test_waiting_messages_of_publish_nowait_do_not_prolong_a_publication():
+    async with cluster(1) as (sim, client):
+        sim.crash("a", reset=True)
+        await asyncio.sleep(1)
+        client.topic("t").publish_nowait(1)
+        await asyncio.sleep(10.5)
+        async with asyncio.timeout(1):
+            with pytest.raises(NodeDown, match="not sent yet"):
+                await client.topic("t").publish(2, timeout=0.2)
+
+
+async def test_a_silent_outage_does_not_fill_the_queue_of_publish_nowait(caplog):
+    async with cluster(1) as (sim, client):
+        sim.partition("x", "a")
+        for _ in range(150):
+            client.topic("t").publish_nowait(bytes(250_000))
+            await asyncio.sleep(0.1)
+        assert "messages of publish_nowait may be lost" in caplog.text
+
+
+@pytest.mark.parametrize(("latency", "begin", "length"), [(0.5, 11.2, 1.8), (0.15, 11.05, 3.1), (0.15, 10.3, 3.8)])
+async def test_a_distant_client_keeps_its_lock_through_a_short_outage(latency, begin, length):
+    async with cluster() as (sim, client):
+        for member in sim.names:
+            sim.world.shape(Conditions(latency=latency), "x", member)
+            sim.world.shape(Conditions(latency=latency), member, "x")
+        async with client.lock("import") as lock:
+            await asyncio.sleep(begin)
+            sim.partition("x")
+            await asyncio.sleep(length)
+            sim.heal()
+            await asyncio.sleep(30)
+            lock.check()
