@@ -55,6 +55,10 @@ def hourly() -> int:
     return os.getpid()
 
 
+@job(name="twice hourly", process="spawn", rate_limit=(2, 3_600), requeue=False)
+def twice_hourly() -> None: ...
+
+
 @job(process="spawn", rate_limit=(100, 1), recycle_after=1)
 def recycled(blocker: str) -> int:
     Path(blocker).touch()
