@@ -4,7 +4,7 @@ import ast
 import re
 from pathlib import Path
 
-_PLACING = re.compile(r"pytest\.mark\.(quick|slow|essential|law|timeout\([^()]*\))")  # CI still runs such a test
+_PLACING = re.compile(r"pytest\.mark\.(quick|slow|essential|weekly|law|timeout\([^()]*\))")  # CI still runs such a test
 _SHARED = ""  # the part of a file that is not a test function
 
 

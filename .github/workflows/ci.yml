@@ -19,7 +19,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 300
+    timeout-minutes: 360
     container:
       image: python:3.11-bookworm # .ci/run installs Debian's packages
       options: --init --privileged # tests kill processes that have children, and create namespaces
@@ -43,6 +43,9 @@ jobs:
         timeout-minutes: 180
       - if: ${{ env.WITH_RELEASE == 'true' && !cancelled() }}
         run: .ci/run laws 40
+      - if: ${{ env.WITH_RELEASE == 'true' && !cancelled() }}
+        run: .ci/run weekly
+        timeout-minutes: 75
 
   readme:
     strategy:

@@ -43,7 +43,35 @@ def test_listed_skips_and_skips_outside_ci_stay_skips(pytester, monkeypatch, for
 @pytest.mark.parametrize("overridden", [False, True])
 def test_a_long_mark_must_not_override_those_of_the_parameters(pytester, overridden):
     test = "@pytest.mark.parametrize('seed', [0, pytest.param(1, marks=pytest.mark.long)])\ndef test(seed): ..."
-    assert has_failed(run(pytester, f"@pytest.mark.long\n{test}" if overridden else test)) == overridden
+    marks = "@pytest.mark.weekly\n@pytest.mark.long\n" if overridden else ""
+    assert has_failed(run(pytester, marks + test)) == overridden
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+@pytest.mark.parametrize(
+    ("marks", "is_refused"),
+    [
+        ("long", True),
+        ("parametrize('seed', [pytest.param(0, marks=pytest.mark.long)])", True),
+        ("parametrize('seed', [0, pytest.param(1, marks=pytest.mark.long)])", False),
+        ("long; weekly", False),
+        ("long; law", False),
+        ("long; repeats('test_in_ci')", False),
+        ("long; repeats('test_misspelt')", True),
+        ("long; repeats('test_by_hand')", True),
+    ],
+)
+def test_a_function_that_is_in_no_step_is_refused(pytester, marks, is_refused):
+    lines = [
+        "@pytest.fixture\ndef seed(): ...",
+        "def test_in_ci(): ...",
+        "@pytest.mark.long\n@pytest.mark.repeats('test_in_ci')\ndef test_by_hand(): ...",
+        *(f"@pytest.mark.{mark}" for mark in marks.split("; ")),
+        "def test_planted(seed): ...",
+    ]
+    result = run(pytester, "\n".join(lines))
+    assert has_failed(result) == is_refused
+    assert ("no step of CI runs test_planted," in result.stdout.str()) == is_refused
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
@@ -63,8 +91,10 @@ def collect(pytester, part):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
-def test_each_test_is_in_one_part_unless_it_is_long(pytester):
-    tests = [f"@pytest.mark.{mark}\ndef test_{mark}(): ..." for mark in ("plain", "quick", "slow", "long")]
+def test_each_test_is_in_one_part_unless_it_is_only_long(pytester):
+    tests = [f"@pytest.mark.{mark}\ndef test_{mark}(): ..." for mark in ("plain", "quick", "slow")]
+    tests.append("@pytest.mark.long\n@pytest.mark.repeats('test_plain')\ndef test_long(): ...")
+    tests.append("@pytest.mark.long\n@pytest.mark.weekly\ndef test_weekly(): ...")
     tests.append("@pytest.mark.slow\n@pytest.mark.essential\ndef test_essential(): ...")
     folders = ("unit", "simulation/actors", "simulation/jobs", "integration", "integration/releases")
     for number, folder in enumerate(folders):
@@ -77,7 +107,17 @@ def test_each_test_is_in_one_part_unless_it_is_long(pytester):
         "computing": {"actors slow", "jobs slow"},
         "real_time": {"unit slow", "integration slow"},
         "released": {"releases slow"},
+        "weekly": {"integration long", "releases long", *(f"{name} weekly" for name in names)},
     }
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
+@pytest.mark.parametrize(("mark", "weekly"), [("", set()), ("@pytest.mark.weekly", {"integration put[1]"})])
+def test_further_cases_of_an_integration_test_are_weekly_only_with_the_mark(pytester, mark, weekly):
+    cases = "@pytest.mark.parametrize('seed', [0, pytest.param(1, marks=pytest.mark.long)])"
+    pytester.makepyfile(**{"tests/integration/test_cases": f"import pytest\n{mark}\n{cases}\ndef test_put(seed): ..."})
+    assert collect(pytester, "rest") == {"integration put[0]"}
+    assert collect(pytester, "weekly") == weekly
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")

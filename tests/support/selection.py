@@ -1,11 +1,13 @@
 """A pytest plugin that divides the suite into the parts of CI, so that each test runs once.
 
 It keeps tests from dropping out unnoticed, by a skip or by a misplaced mark, and applies the mark ``half_long``.
+A file cannot be collected if one of its test functions is in no step of CI.
 """
 
 import os
 import re
 import sys
+from collections import defaultdict
 from collections.abc import Collection, Generator
 from itertools import product
 from pathlib import Path
@@ -24,14 +26,17 @@ if sys.version_info < (3, 12):
     ALLOWED_SKIPS["needs Django 6"] = "Django 6 needs Python 3.12. The step `newest` runs these tests."
 
 
-PARTS = ("quick", "rest", "essential", "computing", "real_time", "released")
-SAMPLED = ("tests/simulation/", "tests/integration/")
+PARTS = ("quick", "rest", "essential", "computing", "real_time", "released", "weekly")
+INTEGRATION = "tests/integration/"
+SAMPLED = ("tests/simulation/", INTEGRATION)
 CORE = ("tests/simulation/actors/", "tests/simulation/membership/", "tests/simulation/messages/")
 WITHOUT_REAL_TIME = ("tests/static/", "tests/property/", "tests/simulation/")
 
 
-def part_of(path: str, marks: Collection[str]) -> str:
-    """Return the part in which a test runs, unless it is ``long``."""
+def part_of(path: str, marks: Collection[str]) -> str | None:
+    """Return the part in which a case of a test runs, or None if it is in no part."""
+    if "long" in marks:
+        return "weekly" if "weekly" in marks else None
     if "slow" not in marks:
         return "quick" if "quick" in marks or path.startswith(CORE) or not path.startswith(SAMPLED) else "rest"
     if "essential" in marks:
@@ -41,13 +46,17 @@ def part_of(path: str, marks: Collection[str]) -> str:
     return "computing" if path.startswith(WITHOUT_REAL_TIME) else "real_time"
 
 
+def _part_of_item(item: pytest.Item) -> str | None:
+    return part_of(item.nodeid, [mark.name for mark in item.iter_markers()])
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=PARTS, help="run one part of the suite, in place of a selection with -m")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--part"):
-        config.option.markexpr = "not long"
+        config.option.markexpr = ""
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -58,20 +67,22 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return part not in _possible_parts(path, text) or None
 
 
-def _possible_parts(path: str, text: str) -> set[str]:
-    """Return the parts that a file may have tests of. Any test may be slow, through a parameter of its fixture."""
-    named = [("", mark) for mark in ("quick", "essential") if f"mark.{mark}" in text]
-    return {part_of(path, marks) for marks in product(("", "slow"), *named)}
+def _possible_parts(path: str, text: str) -> set[str | None]:
+    """Return the parts that a file may have tests of. Any test may be slow or long, through its fixture's parameter."""
+    named = [("", mark) for mark in ("quick", "essential", "weekly") if f"mark.{mark}" in text]
+    if path.startswith(INTEGRATION):
+        named.append(("", "weekly"))  # see `pytest_pycollect_makeitem`
+    return {part_of(path, marks) for marks in product(("", "slow", "long"), *named)}
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests of the part. Refuse one that its own part would not find, because it has an imported mark."""
     if not (wanted := config.getoption("--part")):
         return
-    parts = {item: part_of(item.nodeid, [mark.name for mark in item.iter_markers()]) for item in items}
+    parts = {item: _part_of_item(item) for item in items}
     for (path, part), item in {(item.path, part): item for item, part in parts.items()}.items():
         if part not in _possible_parts(item.nodeid, path.read_text(encoding="utf-8")):
-            raise pytest.UsageError(f"{item.nodeid}: write its mark quick or essential in the file itself")
+            raise pytest.UsageError(f"{item.nodeid}: write its mark quick, essential or weekly in the file itself")
     config.hook.pytest_deselected(items=[item for item in items if parts[item] != wanted])
     items[:] = [item for item in items if parts[item] == wanted]
 
@@ -93,11 +104,39 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
+def _functions_in_no_step(collected: list[pytest.Item | pytest.Collector]) -> list[str]:
+    """Return the test functions that CI never runs, except those that only repeat a function which it does run."""
+    functions: defaultdict[str, list[pytest.Function]] = defaultdict(list)
+    for case in collected:
+        if isinstance(case, pytest.Function):
+            functions[case.originalname].append(case)
+
+    in_a_step = {
+        name
+        for name, cases in functions.items()
+        if any(_part_of_item(case) or case.get_closest_marker("law") for case in cases)
+    }
+    missing = []
+    for name, cases in functions.items():
+        if name in in_a_step:
+            continue
+        repeats = cases[0].get_closest_marker("repeats")
+        if repeats is None or in_a_step.isdisjoint(repeats.args):
+            missing.append(name)
+    return missing
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Fail a module that is skipped while it is imported."""
+    """Fail a module that is skipped while it is imported, or that has a test function which is in no step of CI."""
     report = yield
     _forbid_skip(report)
+    if missing := _functions_in_no_step(report.result):
+        report.outcome = "failed"
+        report.longrepr = (
+            f"no step of CI runs {', '.join(missing)}, because all cases are long. Add @pytest.mark.weekly. If the test "
+            'only adds seeds or members to a test of this file that CI runs, add @pytest.mark.repeats("test_name").'
+        )
     return report
 
 
@@ -105,7 +144,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 def pytest_pycollect_makeitem(name: str) -> Generator[None, object, object]:
     """Apply ``half_long``, and refuse a ``long`` mark on some parameters of a test that is ``long`` as a whole.
 
-    In such a test, the other parameters would not run either.
+    In such a test, the other parameters would not run either. An integration test with only ``long`` cases becomes
+    ``weekly``.
     """
     made = yield
     items = made if isinstance(made, list) else []
@@ -113,6 +153,9 @@ def pytest_pycollect_makeitem(name: str) -> Generator[None, object, object]:
     if len(counts) > 1 and 0 not in counts:
         pytest.fail(f"{name} is marked long as a whole, and again in some of its parameters", pytrace=False)
     _halve([item for item in items if item.get_closest_marker("half_long") and not item.get_closest_marker("long")])
+    if all(item.nodeid.startswith(INTEGRATION) and item.get_closest_marker("long") for item in items):
+        for item in items:
+            item.add_marker(pytest.mark.weekly)
     return made
 
 

@@ -100,12 +100,14 @@ def test_the_invariants_hold_in_every_run_with_one_surprise(start):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_the_invariants_hold_after_any_two_steps")
 @each_start
 def test_the_invariants_hold_after_any_three_steps(start):
     print(start.__name__, every_order(start(), steps=3))
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_the_invariants_hold_in_every_run_with_one_surprise")
 @each_start
 def test_the_invariants_hold_in_every_run_with_two_surprises(start):
     steps = 60 if start in (stable, outdated) else 10  # the others have many more messages under way
@@ -197,6 +199,7 @@ def a_follower_ignores_its_promise(patch):
     patch.setattr(Replica, "follows", lambda self, number, leader: self.term.ballot == (number, leader))
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "start", "invariant"),

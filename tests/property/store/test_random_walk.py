@@ -126,6 +126,7 @@ def test_no_acknowledged_write_of_any_branch_vanishes_in_a_merge():
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_no_acknowledged_write_is_lost_and_the_partition_recovers")
 @pytest.mark.parametrize("gives_up", [False, True])
 @pytest.mark.parametrize("first", range(0, 500, 100))
 def test_many_more_walks(first, gives_up):

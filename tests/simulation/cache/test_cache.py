@@ -67,6 +67,7 @@ def test_cache_rules_hold_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_cache_rules_hold_for_one_seed")
 @pytest.mark.timeout(4 * 3600)
 def test_cache_rules_hold_for_thousands_of_seeds() -> None:
     assert violations_by_seed(range(3_000), broken) == {}
@@ -80,6 +81,7 @@ async def test_cache_rules_hold_for_one_seed_with_a_long_split() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_cache_rules_hold_for_one_seed_with_a_long_split")
 @pytest.mark.timeout(3600)
 def test_cache_rules_hold_through_long_splits() -> None:
     scenario = partial(caches_under_faults, long_split=True)
@@ -127,6 +129,7 @@ def test_a_cold_key_is_loaded_once_for_many_concurrent_readers() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_a_cold_key_is_loaded_once_for_many_concurrent_readers")
 @pytest.mark.timeout(1200)
 def test_a_cold_key_is_loaded_once_under_a_thousand_seeds() -> None:
     assert {seed: wrong for seed in range(1_000) if (wrong := simulate(scenes.cold_keys, seed=seed))} == {}
@@ -380,6 +383,7 @@ BY_HAND: list[tuple[Plant, Scene]] = [
 ]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),

@@ -34,6 +34,7 @@ async def test_the_promises_hold_for_one_seed(members, caplog):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_the_promises_hold_for_one_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(0, 500, 50))
 def test_the_promises_hold_for_hundreds_of_seeds(first):
@@ -122,6 +123,7 @@ def a_retry_keeps_the_deadline(monkeypatch):
     return "after it had run"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

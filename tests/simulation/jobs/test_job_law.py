@@ -90,6 +90,7 @@ def a_draining_worker_begins_new_steps(monkeypatch):
     monkeypatch.setattr(Jobs, "_outlives_node", lambda self: False)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

@@ -50,6 +50,7 @@ def test_job_guarantees_hold_for_a_fixed_seed(seed):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_job_guarantees_hold_for_a_fixed_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.usefixtures("_no_crashes")
 @pytest.mark.parametrize("first", range(0, 500, 50))
@@ -100,6 +101,7 @@ def limits_always_have_room(monkeypatch):
     return "was exceeded"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

@@ -23,6 +23,7 @@ async def test_the_bank_is_right():
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_the_bank_is_right")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(0, 300, 50))
 def test_the_bank_is_right_for_hundreds_of_seeds(first):
@@ -64,6 +65,7 @@ def test_a_call_of_a_drawn_class_takes_effect_once(seed):
 
 
 @pytest.mark.long
+@pytest.mark.weekly
 @pytest.mark.parametrize("seed", range(10))
 def test_a_call_of_a_drawn_class_with_threads_takes_effect_once(seed):
     assert receipt_law.violations(seed, has_threads=True) == []

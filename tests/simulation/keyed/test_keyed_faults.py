@@ -126,6 +126,7 @@ def test_no_answered_change_is_lost_with_many_keys(keys: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_no_answered_change_is_lost")
 @pytest.mark.timeout(3600)
 def test_no_answered_change_is_lost_for_hundreds_of_seeds() -> None:
     assert {seed: found for seed in range(300) if (found := simulate(play, seed=seed)[0])} == {}

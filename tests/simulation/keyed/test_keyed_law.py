@@ -29,6 +29,7 @@ def test_callers_cannot_tell_that_an_actor_was_stopped_moved_or_killed(seed, cap
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_callers_cannot_tell_that_an_actor_was_stopped_moved_or_killed")
 @pytest.mark.timeout(3600)
 def test_the_law_holds_for_hundreds_of_seeds(caplog):
     assert {seed: found for seed in range(500) if (found := violations(seed, caplog))} == {}

@@ -91,6 +91,7 @@ def test_registers_stay_linearizable_while_they_are_deleted() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_registers_stay_linearizable_while_they_are_deleted")
 @pytest.mark.timeout(3_600)
 def test_registers_stay_linearizable_while_they_are_deleted_for_many_seeds() -> None:
     assert violations_by_seed(range(1_000), faults) == {}
@@ -105,6 +106,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", with_long(MISTAKES, MISTAKES.keys() - {"forget the version"}))
 def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -62,6 +62,7 @@ def test_no_two_holders_overlap_for_one_seed(place: Any, seed: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_no_two_holders_overlap_for_one_seed")
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("place", [OneFile, Etcd, Voters])
 @pytest.mark.parametrize("first", range(0, 1_000, 100))
@@ -69,6 +70,7 @@ def test_no_two_holders_overlap_for_a_thousand_seeds(place: Any, first: int) -> 
     print(check(range(first, first + 100), place))
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in MISTAKES]

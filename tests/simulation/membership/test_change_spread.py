@@ -42,6 +42,7 @@ def test_relays_that_hang_cost_less_than_a_second(members: int, seed: int) -> No
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_one_change_takes_few_hops_and_messages")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("members", [300, 1_000])
 def test_one_change_takes_few_hops_and_messages_in_large_rings(members: int) -> None:
@@ -49,6 +50,7 @@ def test_one_change_takes_few_hops_and_messages_in_large_rings(members: int) -> 
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_relays_that_hang_cost_less_than_a_second")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     ("members", "seed", "share"), [(300, 3, 0.01), (300, 3, 0.05), (300, 4, 0.01), (300, 4, 0.05), (1_000, 5, 0.01)]
@@ -58,6 +60,7 @@ def test_relays_that_hang_cost_less_than_a_second_in_large_rings(members: int, s
 
 
 @pytest.mark.long
+@pytest.mark.weekly
 @pytest.mark.timeout(1200)
 def test_members_that_both_trees_miss_get_the_change_within_two_probes() -> None:
     probe_interval = 2.0  # four times the usual one, because this large ring has just formed: see `RingLoad`

@@ -57,6 +57,7 @@ def test_a_process_that_hangs_is_found(count: int, runs: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_a_process_that_hangs_is_found")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(("count", "runs"), [(3, 1000), (8, 500), (32, 200), (100, 50), (300, 10), (1000, 2)])
 def test_a_process_that_hangs_is_found_in_large_clusters(count: int, runs: int) -> None:
@@ -153,6 +154,7 @@ def test_a_member_that_stalls_for_up_to_three_seconds_is_never_marked_down(
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_a_member_that_stalls_for_up_to_three_seconds_is_never_marked_down")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seconds", [1.0, 2.0, 2.5, 2.9, 3.0])
 @pytest.mark.parametrize(("count", "share"), [(2, 0.5), (3, 0.3), (8, 0.3), (32, 0.1), (100, 0.1)])
@@ -386,6 +388,7 @@ ABLATIONS: list[tuple[str, Scenario]] = [
 ]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("safeguard", "scenario"),

@@ -60,6 +60,7 @@ def test_membership_stays_safe_and_converges_under_faults() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_membership_stays_safe_and_converges_under_faults")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("part", range(4))
 def test_membership_stays_safe_and_converges_for_many_seeds(part: int) -> None:
@@ -71,6 +72,7 @@ def test_membership_stays_safe_and_converges_for_this_seed() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.weekly
 @pytest.mark.timeout(600)
 def test_a_thousand_incarnations_of_one_node_leave_one_entry_in_the_clocks() -> None:
     assert comings.many_incarnations(1, incarnations=1_000) == []
@@ -169,6 +171,7 @@ def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RingState, "__init__", lambda self, me: init(self, me, safeguards=ring_state._SAFE))
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "scenario", "sentence"),

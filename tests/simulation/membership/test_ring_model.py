@@ -28,6 +28,7 @@ def test_no_update_is_lost_or_resurrected(first: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_no_update_is_lost_or_resurrected")
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("first", range(0, 100_000, 10_000))
 def test_no_update_is_lost_or_resurrected_in_a_hundred_thousand_runs(first: int) -> None:

@@ -39,6 +39,7 @@ def test_call_guarantees_hold_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_call_guarantees_hold_for_a_few_seeds")
 @pytest.mark.timeout(2400)
 def test_call_guarantees_hold_for_many_seeds() -> None:
     assert violations_by_seed(range(5_000), broken) == {}

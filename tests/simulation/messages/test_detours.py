@@ -88,6 +88,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("fault", [long(fault) for fault in FAULTS])
 def test_a_planted_fault_is_noticed(fault, monkeypatch):
     monkeypatch.setattr(*FAULTS[fault], raising=False)

@@ -59,6 +59,7 @@ def test_guarantees_hold_when_connections_break_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_guarantees_hold_when_connections_break_for_a_few_seeds")
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> None:
     assert violations_by_seed(range(5_000), partial(broken, sessions_under_faults)) == {}
@@ -79,6 +80,7 @@ def test_guarantees_hold_when_nodes_restart_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_guarantees_hold_when_nodes_restart_for_a_few_seeds")
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_nodes_restart_for_two_thousand_seeds() -> None:
     assert violations_by_seed(range(2_000), partial(broken, restarts_under_faults)) == {}
@@ -167,6 +169,7 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
@@ -251,6 +254,7 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Kernel, "link_to", any_link_to)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),

@@ -157,6 +157,7 @@ def test_clients_continue_when_any_portal_dies() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_clients_continue_when_any_portal_dies")
 @pytest.mark.timeout(3600)
 def test_clients_continue_when_any_portal_dies_for_hundreds_of_seeds() -> None:
     assert broken_under(range(300)) == {}

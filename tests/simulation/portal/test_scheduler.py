@@ -236,6 +236,7 @@ def test_every_worker_runs_once_whatever_fails(seed: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_every_worker_runs_once_whatever_fails")
 @pytest.mark.parametrize("first", range(0, 2_000, 100))
 def test_every_worker_runs_once_whatever_fails_in_many_ways(first: int) -> None:
     for seed in range(first, first + 100):

@@ -59,6 +59,7 @@ async def test_store_rules_hold_for_one_seed(scenario: Scenario) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_store_rules_hold_for_one_seed")
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_store_rules_hold_for_a_fixed_seed(scenario: Scenario) -> None:
     assert broken_under(scenario, range(1, 2)) == {}
@@ -98,6 +99,7 @@ async def test_under_load_one_follower_idles_and_takes_over_when_the_other_hangs
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_store_rules_hold_for_one_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_store_rules_hold_for_hundreds_of_seeds(scenario: Scenario) -> None:
@@ -258,6 +260,7 @@ def a_repeated_write_happens_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Replica, "requests", property(lambda _: {}, lambda *_: None), raising=False)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

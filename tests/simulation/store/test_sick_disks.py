@@ -221,6 +221,7 @@ def test_store_guarantees_hold_with_sick_disks_for_one_seed(seed, copies, caplog
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_store_guarantees_hold_with_sick_disks_for_one_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("copies", [3, 5])
 @pytest.mark.parametrize("first", [0, 250])

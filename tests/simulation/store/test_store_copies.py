@@ -181,6 +181,7 @@ def test_store_guarantees_hold_while_members_differ_in_their_copies(seed, caplog
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_store_guarantees_hold_while_members_differ_in_their_copies")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(0, 1000, 250))
 def test_store_guarantees_hold_with_more_copies_for_a_thousand_seeds(first, caplog):

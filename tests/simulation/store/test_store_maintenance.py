@@ -44,6 +44,7 @@ def test_guarantees_survive_each_action(action):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_guarantees_survive_maintenance_for_one_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(0, 500, 50))
 def test_guarantees_survive_maintenance_for_500_seeds(first):
@@ -106,6 +107,7 @@ def a_restored_voter_votes(monkeypatch):
     return actions.restore_voter, "was given out"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "remove_rule",
@@ -125,6 +127,7 @@ def test_a_missing_rule_is_caught(remove_rule, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.weekly
 def test_the_comparison_with_crashes_notices_a_leave(monkeypatch):
     leave_on_close_is_ignored(monkeypatch)
     assert any(map(lost_by_clean_stops, range(40)))

@@ -59,6 +59,7 @@ def test_rings_that_meet_keep_all_keys(seed):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_rings_that_meet_keep_all_keys")
 @pytest.mark.timeout(1800)
 def test_rings_that_meet_keep_all_keys_for_hundreds_of_seeds():
     for seed in range(200):

@@ -250,6 +250,7 @@ def test_a_rolling_restart_that_waits_for_the_status_loses_nothing() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_watchers_and_iterations_see_every_write")
 @pytest.mark.timeout(3600)
 def test_watchers_see_every_write_for_hundreds_of_seeds() -> None:
     assert broken_under(range(500)) == {}
@@ -275,6 +276,7 @@ def partitions_without_a_leader_are_left_out(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(Gathering, "add", lambda self, pages: add(self, pages) and [])
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

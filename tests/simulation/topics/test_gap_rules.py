@@ -53,6 +53,7 @@ def test_gap_rules_hold_for_several_seeds(family):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_gap_rules_hold_for_several_seeds")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_gap_rules_hold_for_hundreds_of_seeds(family):

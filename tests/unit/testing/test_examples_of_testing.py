@@ -31,6 +31,7 @@ def test_example_passes(example: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_example_passes")
 def test_cluster_example_passes_under_all_its_seeds() -> None:
     assert_passes("test_my_cluster.py")
 
