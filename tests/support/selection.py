@@ -134,8 +134,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     if missing := _functions_in_no_step(report.result):
         report.outcome = "failed"
         report.longrepr = (
-            f"no step of CI runs {', '.join(missing)}, because all cases are long. Add @pytest.mark.weekly. If the test "
-            'only adds seeds or members to a test of this file that CI runs, add @pytest.mark.repeats("test_name").'
+            f"no step of CI runs {', '.join(missing)}, because all cases are long. Add @pytest.mark.weekly. If the "
+            'test only adds seeds or members to one that CI runs in this file, add @pytest.mark.repeats("test_name").'
         )
     return report
 
