@@ -2,8 +2,8 @@
 
 Node a never stops. Nodes b and c crash and restart, leave the ring and rejoin, and close cleanly and restart. Cookies
 change, connections break, and network paths are cut. A sender dies with its node, and another continues in the node's
-next incarnation. Some senders address one fixed incarnation of their peer. `broken_promises` returns one sentence for
-each violated guarantee:
+next incarnation. Some senders address one fixed incarnation of their peer. A node may close with a backlog of large
+casts. `broken_promises` returns one sentence for each violated guarantee:
 
 - Every accepted cast was handled, was reported as a dead letter on either node, was in a mailbox that died with its
   node, or had a sender that crashed.
@@ -24,13 +24,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from clusterkit import DeadLetter, JoinTimeout, LinkDown, Node
+from clusterkit import Config, DeadLetter, JoinTimeout, LinkDown, Node
 from clusterkit.runtime import now, rng
 from clusterkit.testing.history import Operation
+from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import COOKIE, Crashed, SimCluster
 from tests.simulation.messages.calls_under_faults import isinstance_of_call_error
 from tests.simulation.messages.numbered_messages import (
     BEAT,
+    FOR_EVER,
+    LARGEST,
     Evidence,
     Run,
     Told,
@@ -40,6 +43,7 @@ from tests.simulation.messages.numbered_messages import (
     ends_of,
     next_beat,
     out_of_order,
+    reference,
     send,
     shown,
     strange_ends,
@@ -49,6 +53,8 @@ from tests.simulation.messages.sessions_under_faults import Cut, a_network, boun
 
 MESSAGES = 50  # of each sender
 SENDERS = 2  # to each peer; the second holds to an incarnation
+BACKLOGS = (0, 20, 40, 40)  # large casts just before a close; the slowest network carries them within the close's time
+DISTANT = Conditions(0.05, 0.05, loss=0.02, fragmentation=0.3, window=1 << 15)
 TURNS = 5
 """What befalls the nodes in one run, one after the other."""
 UNNOTICED = 15.0  # seconds until a half-open connection is cut
@@ -118,13 +124,21 @@ async def restarts_under_faults() -> Restarts:
     pause, limit = chance.choice([0.005, 0.1]), chance.choice([1, 1_024])
     evidence = Restarts(slowness=0.5, evicts=limit == 1)
     config = replace(bounds(chance, strict=False), redial_first=pause, session_limit=limit)
+
+    # A cut excuses the losses of a close for a long time. So some runs have no cuts, and a network and an outbox in
+    # which a backlog lasts for seconds.
+    has_cuts = rng("cuts").random() < 0.75
+    if not has_cuts:
+        conditions = DISTANT
+        config = Config(redial_first=pause, session_limit=limit)
+
     async with SimCluster(3, app=evidence.begin, config=config, conditions=conditions) as sim:
         await next_beat()
         async with asyncio.TaskGroup() as group:
             for home, to in itertools.permutations(sim.names, 2):
                 for sender in range(SENDERS):
                     group.create_task(keep_sending(sim, evidence, home, f"{to}/{sender}"))
-            connections = group.create_task(break_connections(sim, evidence))
+            connections = group.create_task(break_connections(sim, evidence, has_cuts=has_cuts))
             await befall(sim, evidence)
             connections.cancel()
             sim.heal()
@@ -148,13 +162,16 @@ async def keep_sending(sim: SimCluster, evidence: Restarts, home: str, to: str) 
 # -- connection faults ------------------------------------------------------------------
 
 
-async def break_connections(sim: SimCluster, evidence: Restarts) -> None:
-    """Reset connections, make them half open, and cut network paths for some seconds."""
+async def break_connections(sim: SimCluster, evidence: Restarts, *, has_cuts: bool) -> None:
+    """Reset connections. With ``has_cuts``, also make them half open, and cut network paths for some seconds."""
     chance = rng("connections")
+    kinds = ["reset"] * 6 + ["one end"] * 3
+    if has_cuts:
+        kinds += ["half open", "cut", "cut both ways"]
     while True:
         await asyncio.sleep(beats(2 * chance.random()))
         one, other = chance.sample(sim.names, 2)
-        match chance.choice(["reset"] * 6 + ["one end"] * 3 + ["half open", "cut", "cut both ways"]):
+        match chance.choice(kinds):
             case "reset":
                 sim.world.reset(one, other)
             case "one end":
@@ -230,6 +247,7 @@ async def leave(sim: SimCluster, name: str, pause: float) -> None:
 
 async def close(sim: SimCluster, evidence: Restarts, name: str, pause: float) -> None:
     life = evidence.life(name)
+    await sim.run(name, queue_backlog(sim, evidence, name))
     accepted = {(each.client, each.argument) for each in evidence.accepted() if ends_of(each.client)[0] == life}
     closing = Closing(life, now(), accepted)
     evidence.closings.append(closing)
@@ -237,6 +255,20 @@ async def close(sim: SimCluster, evidence: Restarts, name: str, pause: float) ->
     closing.ended = now()
     await asyncio.sleep(pause)
     await sim.start(name)
+
+
+async def queue_backlog(sim: SimCluster, evidence: Restarts, name: str) -> None:
+    """Cast large messages to node a without a pause.
+
+    A closing node first waits for the members to confirm its withdrawal. The few messages of the steady senders arrive
+    in that time, so only a backlog shows whether the node waits for its outbox, and whether its peer waits too.
+    """
+    life = evidence.life(name)
+    chance = rng(f"backlog of {life}")
+    stream = f"{life}>a/backlog"
+    inbox = reference(sim[name], "a", None).with_(timeout=FOR_EVER)
+    for number in range(chance.choice(BACKLOGS)):
+        await evidence.history.record(stream, "cast", number, inbox.cast(f"{stream}#{number}", bytes(LARGEST)))
 
 
 async def change_cookies(sim: SimCluster, evidence: Restarts, chance: Random) -> None:

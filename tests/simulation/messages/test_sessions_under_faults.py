@@ -254,7 +254,6 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Kernel, "link_to", any_link_to)
 
 
-@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
@@ -264,8 +263,8 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
         (nothing_was_executed, 'executed="no", and it was taken', 0),
         (nothing_is_reported, "is nowhere", 0),
         (nothing_is_counted, "0 lost", 0),
-        long(nothing_is_flushed, "it had been accepted before the node closed", 53),
-        long(a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 27),
+        (nothing_is_flushed, "it had been accepted before the node closed", 1),
+        (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 1),
         (any_incarnation_will_do, "was taken by", 0),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
