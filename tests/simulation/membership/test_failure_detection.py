@@ -92,6 +92,30 @@ def test_simultaneous_failures_of_many_members_are_all_detected(
     assert verdict(watchers) == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "near", "runs"), [(3, 1, 30), (4, 1, 20), (8, 1, 10), (8, 3, 5), (32, 1, 2)])
+def test_the_smaller_side_of_a_split_needs_at_most_nine_seconds_for_each_member(
+    count: int, near: int, runs: int
+) -> None:
+    """At the worst local health, a probe is sent every 4.5 s, fails after 6.3 s, and starts a suspicion of 6.5 s.
+
+    A peer that comes first in one round and last in the next waits for ``2 * count - 3`` probes. The sum is just
+    under ``9 * count`` seconds.
+    """
+
+    def split(seed: int) -> None:
+        watchers = settled(count, seed)
+        far = watchers.names[near:]
+        watchers.partition([watchers.names[:near], far])
+        for name in far:
+            watchers.stop(name)  # only the beliefs of the smaller side count
+        watchers.run_until(lambda: all(watchers.claimed_by_the_well(name, Rank.DOWN) for name in far), 9.0 * count)
+        assert verdict(watchers) == []
+
+    for seed in range(runs):
+        split(seed)
+
+
 def test_the_last_surviving_member_detects_all_crashes_without_confirmation() -> None:
     watchers = settled(8, 3)
     for name in watchers.names[1:]:
