@@ -53,7 +53,6 @@ from tests.simulation.messages.sessions_under_faults import Cut, a_network, boun
 
 MESSAGES = 50  # of each sender
 SENDERS = 2  # to each peer; the second holds to an incarnation
-BACKLOGS = (0, 20, 40, 40)  # large casts just before a close; the slowest network carries them within the close's time
 DISTANT = Conditions(0.05, 0.05, loss=0.02, fragmentation=0.3, window=1 << 15)
 TURNS = 5
 """What befalls the nodes in one run, one after the other."""
@@ -93,6 +92,8 @@ class Restarts(Evidence):
     sending: bool = True
     evicts: bool = False
     """Sessions are ended when more than one waits for its peer."""
+    has_backlogs: bool = False
+    """A node queues many large casts just before it closes."""
 
     async def begin(self, node: Node) -> None:
         await Evidence.begin(self, node)
@@ -126,11 +127,13 @@ async def restarts_under_faults() -> Restarts:
     config = replace(bounds(chance, strict=False), redial_first=pause, session_limit=limit)
 
     # A cut excuses the losses of a close for a long time. So some runs have no cuts, and a network and an outbox in
-    # which a backlog lasts for seconds.
+    # which a backlog lasts for seconds. The closing node must not give up first, even if resets break several
+    # handshakes in a row.
     has_cuts = rng("cuts").random() < 0.75
     if not has_cuts:
         conditions = DISTANT
-        config = Config(redial_first=pause, session_limit=limit)
+        config = Config(redial_first=pause, session_limit=limit, drain_timeout=30.0, down_after=30.0)
+        evidence.has_backlogs = True
 
     async with SimCluster(3, app=evidence.begin, config=config, conditions=conditions) as sim:
         await next_beat()
@@ -247,7 +250,8 @@ async def leave(sim: SimCluster, name: str, pause: float) -> None:
 
 async def close(sim: SimCluster, evidence: Restarts, name: str, pause: float) -> None:
     life = evidence.life(name)
-    await sim.run(name, queue_backlog(sim, evidence, name))
+    if evidence.has_backlogs:
+        await sim.run(name, queue_backlog(sim, evidence, name))
     accepted = {(each.client, each.argument) for each in evidence.accepted() if ends_of(each.client)[0] == life}
     closing = Closing(life, now(), accepted)
     evidence.closings.append(closing)
@@ -267,7 +271,7 @@ async def queue_backlog(sim: SimCluster, evidence: Restarts, name: str) -> None:
     chance = rng(f"backlog of {life}")
     stream = f"{life}>a/backlog"
     inbox = reference(sim[name], "a", None).with_(timeout=FOR_EVER)
-    for number in range(chance.choice(BACKLOGS)):
+    for number in range(chance.choice([20, 40])):
         await evidence.history.record(stream, "cast", number, inbox.cast(f"{stream}#{number}", bytes(LARGEST)))
 
 
