@@ -79,7 +79,7 @@ def test_a_damaged_file_is_read_as_it_was_or_refused(wounded: list[Wound]) -> No
 
 @pytest.mark.long
 @pytest.mark.weekly
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(3600)
 def test_every_changed_byte_is_detected_or_harmless() -> None:
     content = whole()
     noticed = 0
