@@ -89,7 +89,7 @@ MISTAKES = {
     "vote after a lost disk": Mistake(
         Voter._find_obstacle, "files.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters, seed=1
     ),
-    "let a voter in without the state": Mistake(Voter.admit, "files, rows))", "files))", UNEXPLAINED, Voters, seed=4),
+    "let a voter in without the state": Mistake(Voter.admit, "files, rows,", "files, [],", UNEXPLAINED, Voters, seed=4),
     "accept ballots of an earlier epoch": Mistake(
         VoterFile._load, "Ballot(self.epoch)", "Ballot()", UNEXPLAINED, Voters, seed=42
     ),
