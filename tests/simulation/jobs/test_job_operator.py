@@ -86,7 +86,7 @@ def a_cancellation_stops_at_the_parent(monkeypatch):
 def retry_forgets_the_steps(monkeypatch):
     retry = transitions.retry
     monkeypatch.setattr(transitions, "retry", lambda *args: (found := retry(*args)) and found._replace(generation=""))
-    return "is left"
+    return "ran again"
 
 
 def limits_always_have_room(monkeypatch):
