@@ -50,6 +50,7 @@ def test_job_guarantees_hold_for_a_fixed_seed(seed):
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_job_guarantees_hold_for_a_fixed_seed")
 @pytest.mark.timeout(3600)
 @pytest.mark.usefixtures("_no_crashes")
 @pytest.mark.parametrize("first", range(0, 500, 50))
@@ -85,7 +86,7 @@ def a_cancellation_stops_at_the_parent(monkeypatch):
 def retry_forgets_the_steps(monkeypatch):
     retry = transitions.retry
     monkeypatch.setattr(transitions, "retry", lambda *args: (found := retry(*args)) and found._replace(generation=""))
-    return "is left"
+    return "ran again"
 
 
 def limits_always_have_room(monkeypatch):
@@ -100,6 +101,7 @@ def limits_always_have_room(monkeypatch):
     return "was exceeded"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",

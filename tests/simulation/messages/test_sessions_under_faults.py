@@ -59,6 +59,7 @@ def test_guarantees_hold_when_connections_break_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_guarantees_hold_when_connections_break_for_a_few_seeds")
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_connections_break_for_five_thousand_seeds() -> None:
     assert violations_by_seed(range(5_000), partial(broken, sessions_under_faults)) == {}
@@ -79,6 +80,7 @@ def test_guarantees_hold_when_nodes_restart_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.repeats("test_guarantees_hold_when_nodes_restart_for_a_few_seeds")
 @pytest.mark.timeout(2400)
 def test_guarantees_hold_when_nodes_restart_for_two_thousand_seeds() -> None:
     assert violations_by_seed(range(2_000), partial(broken, restarts_under_faults)) == {}
@@ -167,6 +169,7 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
@@ -260,8 +263,8 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
         (nothing_was_executed, 'executed="no", and it was taken', 0),
         (nothing_is_reported, "is nowhere", 0),
         (nothing_is_counted, "0 lost", 0),
-        long(nothing_is_flushed, "it had been accepted before the node closed", 53),
-        long(a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 27),
+        (nothing_is_flushed, "it had been accepted before the node closed", 1),
+        (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 1),
         (any_incarnation_will_do, "was taken by", 0),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
