@@ -499,3 +499,30 @@ async def test_a_distant_client_keeps_its_lock_through_a_short_outage(latency, b
             sim.heal()
             await asyncio.sleep(30)
             lock.check()
+
+
+async def test_a_close_waits_for_the_attempt_to_send_that_is_under_way():
+    async with cluster(2) as (sim, client), sim["b"].topic("t").subscribe() as messages:
+        sim.partition("x", reset=True)
+        await asyncio.sleep(0.1)
+        client.topic("t").publish_nowait(1)
+        await asyncio.sleep(6)  # the first attempt has failed
+        asyncio.get_running_loop().call_later(1, sim.heal)
+        await client.aclose()
+        await asyncio.sleep(1)
+        assert messages.unread == 1
+
+
+async def test_a_large_queue_of_publish_nowait_continues_on_the_next_member():
+    async with cluster() as (sim, client), sim["b"].topic("t").subscribe() as messages:
+        sim.world.shape(Conditions(latency=0.01), "x", "a")
+        for number in range(600):
+            client.topic("t").publish_nowait([number, bytes(20_000)])
+        await asyncio.sleep(0.05)
+        sim.crash("a")
+        async with asyncio.timeout(30):
+            numbers = []
+            while 599 not in numbers:
+                numbers.append((await anext(messages)).value[0])
+        assert numbers == sorted(set(numbers))
+        assert len(numbers) > 590
