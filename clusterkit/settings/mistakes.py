@@ -86,7 +86,8 @@ def of_cookie(cookie: object, origin: str = "CLUSTERKIT_COOKIE") -> Iterator[Mis
     """
     if isinstance(cookie, str) and _REFERENCE.fullmatch(cookie.strip().strip("\"'")):
         yield Mistake(
-            f"{origin} looks like a path or a shell expression, but that text itself is the secret, so it can be guessed",
+            f"{origin} looks like a path or a shell expression, but that text itself is the secret,"
+            " so it can be guessed",
             "Name the file with CLUSTERKIT_COOKIE_FILE or cookie=Path(...) instead. That changes the cookie:"
             " docs/evaluation/security.md has the steps for a running cluster",
         )

@@ -1,4 +1,4 @@
-"""The system checks: sessions that may be lost, caches without a limit, relative paths, aliases, and ignored settings."""
+"""System checks: sessions that may be lost, caches without a limit, relative paths, aliases, and ignored settings."""
 
 import logging
 import os
