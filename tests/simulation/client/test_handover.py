@@ -20,7 +20,8 @@ from clusterkit import (
     connect,
     hooks,
 )
-from clusterkit.client.connection import Connection
+from clusterkit.client.connection import Connection, Reply
+from clusterkit.errors import MailboxFull
 from clusterkit.runtime import now
 from clusterkit.store.ring import RingBackend
 from clusterkit.testing import SimCluster
@@ -526,3 +527,23 @@ async def test_a_large_queue_of_publish_nowait_continues_on_the_next_member():
                 numbers.append((await anext(messages)).value[0])
         assert numbers == sorted(set(numbers))
         assert len(numbers) > 590
+
+
+@pytest.mark.usefixtures("a_seems_cut_off")
+async def test_a_recalled_cast_waits_for_room_on_the_new_member(monkeypatch):
+    request, refusals = Connection.request, [Reply(None, MailboxFull("no room"))] * 2
+
+    async def refuse_at_first(connection, operation, *arguments):
+        if operation == "key.cast" and connection.member.name != "a" and refusals:
+            return refusals.pop()
+        return await request(connection, operation, *arguments)
+
+    monkeypatch.setattr(Connection, "request", refuse_at_first)
+    async with cluster() as (sim, client):
+        actor = await actor_on(sim, client, "a")
+        for number in range(80):
+            await actor.note(number, 0.2)
+        await moved(client)
+        await actor.ask(80)
+        assert not refusals
+        assert handled == [*range(81)]
