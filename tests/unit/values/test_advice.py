@@ -5,12 +5,13 @@ from __future__ import annotations
 import uuid
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import pytest
 from pydantic import BaseModel
 
-from clusterkit import UnsupportedPayload
+from clusterkit import GenServer, UnsupportedPayload, message
 from clusterkit.store.limits import pack
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.values.signatures import function_signature, method_signature
@@ -27,6 +28,12 @@ NEED_TYPES = [ID, {1: 2}, datetime(2020, 1, 1), {1}]  # noqa: DTZ001
 class Parcel:
     order: UUID
     note: object = None
+
+
+@message
+@dataclass
+class Start:
+    factory: object
 
 
 def ship(bare, order: UUID, parcel: Parcel, *rest: UUID, by: list[UUID], **more: UUID) -> UUID: ...
@@ -75,6 +82,12 @@ def test_it_is_not_blamed_for_another_value(value, codec):
     text = refusal(value, "args", codec)
     assert "in the annotation" in text
     assert "TYPE_CHECKING" not in text
+
+
+def test_a_class_of_actors_or_a_factory_gets_the_advice_to_start_it_remotely():
+    for value in (GenServer, Start(partial(GenServer))):
+        text = refusal((value,), "args", SHIP.arguments)
+        assert "no code travels. To start an actor on another node, use node.start_on" in text
 
 
 def test_a_receiver_names_it_too():

@@ -80,6 +80,10 @@ def test_a_default_of_none_and_unusual_annotations_are_accepted(kind, value):
     assert read(pack(value, kind=value_type_of(kind)), kind) == value
 
 
+def test_a_typed_dict_with_all_its_keys_is_accepted():
+    assert read(pack({"street": "x"}, kind=value_type_of(Address)), Address) == {"street": "x"}
+
+
 def test_unions_in_another_order_are_different_types():
     assert (read(pack([1]), list | tuple), read(pack([1]), tuple | list)) == ([1], (1,))
 
