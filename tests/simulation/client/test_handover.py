@@ -547,3 +547,43 @@ async def test_a_recalled_cast_waits_for_room_on_the_new_member(monkeypatch):
         await actor.ask(80)
         assert not refusals
         assert handled == [*range(81)]
+
+
+async def test_a_close_gives_a_recent_message_the_time_of_a_call():
+    async with cluster(2) as (sim, client), sim["b"].topic("t").subscribe() as messages:
+        sim.partition("x", reset=True)
+        await asyncio.sleep(0.1)
+        client.topic("t").publish_nowait(1)
+        await asyncio.sleep(9.5)  # the second attempt is about to fail
+        client.topic("t").publish_nowait(2)
+        asyncio.get_running_loop().call_later(1.5, sim.heal)
+        await client.aclose()
+        await asyncio.sleep(1)
+        assert messages.unread == 2
+
+
+async def test_a_subscription_begins_after_the_messages_that_its_client_has_queued():
+    async with cluster(2) as (sim, client):
+        sim.partition("x", reset=True)
+        await asyncio.sleep(0.1)
+        for number in range(5):
+            client.topic("t").publish_nowait(number)
+            await asyncio.sleep(0.01)
+        asyncio.get_running_loop().call_later(7, sim.heal)
+        async with client.topic("t").subscribe() as messages:
+            await asyncio.sleep(2)
+            assert messages.unread == 0
+
+
+async def test_a_queued_message_does_not_delay_the_close_or_the_failure_of_a_subscription():
+    async with cluster(2) as (sim, client):
+        sim.partition("x", reset=True)
+        await asyncio.sleep(0.1)
+        client.topic("t").publish_nowait(1)
+        await asyncio.sleep(5.2)
+        async with asyncio.timeout(client.config.call_timeout + 0.5):
+            with pytest.raises(NodeDown):
+                async with client.topic("other").subscribe():
+                    pass
+        async with asyncio.timeout(client.config.call_timeout + 0.5):
+            await client.aclose()
