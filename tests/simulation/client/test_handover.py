@@ -587,3 +587,19 @@ async def test_a_queued_message_does_not_delay_the_close_or_the_failure_of_a_sub
                     pass
         async with asyncio.timeout(client.config.call_timeout + 0.5):
             await client.aclose()
+
+
+async def test_a_close_has_no_limit_of_its_own_once_a_member_accepts_the_queue_again():
+    async with cluster(2) as (sim, client), sim["b"].topic("t").subscribe() as messages:
+        for member in "ab":
+            sim.world.shape(Conditions(latency=0.05), "x", member)
+        sim.partition("x", reset=True)
+        await asyncio.sleep(0.5)
+        client.topic("t").publish_nowait(b"")
+        await asyncio.sleep(5.5)
+        for _ in range(200):
+            client.topic("t").publish_nowait(bytes(20_000))
+        asyncio.get_running_loop().call_later(2, sim.heal)
+        await client.aclose()
+        await asyncio.sleep(1)
+        assert messages.unread == 201
