@@ -32,6 +32,7 @@ AUTO_REMOVE = 6.0  # seconds
 REPAIR_TIMEOUT = 60.0  # seconds
 REFUSED_FOR = 5.0  # seconds after which the operator believes a refusal
 REPORTED_WITHIN = 3.0  # seconds after the ring is whole
+SAVED_WITHIN = 1.0  # seconds after a change of the member list
 ATTEMPTS = 6
 MISTYPED_RING = "shpo"
 UNUSED_ADDRESS = "10.9.9.9:7022"
@@ -86,6 +87,7 @@ class Installer:
         """The names that must be removed from the ring."""
         self._discarded: set[str] = set()  # the machines whose disks were wiped because of a refusal
         self._refused_since: dict[str, float] = {}
+        self._left_at: dict[str, float] = {}  # the retired machines that have left by themselves
         self._restarts: Counter[str] = Counter()  # in the current repair
         self._names = (f"m{number}" for number in count())
 
@@ -174,12 +176,16 @@ class Installer:
     async def stop(self, machine: str, *ways: str) -> str:
         how = self.chance.choice(ways or ("leave", "close", "kill", "crash"))
         self.note(how, machine)
+        if how in ("kill", "crash"):  # its saved member list may still have those that have just left
+            self.retired += [name for name, left_at in self._left_at.items() if now() < left_at + SAVED_WITHIN]
         await self.sim.end(machine, how)
         return how
 
     async def retire(self, machine: str, *ways: str) -> None:
         self.members.remove(machine)
-        if await self.stop(machine, *ways) != "leave":
+        if await self.stop(machine, *ways) == "leave":
+            self._left_at[machine] = now()
+        else:
             self.retired.append(machine)
 
     def wipe(self, machine: str) -> None:
@@ -327,7 +333,7 @@ class Installer:
         """Remove them through a ready member. On a refused one, that would ask for the merge of its store."""
         for machine in filter(self.sim.is_running, self.members):
             ring = self.sim[machine].ring
-            names = [name for name in self.retired if ring.member(name)]
+            names = [name for name in dict.fromkeys(self.retired) if ring.member(name)]
             if names and self.sim[machine].ready and not self.removes_automatically:
                 self.note("ring.remove", *names)
                 with suppress(ClusterError):

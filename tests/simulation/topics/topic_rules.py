@@ -215,6 +215,13 @@ def ended(evidence: Traffic, reader: Reader) -> float:
     return min(reader.ended, evidence.ends.get(reader.life, FOR_EVER))
 
 
+def gone(evidence: Traffic, reader: Reader) -> float:
+    """Return when a subscriber's queue was gone at the latest. It still takes messages while its node is closing."""
+    end = evidence.ends.get(reader.life, FOR_EVER)
+    restarts = (fault.ended for fault in evidence.faults if fault.kind == "close" and fault.began == end)
+    return min(reader.ended, next(restarts, end))
+
+
 def wrong_reports(evidence: Traffic) -> Iterator[str]:
     """Nodes that were said to have got a message, and have no subscriber that did."""
     got: defaultdict[tuple[str, str, int], set[str]] = defaultdict(set)
@@ -227,7 +234,7 @@ def wrong_reports(evidence: Traffic) -> Iterator[str]:
             readers = [
                 reader
                 for reader in evidence.readers
-                if node_of(reader.life) == node and reader.wants(each.topic) and ended(evidence, reader) > each.began
+                if node_of(reader.life) == node and reader.wants(each.topic) and gone(evidence, reader) > each.began
             ]
             soon = evidence.awake(node, each.began + TIMEOUT + 1.5)  # a paused reader has no time to read
             excused = any(
