@@ -20,6 +20,9 @@ class AsyncOnly:
     This is a descriptor and not a method, because libraries that accept both kinds of context manager choose by
     `hasattr`. For those libraries, an object still lacks ``__enter__``. And `contextlib.AbstractContextManager` also
     asks for ``__exit__``.
+
+    From Python 3.14, ``with`` looks for ``__exit__`` first, so the error is Python's own. That one suggests
+    ``async with`` too, but not ``blocking``.
     """
 
     def __init__(self, blocking: str) -> None:

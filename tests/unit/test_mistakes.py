@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import sys
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
@@ -138,10 +139,13 @@ def test_a_misspelt_field_gets_the_nearest_name_and_a_subclass_keeps_its_own():
 
 
 def test_a_plain_with_names_both_remedies_but_libraries_still_see_no_context_manager():
+    # Later versions of Python report the missing `__exit__` themselves.
+    remedies = r"async with.*clusterkit\.sync" if sys.version_info < (3, 14) else "async with"
+
     async def main():
         async with SimCluster(1) as sim:
             for block in (Node("shop"), connect("shop"), sim["a"].lock("x"), type("Own", (Node,), {})("shop")):
-                with pytest.raises(TypeError, match=r"async with.*clusterkit\.sync"), block:
+                with pytest.raises(TypeError, match=remedies), block:
                     pass
                 assert not hasattr(block, "__enter__")
                 assert all(hasattr(type(block), name) for name in dir(type(block)))
