@@ -18,6 +18,7 @@ from clusterkit import (
     call,
     cast,
     connect,
+    deadline,
     hooks,
 )
 from clusterkit.client.connection import Connection, Reply
@@ -603,3 +604,49 @@ async def test_a_close_has_no_limit_of_its_own_once_a_member_accepts_the_queue_a
         await client.aclose()
         await asyncio.sleep(1)
         assert messages.unread == 201
+
+
+async def test_a_deadline_shortens_the_wait_for_queued_messages_in_an_outage():
+    async with cluster(1) as (sim, client):
+        sim.crash("a", reset=True)
+        await asyncio.sleep(1)
+        client.topic("t").publish_nowait(1)
+        await asyncio.sleep(20)
+        async with asyncio.timeout(1.1):
+            with pytest.raises(NodeDown, match="not sent yet"), deadline(1):
+                await client.topic("t").publish(2)
+
+
+async def test_a_link_that_is_too_thin_for_a_batch_delays_a_publication_by_one_attempt():
+    async with SimCluster(1) as sim:
+        sim.world.shape(Conditions(latency=0.2, window=1024), "x", "a")
+        async with connect(sim.address("a"), cookie=COOKIE, network=sim.world.network("x")) as client:
+            for _ in range(20):
+                client.topic("t").publish_nowait(bytes(45_000))
+            async with asyncio.timeout(8):
+                with pytest.raises(NodeDown, match="not sent yet"):
+                    await client.topic("t").publish(1, timeout=1)
+
+
+@pytest.mark.parametrize("waits", ["publish", "close"])
+async def test_a_batch_in_doubt_does_not_end_the_wait_for_a_long_queue(waits):
+    async with cluster(config=Config(drain_timeout=60)) as (sim, client), sim["c"].topic("t").subscribe() as messages:
+        for member in sim.names:
+            sim.world.shape(Conditions(latency=0.05), "x", member)
+        for number in range(200):
+            client.topic("t").publish_nowait([number, bytes(30_000)])
+        asyncio.get_running_loop().call_later(6, sim.crash, "a")
+        await (client.aclose() if waits == "close" else client.topic("other").publish(1, timeout=2))
+        await asyncio.sleep(1)
+        assert messages.unread >= 198
+
+
+async def test_a_batch_that_was_in_doubt_long_ago_does_not_limit_the_wait_for_new_messages(caplog):
+    async with cluster(2) as (sim, client):
+        sim.world.shape(Conditions(latency=0.2, window=8192), "x", "b")
+        client.topic("t").publish_nowait(1)
+        sim.crash("a")
+        await asyncio.sleep(20)
+        assert "1 messages of publish_nowait may be lost" in caplog.text
+        client.topic("t").publish_nowait(bytes(45_000))  # takes longer than the timeout
+        await client.topic("t").publish(2, timeout=0.5)
