@@ -365,6 +365,11 @@ async def test_members_of_release_0_4_work_before_beside_and_after_those_that_sh
             shops = [Shop(node) for node in group.nodes]
             for numbers in await asyncio.gather(ask("count", 50), *(shop.count(50) for shop in shops)):
                 counted += numbers
-            assert await group.admin.fetchval("SELECT count(*) > count(DISTINCT transaction) FROM noted")
+
+            # Sharing needs four writers at one moment, which that race does not always bring. So line them up.
+            _, _, shared, own = await group.together(*group.seated(), shops[2].count(1), ask("count", 1))
+            counted += shared + own
+            led = await group.transaction_of("seat 0")
+            assert await group.admin.fetchval("SELECT count(*) FROM noted WHERE transaction = $1", led) == 2
     async with released_member(release, url) as ask:
-        assert sorted(counted + await ask("count", 1)) == list(range(1, 253))
+        assert sorted(counted + await ask("count", 1)) == list(range(1, 255))
