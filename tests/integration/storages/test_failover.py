@@ -230,9 +230,20 @@ async def test_a_failover_frees_no_slot_that_was_passed_on(pair, monkeypatch):
 
 
 @pytest.mark.parametrize("standby", ["synchronous", "lagging"])
-async def test_a_rate_limit_holds_through_a_failover_and_keeps_no_token(pair, standby):
-    """A lagging standby forgets the starts that it lacked, so the limit then holds on each side of the failover."""
+async def test_a_rate_limit_holds_through_a_failover_and_keeps_no_token(pair, standby, monkeypatch):
+    """A lagging standby forgets the starts that it lacked, so the limit then holds on each side of the failover.
+
+    It forgets tokens too. An attempt that got one just before the failover starts after it, in addition to the limit.
+    """
     starts, limit, period = [], 20, 0.5
+    granted, acquire = set(), RateLimit.acquire
+
+    async def acquire_and_note(rate, token):
+        if is_granted := await acquire(rate, token):
+            granted.add(token)
+        return is_granted
+
+    monkeypatch.setattr(RateLimit, "acquire", acquire_and_note)
 
     @job(name="call", rate_limit=(limit, period), retries=10, backoff=0.01)
     async def call() -> None:
@@ -252,15 +263,18 @@ async def test_a_rate_limit_holds_through_a_failover_and_keeps_no_token(pair, st
         known = len(starts)
         await eventually(lambda: len(starts) > known + limit, TIMEOUT)
         await asyncio.to_thread(pair.primary.stop, "immediate")
-        before = len(starts)
+        before, pending = len(starts), len(granted) - len(starts)
         await pair.promote()
         for handle in handles:
             await handle.result(timeout=TIMEOUT)
         await wait_for_no_living_token(nodes[0], "call")
 
     assert len(starts) > before + limit
-    for times in [starts] if standby == "synchronous" else [starts[:before], starts[before:]]:
-        assert shortest_span(times, limit) >= period
+    if standby == "synchronous":
+        assert shortest_span(starts, limit) >= period
+    else:
+        assert shortest_span(starts[:before], limit) >= period
+        assert shortest_span(starts[before:], limit + pending) >= period
 
 
 async def test_a_start_that_a_failover_has_lost_is_counted_again_while_its_job_runs(pair, monkeypatch):
