@@ -5,7 +5,7 @@
 - A subscriber gets each message of a publisher once, and in order.
 - Every gap is marked by a `Lagged`, including a gap at the end of the run.
 - A message published after `subscribe` returned arrives, from every member that was not cut off at that time.
-- A node in ``sent.reached`` has a subscriber that got the message, and `publish` returns in time.
+- A node in ``sent.reached`` has a subscriber whose queue got the message, and `publish` returns in time.
 """
 
 import asyncio
@@ -57,6 +57,8 @@ class Reader:
     began: float = FOR_EVER
     ended: float = FOR_EVER
     got: list[tuple[str, str, int] | int] = field(default_factory=list)
+    unread: list[tuple[str, str, int] | int] = field(default_factory=list)
+    """What was still in its queue when it ended."""
 
     def wants(self, topic: str) -> bool:
         """Whether messages of a topic come here."""
@@ -119,6 +121,9 @@ async def subscribe(evidence: Traffic, node: Node, number: int) -> None:
             finally:
                 reader.ended = now()
                 reading.cancel()
+                reader.unread = [
+                    item.missed if isinstance(item, Lagged) else tuple(item.value) for item in messages._queue._items
+                ]
 
 
 async def read(evidence: Traffic, reader: Reader, messages: object, chance: Random) -> None:
@@ -226,7 +231,7 @@ def wrong_reports(evidence: Traffic) -> Iterator[str]:
     """Nodes that were said to have got a message, and have no subscriber that did."""
     got: defaultdict[tuple[str, str, int], set[str]] = defaultdict(set)
     for reader in evidence.readers:
-        for item in reader.got:
+        for item in reader.got + reader.unread:
             if not isinstance(item, int):
                 got[item].add(node_of(reader.life))
     for each in evidence.published:
