@@ -5,6 +5,7 @@ from typing import Any
 import click
 import pytest
 
+from clusterkit.admin.requests import fold
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.commands.check import compare, judge, show_check, show_diff, show_owner
 
@@ -95,6 +96,21 @@ def test_compressed_views_of_a_large_ring_are_expanded() -> None:
         "b": {"a": "ok", "b": ".", "c": "no link"},
         "c": {"a": "ok", "b": "ok", "c": "."},
     }
+
+
+@pytest.mark.parametrize(
+    ("state", "verdict"),
+    [("alive", "had no room: b, c"), ("down", "not seen alive by all members, over open links: c")],
+)
+def test_views_for_which_the_reply_had_no_room_are_unknown(state, verdict):
+    other = MEMBERS | {"a": seen(1, "suspect")}
+    views = [view("a", members=MEMBERS | {"c": seen(3, state)}), view("b", members=other), view("c", members=other)]
+    told = judge(fold(views, whole=1), {}, "a")
+    assert not told["agree"]
+    assert told["sees"]["b"] == told["sees"]["c"] == dict.fromkeys("abc", "?")
+    assert shown(told)[2].startswith("[FAIL]")
+    assert shown(told)[2].endswith(verdict)
+    assert shown(told)[-1].split() == ["c", "?", "?", "?"]
 
 
 def test_large_ring_matrix_shows_only_the_failures() -> None:
