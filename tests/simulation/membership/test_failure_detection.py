@@ -116,6 +116,25 @@ def test_the_smaller_side_of_a_split_needs_at_most_nine_seconds_for_each_member(
         split(seed)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("count", "near", "runs"), [(3, 1, 30), (5, 2, 30), (16, 8, 10), (64, 1, 2), (256, 1, 1), long(256, 128, 1)]
+)
+def test_the_smaller_side_of_a_split_stops_counting_the_other_within_ten_seconds(count, near, runs):
+    for seed in range(runs):
+        watchers = settled(count, seed)
+        ours, far = watchers.names[:near], watchers.names[near:]
+        watchers.partition([ours, far])
+        for name in far:
+            watchers.stop(name)  # only the beliefs of the smaller side count
+        watchers.run(10.0)
+
+        for watcher in map(watchers.watchers.get, ours):
+            is_unheard = watcher.liveness.sweep.is_unheard
+            counted = [name for name in watchers.names if watcher.claim(name).rank < Rank.DOWN and not is_unheard(name)]
+            assert counted == ours
+
+
 def test_the_last_surviving_member_detects_all_crashes_without_confirmation() -> None:
     watchers = settled(8, 3)
     for name in watchers.names[1:]:

@@ -159,6 +159,11 @@ class AnyOrder(RuleBasedStateMachine):
 
     def check(self, effect: Effect) -> None:
         match effect:
+            case SendProbe(to=to, number=0):  # of a sweep, so it justifies no accusation
+                assert to in self.watched
+            case RequestProbe(via=via, target=target, number=0):
+                assert target in self.watched
+                self.check_helper(via, target)
             case SendProbe(to=to, number=number):
                 assert to in self.watched
                 assert number not in self.probed

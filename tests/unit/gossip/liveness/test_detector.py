@@ -578,7 +578,7 @@ def test_bad_local_health_lengthens_the_probe_timeout() -> None:
     for inc in range(3):
         member.take(SelfAccused(claim(SUSPECT, inc=inc)))
     member.probe()
-    assert member.pass_time(1.1) == []
+    assert of(RequestProbe, member.pass_time(1.1)) == []
     assert of(RequestProbe, member.pass_time(0.2)) == [RequestProbe("c", "b", 1)]
 
 

@@ -80,6 +80,26 @@ def test_no_automatic_removal_by_other_members_or_without_a_majority(others: str
     assert home.keeping.run(NOW + 100, settled=True) == []
 
 
+def test_a_member_that_has_regained_its_majority_waits_for_the_other_links():
+    home = Home(others="cd", auto=60.0)
+    home.keeping.start(NOW)
+    home.fall("c", NOW)
+    home.view.update("d", NOW, is_unheard=True)
+    assert home.keeping.run(NOW + 100, settled=True) == []
+
+    home.view.update("d", NOW + 104)
+    assert home.keeping.run(NOW + 120, settled=True) == []
+    assert [change.name for change in home.keeping.run(NOW + 125, settled=True)] == ["c"]
+
+
+def test_a_removal_waits_until_a_majority_has_answered_a_sweep():
+    home = Home(others="cd", auto=2.0)
+    home.keeping.start(NOW)
+    home.fall("c", NOW)
+    assert home.keeping.run(NOW + 5, settled=True, silent=["c", "d"]) == []
+    assert [change.name for change in home.keeping.run(NOW + 10, settled=True, silent=["c"])] == ["c"]
+
+
 def test_automatic_removal_is_off_by_default() -> None:
     home = Home(others="cd")
     home.keeping.start(NOW)

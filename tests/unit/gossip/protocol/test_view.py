@@ -58,11 +58,11 @@ def test_view_tracks_how_long_a_member_has_been_down_or_suspected() -> None:
     ring = ring_with_b()
     view = MemberView(ring)
     view.update("b", 10.0)
-    assert (view.down_for(0.0, 99.0), view.suspect_for("b", 99.0)) == ([], 0.0)
+    assert (view.down_for(0.0, 99.0), view.suspect_since("b", 99.0)) == ([], 99.0)
     ring.merge_claim("b", UP._replace(rank=Rank.SUSPECT))
     view.update("b", 11.0)
     view.update("b", 12.0)
-    assert view.suspect_for("b", 14.0) == 3.0
+    assert view.suspect_since("b", 14.0) == 11.0
     assert view.reachable() == ["b"]
     ring.merge_claim("b", UP._replace(rank=Rank.DOWN))
     view.update("b", 15.0)
@@ -70,7 +70,7 @@ def test_view_tracks_how_long_a_member_has_been_down_or_suspected() -> None:
     assert (view.down_for(5.0, 19.9), view.down_for(5.0, 20.0)) == ([], ["b"])
     ring.merge_claim("b", UP._replace(inc=1))
     view.update("b", 21.0)
-    assert (view.down_for(0.0, 99.0), view.suspect_for("b", 99.0)) == ([], 0.0)
+    assert (view.down_for(0.0, 99.0), view.suspect_since("b", 99.0)) == ([], 99.0)
 
 
 def test_take_gone_for_returns_a_removed_name_once_after_the_delay() -> None:
