@@ -70,7 +70,7 @@ BENCHMARKS = {
     "portal": Benchmark("portal", RIVALS, 30),
     "hash-ring": Benchmark("hash_ring", RIVALS, 20),
     "clocks": Benchmark("vector_clock", RIVALS, 10),
-    "membership": Benchmark("membership", OTHERS, 230),
+    "membership": Benchmark("membership", OTHERS, 420),
     "copies": Benchmark("store.copies", OTHERS, 110),
     "round-trips": Benchmark("store.round_trips", OTHERS, 110),
     "many-keys": Benchmark("store.many_keys", OTHERS, 130),

@@ -7,7 +7,7 @@
 Every member runs in its own network namespace, which needs root. Otherwise the members use the loopback interface, and
 splits and byte counts are left out. Each member reports when its own list changes: see `benchmarks.membership.views`.
 The three clusters run at the same time. They take turns at joins, kills and leaves, and do the acts that are mostly waiting
-together. Acts that take a system more than a minute are done once.
+together. Acts that take a system more than a minute are done once. The act `cut` is repeated with twice as many members.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from clusterkit.testing.namespaces import why_unavailable
 SYSTEMS: dict[str, type[System]] = {"clusterkit": Clusterkit, "serf": Serf, "erlang": Erlang}
 TITLES = {"erlang": "Erlang/OTP"}
 PROGRAMS = {"serf": "serf", "erlang": "erl"}
-USUAL_ACTS, OPTIONAL_ACTS = ("idle", "leave", "kill", "hang", "split"), ("move", "stall")
+USUAL_ACTS, OPTIONAL_ACTS = ("idle", "leave", "kill", "hang", "split", "cut"), ("move", "stall")
 IN_TURNS = ("leave", "kill")
 ERLANG_TIMEOUT = 60.0  # seconds: its default net_ticktime, before which it notices no hang or split
 ROWS = {
@@ -42,6 +42,8 @@ ROWS = {
     "hang": ("hang (`SIGSTOP`)", "s"),
     "move": ("restart with the same name at another address", "s"),
     "heal": ("all alive again after a network split of {split:g} s", "s"),
+    "cut": ("a member that is cut off has no quorum", "s"),
+    "larger cut": ("the same with {larger} members", "s"),
     "stall": (f"members declared down during a stall of {STALL:g} s", ""),
     "cpu": ("an idle member's CPU", "%"),
     "sent": ("what an idle member sends", "B/s"),
@@ -54,7 +56,7 @@ def rounds_of(act: str, system: str, options: argparse.Namespace) -> int:
     """Return how often a system does an act."""
     if (act, system) == ("split", "erlang") and options.split < ERLANG_TIMEOUT:
         return 0
-    if act in ("idle", "split") or (act, system) in (("hang", "erlang"), ("move", "serf")):
+    if act in ("idle", "split", "cut") or (act, system) in (("hang", "erlang"), ("move", "serf")):
         return 1
     return int(options.rounds)
 
@@ -115,8 +117,18 @@ def main() -> None:
     if reason := why_unavailable():
         print(f"Using the loopback interface, without splits and byte counts: {reason}", file=sys.stderr)
     samples = asyncio.run(measure(systems, options))
+
+    # The time in which a lone member notices its state may grow with the cluster.
+    larger = argparse.Namespace(**vars(options) | {"nodes": 2 * options.nodes, "act": ["cut"]})
+    if samples[systems[0], "cut"]:
+        for (system, _), times in asyncio.run(measure(systems, larger)).items():
+            samples[system, "larger cut"] = times
+
     rows = [
-        [title.format(split=options.split), *(cell(samples[system, row], unit) for system in systems)]
+        [
+            title.format(split=options.split, larger=larger.nodes),
+            *(cell(samples[system, row], unit) for system in systems),
+        ]
         for row, (title, unit) in ROWS.items()
     ]
     head = [f"{options.nodes} members: median (maximum)", *(TITLES.get(system, system) for system in systems)]

@@ -21,6 +21,7 @@ Took = float | None
 STALL = 2.5  # seconds that a member stands still without harm
 _PATIENCE = 60.0  # seconds to wait for what must come, a straggler included
 _CLEANED = 15.0
+_CUT_OFF = 300.0  # seconds to wait until a member that is cut off notices it
 _LATE = 4.0  # seconds after a stall in which a false alarm would still come
 _REST = 0.3  # seconds between rounds: what one has left on the wire is not measured in the next
 _SETTLED_IN = 1.0  # seconds between a newcomer's join and what is done to it: it has its links by then
@@ -50,6 +51,7 @@ class Acts:
             "stall": self.stall,
             "hang": self.hang,
             "split": self.split,
+            "cut": self.cut,
         }
 
     # -- the acts
@@ -130,6 +132,20 @@ class Acts:
         at = asyncio.get_running_loop().time()
         await heal(cluster.hosts, hosts)
         return {"heal": _took(at, await cluster.until_whole(self._patience))}
+
+    async def cut(self) -> dict[str, Took]:
+        """Cut one member off until it knows that it has no quorum, and then restore its network."""
+        cluster, names = self._cluster, self._cluster.names
+        hosts = cluster.hosts.names[: len(names)]
+        if not cluster.hosts.within(hosts[0]):
+            return {}
+
+        await asyncio.sleep(_SETTLED_IN)
+        at = asyncio.get_running_loop().time()
+        await split(cluster.hosts, hosts[-1:], hosts[:-1])
+        lost = await cluster.views.until(lambda: cluster.views.without_quorum(names[-1], len(names)), _CUT_OFF)
+        await heal(cluster.hosts, hosts)
+        return {"cut": _took(at, lost)}
 
     # -- parts of them
 

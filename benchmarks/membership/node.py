@@ -12,6 +12,7 @@ import os
 import sys
 import time
 
+from benchmarks.membership.views import QUORUM
 from clusterkit import (
     Member,
     MemberDown,
@@ -50,6 +51,17 @@ def watch(node: Node) -> None:
     node.ring.on(MemberUpdated, say_state)
     node.ring.on(MemberLeft, lambda event: say_member(event.member, "left"))
     node.ring.on(MemberRemoved, lambda event: say_member(event.member, "removed"))
+
+    had_quorum = True
+
+    def say_quorum(_: object) -> None:
+        nonlocal had_quorum
+        if node.ring.quorum() != had_quorum:
+            had_quorum = not had_quorum
+            say("kept" if had_quorum else "lost", QUORUM, "")
+
+    for kind in (MemberUp, MemberSuspect, MemberDown):
+        node.ring.on(kind, say_quorum)
 
 
 async def commands() -> asyncio.StreamReader:

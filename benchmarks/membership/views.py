@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 ALIVE = "alive"
 READY = "ready"  # of a member that was started: it takes commands
+QUORUM = "quorum"  # in the place of a name: the member's own quorum, which is "kept" or "lost"
 
 Wanted = Callable[["Change"], bool]
 
@@ -84,13 +85,29 @@ class Views:
     ) -> float | None:
         """Wait until `agreed`; None after ``timeout`` seconds."""
         names, observers = list(names), list(observers)
+        return await self.until(lambda: self.agreed(names, observers, wanted), timeout)
+
+    def without_quorum(self, observer: str, size: int) -> float | None:
+        """Return since when a member of a cluster of ``size`` has had no quorum, or None if it has one.
+
+        A member that does not report its quorum has none once it lists half of the cluster as down.
+        """
+        held = self._lists.get(observer, {})
+        if QUORUM in held:
+            return held[QUORUM].at if held[QUORUM].state == "lost" else None
+        downs = sorted(change.at for change in held.values() if change.state == "down")
+        needed = (size + 1) // 2
+        return downs[needed - 1] if len(downs) >= needed else None
+
+    async def until(self, since: Callable[[], float | None], timeout: float) -> float | None:
+        """Wait until ``since`` returns a time, and return it; None after ``timeout`` seconds."""
         try:
             async with asyncio.timeout(timeout):
-                while (at := self.agreed(names, observers, wanted)) is None:
+                while (at := since()) is None:
                     self._news.clear()
                     await self._news.wait()
         except TimeoutError:
-            return self.agreed(names, observers, wanted)
+            return since()
         return at
 
     def lacking(self, names: Iterable[str], observers: Iterable[str], wanted: Wanted) -> list[str]:
