@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.gossip.members import State
 from clusterkit.gossip.protocol.events import Leave, LeaveAcknowledged, LinkOpened, Remove, SignOfLife
-from clusterkit.gossip.protocol.messages import Accusation, Asked, News, ProbeAck
+from clusterkit.gossip.protocol.messages import Accusation, Asked, News, ProbeAck, Refusal
 from clusterkit.gossip.replication.entry import Rank
 from tests.unit.gossip.memberships import Mesh, node_of
 
@@ -108,4 +108,17 @@ def test_a_member_without_a_link_may_refute_if_a_helper_has_reached_it_since(tri
     for step in reversed(steps) if is_vouched_for_last else steps:
         step()
     accuse(trio, Rank.DOWN)
+    assert trio["a"].members["b"].state is state
+
+
+@pytest.mark.parametrize("refusal_first", [True, False])
+@pytest.mark.parametrize(("is_linked", "state"), [(True, State.SUSPECT), (False, State.DOWN)])
+def test_a_refused_dial_of_another_member_ends_the_wait_only_without_a_link(trio, is_linked, state, refusal_first):
+    if not is_linked:
+        trio.unlink("a", "b")
+    trio.hear("a", node_of("c"), Asked(0, "b", ok=True))
+    refusal = News("c", 999, 0, False, (), (), (Refusal("b", 10, "c"),))
+    steps = [lambda: trio.hear("a", node_of("c"), refusal), lambda: accuse(trio, Rank.DOWN)]
+    for step in steps if refusal_first else reversed(steps):
+        step()
     assert trio["a"].members["b"].state is state
