@@ -41,7 +41,7 @@ FAULTS = {  # what is replaced, by what, and where it shows
 def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
     target, replacement, setting = FAULTS[fault]
     monkeypatch.setattr(f"clusterkit.{target}", replacement)
-    seeds = range(SETTINGS.index(setting), 150, len(SETTINGS))
+    seeds = range(SETTINGS.index(setting), 900, len(SETTINGS))  # the rarest fault shows in one of 45 seeds
     assert any("not linearizable" in found for seed in seeds for found in violations(seed))
 
 

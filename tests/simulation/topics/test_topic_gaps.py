@@ -168,6 +168,7 @@ async def test_a_publisher_that_closes_during_a_split_reports_nothing_that_it_ha
         sim.partition("a", ["b", "c"])
         sim["b"].topic("news").publish_nowait("missed")
         await sim.stop("b")
+        sim.world.reset("a", "b")  # or the delayed packet with that message may still arrive
         sim.heal()
         assert [await unread(news), await unread(prices)] == [GAP, ["delivered"]]
 
