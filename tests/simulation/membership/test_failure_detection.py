@@ -338,6 +338,9 @@ def stalled(seed: int, guards: LivenessSafeguards) -> list[str]:
 def at_the_last_moment(late: float, seed: int, guards: LivenessSafeguards) -> list[str]:
     """A member stalls for 3 s and refutes, just as the others stall until their verdict is overdue."""
     watchers = settled(3, seed, guards)
+    if not guards.pulse:  # with the default timers, a deadline of the sweep would happen to reveal this stall too
+        for watcher in watchers.watchers.values():
+            watcher.liveness.sweep.request = lambda _: None
     watchers.stop("n000", 3.0)
     watchers.run(2.99)
     for name in watchers.names[1:]:
