@@ -1,9 +1,9 @@
 """The sweep: how a node learns within seconds that it has lost many of its peers.
 
 The failure detector probes one member at a time, and a node that gets no answers probes ever more slowly. Its verdicts
-on all peers then take minutes, which is too long for a quorum. A *sweep* therefore probes all members together. A member
-is *silent* until it gives a sign of life, and *unheard* once it has been silent for as long as an unconfirmed suspicion
-lasts. An unheard member counts towards no quorum.
+on all peers then take minutes, which is too long for a quorum. A *sweep* therefore probes all members together. A
+member is *silent* until it gives a sign of life, and *unheard* once it has been silent for as long as an unconfirmed
+suspicion lasts. An unheard member counts towards no quorum.
 
 Rules:
 
