@@ -1,5 +1,6 @@
 """The driver carries out the membership's effects (frames, verdicts, timer, state file) and feeds it link events."""
 
+import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable
@@ -27,7 +28,7 @@ from clusterkit.gossip.protocol.events import (
     Stopped,
 )
 from clusterkit.gossip.protocol.membership import Membership
-from clusterkit.gossip.protocol.messages import FullState, unpack
+from clusterkit.gossip.protocol.messages import FullState, ProbeAck, unpack
 from clusterkit.gossip.replication.frames import Verdict
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import DeadLetter
@@ -63,6 +64,24 @@ async def linked(floors: Floors, driver: Driver) -> Node:
     driver.step(Insert(b.id))
     await eventually(lambda: driver.membership.members["b"].node.incarnation and b.ring.has("a"))
     return b
+
+
+async def test_any_record_of_a_member_stands_in_for_its_answers(monkeypatch):
+    def send_no_answers(driver, link, message, send=Driver._send):
+        if not isinstance(message, ProbeAck):
+            send(driver, link, message)
+
+    async with Floors() as floors:
+        kernel, told = await floors.kernel("a"), []
+        async with driving(kernel, told=told.append) as driver:
+            b = await linked(floors, driver)
+            await asyncio.sleep(1)
+            told.clear()
+            monkeypatch.setattr(Driver, "_send", send_no_answers)
+            for _ in range(1_000):  # more often than the detector ticks
+                await b.kernel.links.get("a").alive(1.0)  # a record that is no ring message
+                await asyncio.sleep(0.005)
+            assert told == []
 
 
 async def test_driver_links_to_a_member_and_marks_it_down_after_a_crash() -> None:

@@ -582,6 +582,17 @@ def test_bad_local_health_lengthens_the_probe_timeout() -> None:
     assert of(RequestProbe, member.pass_time(0.2)) == [RequestProbe("c", "b", 1)]
 
 
+@pytest.mark.parametrize(("size", "seconds"), [(32, 6.0), (256, 24.0)])
+def test_the_sweep_of_a_busy_large_ring_waits_longer(size, seconds):
+    member = Member("bc", timers=Timers(), size=size)
+    member.liveness.sweep.request(member.now)
+    member.take(Tick())
+    member.pass_time(seconds - 0.1)
+    assert not member.liveness.sweep.is_unheard("b")
+    member.pass_time(0.2)
+    assert member.liveness.sweep.is_unheard("b")
+
+
 # -- signs of life
 
 

@@ -128,3 +128,19 @@ def test_contested_down_verdict_shows_as_suspect_until_conceded() -> None:
     assert member.state is State.DOWN
     view.contest("b", 13.0)
     assert (view.concede("b"), view.concede("b")) == (True, False)
+
+
+def test_the_time_to_refute_is_never_shortened():
+    view = MemberView(ring_with_b())
+    view.contest("b", 13.2)
+    view.contest("b", 12.5)
+    assert (view.concede_overdue(13.0), view.concede_overdue(13.2)) == ([], ["b"])
+
+
+def test_the_time_for_which_a_member_is_only_unheard_is_no_part_of_its_suspicion():
+    ring = ring_with_b()
+    view = MemberView(ring)
+    view.update("b", 10.0, is_unheard=True)
+    ring.merge_claim("b", UP._replace(rank=Rank.SUSPECT))
+    view.update("b", 30.0, is_unheard=True)
+    assert view.suspect_since("b", 31.0) == 30.0
