@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, cast
 
-from clusterkit.admin.replies import RingView, RingViews
+from clusterkit.admin.replies import PoolRow, RingView, RingViews
 from clusterkit.admin.ring import member_named
 from clusterkit.admin.views import describe_node, describe_view
 from clusterkit.core.identity import NodeId
@@ -25,6 +25,7 @@ _PING = 1.0  # seconds
 _GONE = 1.0  # seconds to wait for the news that a member has left, after its link closed
 _HEAD = 1_024  # bytes reserved for the rest of a reply that contains views
 _MAX_WHY = 256
+_MAX_POOLS = 100  # rows of one reply
 
 
 class Others:
@@ -53,6 +54,17 @@ class Others:
             await self.ask(node, "ping", timeout=_PING)
             return now() - start
         return None
+
+    # -- pools
+
+    async def pools(self) -> list[PoolRow]:
+        """Collect the backlogs of all members that are up, the longest first. A member of 0.11.0 reports none."""
+        up = [member.node for member in self._ring.members if not member.is_out] or [self._kernel.id]
+        answers = await asyncio.gather(
+            *(self.ask(node, "pools", [False], _PING) for node in up), return_exceptions=True
+        )
+        rows = [row for answer in answers if isinstance(answer, list) for row in answer]
+        return sorted(rows, key=lambda row: -row["waiting"])[:_MAX_POOLS]
 
     # -- views
 

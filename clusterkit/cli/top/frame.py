@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from clusterkit.admin.replies import LinkRow, MemberRow, Ping
+from clusterkit.admin.replies import LinkRow, MemberRow, Ping, PoolRow
 from clusterkit.cli.ask.event_lines import as_json
 from clusterkit.cli.ask.follow import Event
 from clusterkit.cli.ask.tables import span
@@ -43,6 +43,8 @@ class Frame:
     events: list[Event] = field(default_factory=list)
     keys: Sequence[Row] = ()
     """The busiest actors by key of the other members. Only the screen shows them."""
+    pools: Sequence[PoolRow] = ()
+    """The pools of all members in which calls wait. Only the screen shows them."""
 
     @property
     def shown_actors(self) -> list[Row]:

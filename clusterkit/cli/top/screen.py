@@ -13,7 +13,7 @@ from clusterkit.core.text import one_line
 
 _STATES = {"alive": "green", "suspect": "yellow", "down": "bold red", "left": "dim"}
 _ALMOST_FULL = 0.85  # the depth of a mailbox is highlighted above this fill level
-_RIGHT = {"SHARE", "RTT", "SINCE", "QUEUE", "OUT/S", "IN/S", "UNACKED", "MSG/S", "DEPTH", "FOR"}
+_RIGHT = {"SHARE", "RTT", "SINCE", "QUEUE", "OUT/S", "IN/S", "UNACKED", "MSG/S", "DEPTH", "FOR", "WAITING"}
 Cells = Callable[[Row], tuple[Text, ...]]
 
 
@@ -21,6 +21,7 @@ def draw(frame: Frame, height: int | None, note: str = "") -> Group:
     """Draw a frame in at most ``height`` lines, or in full if ``height`` is None. ``note`` is an error to show."""
     tables: list[tuple[Sequence[Any], tuple[str, ...], Cells]] = [
         (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), _member),
+        (frame.pools, ("POOL", "CALLER", "WAITING"), _pool),
         (frame.shown_actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),
         (frame.links, ("LINK", "ROLE", "STATE", "OUT/S", "IN/S", "QUEUE", "UNACKED"), _link),
         ([dict(event) for event in frame.events], ("EVENT",), _event),
@@ -91,6 +92,10 @@ def _link(row: Row) -> tuple[Text, ...]:
     state = _text("open", "green") if row["open"] else _text("down" if row["down"] else "broken", "red")
     rates = (Text(short(row[name])) for name in ("sent_rate", "received_rate"))
     return _text(row["name"]), _text(row["role"]), state, *rates, _queue(row["queued"]), Text(short(row["unacked"]))
+
+
+def _pool(row: Row) -> tuple[Text, ...]:
+    return _text(row["resource"]), _text(row["member"]), _queue(row["waiting"])
 
 
 def _actor(row: Row) -> tuple[Text, ...]:

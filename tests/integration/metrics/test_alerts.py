@@ -84,6 +84,7 @@ HISTORIES = [
     ("ActorCrashed", series("actor_crashes_total"), "0x9 1x50", ZERO, {}),
     ("ActorCrashed", series("actor_crashes_total"), "_x9 1x50", "_x9 0x50", {}),
     ("MailboxFillsUp", series("mailbox_fullest_ratio", actor="Till"), "0.9x60", "1x4 0.7x56", {}),
+    ("PoolLacksActors", series("pool_lacks_actors", resource="models"), "0x9 1x50", "0x9 1x4 0x46", {}),
     ("EventLoopBlocked", series("loop_stalled_seconds_total"), "0+2x60", "0x9 3x50", {}),
     ("EventLoopBlocked", series("node_up"), "1x9 0x50", "1x9 0x2 1x50", {}),
     ("JobsFailed", series("jobs", name="mail", state="failed"), "0x9 1x50", ZERO, WAITING),
