@@ -1,6 +1,7 @@
 """The actor that the driver starts on the machines. Both sides import it, because no code is sent."""
 
 import asyncio
+import time
 
 from clusterkit import GenServer, call
 
@@ -14,7 +15,7 @@ class Model(GenServer):
         self.size = size
 
     async def init(self) -> None:
-        await asyncio.sleep(0.2)  # loads the weights
+        await asyncio.to_thread(time.sleep, 0.2)  # loads the weights, without blocking this node's event loop
         self.offer = await self.node.services.register("model", RESOURCE)  # from now on, pools send it calls
 
     @call
