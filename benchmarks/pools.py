@@ -1,12 +1,15 @@
 """Calls through a pool compared with plain calls, and remote starts compared with xoscar's ``create_actor``.
 
-One process has the workers and hosts the started actors of both libraries, and this one calls.
+One process has the workers and hosts the started actors of both libraries, and this one calls. For a shared pool, four
+further processes call.
 """
 
 import asyncio
+import json
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import count
 from typing import Any
@@ -18,6 +21,7 @@ from clusterkit import GenServer, Node, Ref, call
 
 DURATIONS = (0.005, 0.01, 0.01, 0.02)  # seconds that a call takes at each of the unequal workers
 CALLERS = 64
+SHARED, SHARED_DURATION, CALLING_PROCESSES = 4, 0.01, 4  # the equal workers that several processes share
 PLAIN = "plain calls"
 
 
@@ -49,9 +53,22 @@ async def serve() -> None:
         for number, seconds in enumerate(DURATIONS):
             await node.start(Worker(seconds), name=f"worker-{number}")
             await node.services.register(f"worker-{number}", "all")
+        for number in range(SHARED):
+            await node.start(Worker(SHARED_DURATION), name=f"shared-{number}")
+            await node.services.register(f"shared-{number}", "shared")
         await node.services.register("worker-0", "one")
         print(node.id.address, address, flush=True)
         await asyncio.to_thread(sys.stdin.read)
+
+
+async def call_on_request(name: str, seed: str) -> None:
+    """Be a calling process: for each line of stdin, call the shared workers for so many seconds, and print the rate."""
+    async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE) as node:
+        await node.ring.join("bench", seeds=[seed])
+        await node.services.wait_for("one")
+        send = partial(node.services.pool(Worker, "shared").call, Worker.work)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            print(json.dumps(await rate(send, count(), json.loads(line), callers=2 * SHARED)), flush=True)
 
 
 async def plain_rate(workers: Sequence[Ref[Worker]], method: Any, seconds: float, callers: int) -> float:
@@ -102,6 +119,17 @@ def pool_rows(node: Node, seconds: float) -> list[Comparison]:
     ]
 
 
+def shared_row(node: Node, callers: Sequence[asyncio.subprocess.Process]) -> Comparison:
+    """Compare the calls of several processes through a pool with the capacity of its workers."""
+
+    async def pool_rate() -> float:
+        return float(sum(await servers.ask_all(callers, 1.0)))
+
+    workers = [node.ref(Worker, f"shared-{number}", on="server") for number in range(SHARED)]
+    capacity = partial(plain_rate, workers, Worker.work, 1.0, 3)
+    return Comparison("calls of 10 ms from four processes", pool_rate, {"full mailboxes": capacity})
+
+
 def start_rows(node: Node, address: str, seconds: float) -> list[Comparison]:
     """Compare `Node.start_on` with xoscar, whose actors have no owner. A detached actor has none either."""
     xoscar, names = servers.library("xoscar"), map(str, count())
@@ -125,17 +153,26 @@ def start_rows(node: Node, address: str, seconds: float) -> list[Comparison]:
 async def measure(rounds: int, seconds: float) -> str:
     """Return the table."""
     pipe = asyncio.subprocess.PIPE
-    async with servers.process(sys.executable, "-m", "benchmarks.pools", "serve", stdin=pipe, stdout=pipe) as server:
+    start = partial(servers.process, sys.executable, "-m", "benchmarks.pools", stdin=pipe, stdout=pipe)
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(start("serve"))
         address, of_xoscar = (await servers.read_line(server)).split()
-        async with Node("caller@127.0.0.1:0", cookie=COOKIE) as node:
-            await node.ring.join("bench", seeds=[address])
-            await node.services.wait_for("one")
-            return await compare("per second", pool_rows(node, seconds) + start_rows(node, of_xoscar, seconds), rounds)
+        node = await stack.enter_async_context(Node("caller@127.0.0.1:0", cookie=COOKIE))
+        await node.ring.join("bench", seeds=[address])
+        await node.services.wait_for("one")
+
+        names = [f"web-{number}" for number in range(CALLING_PROCESSES)]
+        callers = [await stack.enter_async_context(start("call", name, address)) for name in names]
+        await servers.ask_all(callers, 0.0)  # until all have joined
+        rows = [*pool_rows(node, seconds), shared_row(node, callers), *start_rows(node, of_xoscar, seconds)]
+        return await compare("per second", rows, rounds)
 
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["serve"]:
         asyncio.run(serve())
+    elif sys.argv[1:2] == ["call"]:
+        asyncio.run(call_on_request(*sys.argv[2:]))
     else:
         options = report.parser(__doc__, rounds=15, seconds=0.1).parse_args()
         rivals = servers.require("xoscar")

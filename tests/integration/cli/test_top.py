@@ -141,6 +141,20 @@ async def test_top_shows_the_keys_of_other_members_above_internal_actors(
     assert [*json.loads(out)["data"]] == ["node", "members", "links", "actors", "events"]
 
 
+@pytest.mark.parametrize("options", [["--once"], []], ids=["once", "live"])
+async def test_top_shows_the_backlog_of_another_members_pool(
+    terminal: Terminals, local: LocalCluster, options: list[str]
+) -> None:
+    pool = local["bravo"].services.pool(Cart, "thumbnails", accept_timeout=600)
+    calls = asyncio.gather(*(pool.call(Cart.touch) for _ in range(537)))
+    shown = terminal("-p", port(local), "-t", "30", "top", *options, cookie=cookie_of(local))
+    await shown.sees("POOL", "WAITING", "thumbnails", "537")
+
+    await local["charlie"].start(Cart(), name="cart")
+    await local["charlie"].services.register("cart", "thumbnails")
+    await calls
+
+
 async def test_top_uses_the_standard_exit_codes_for_connection_failures(
     terminal: Terminals, three: ProcessCluster, tmp_path: Path
 ) -> None:

@@ -1,0 +1,347 @@
+"""Several nodes share a pool's actors, and some of these are stuck, old or gone. `test_pool_law.py` adds load."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.registry.pool_waits import SERVICE
+from clusterkit.runtime import now
+from clusterkit.testing import SimCluster
+
+pytestmark = pytest.mark.simulation
+begun = []
+
+
+class OldWorker(GenServer):
+    @call(timeout=500)
+    async def long(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @call
+    async def work(self, number: int, seconds: float = 0.1) -> str:
+        begun.append(number)
+        await asyncio.sleep(seconds)
+        return self.node.id.name
+
+    @call
+    async def delegate(self) -> tuple[str, str]:
+        return self.node.id.name, await self.node.services.pool(Worker, "work").call(Worker.work, 0)
+
+    @cast
+    async def hang(self) -> None:
+        await asyncio.Event().wait()
+
+
+class Worker(OldWorker):
+    @call
+    async def work(self, number: int, seconds: float = 0.1, *, is_new: bool = False) -> str:
+        return await super().work(number, seconds)
+
+    @call
+    async def added(self, number: int, seconds: float = 0.1) -> str:
+        return await self.work(number, seconds)
+
+
+@pytest.fixture(autouse=True)
+def _forget():
+    begun.clear()
+
+
+async def serve(sim, *names, kind=Worker):
+    for name in names:
+        await sim.run(name, sim[name].start(kind(), name="worker"))
+        await sim.run(name, sim[name].services.register("worker", "work"))
+    await asyncio.sleep(2)
+
+
+def pool_of(sim, name="a", **options):
+    return sim[name].services.pool(Worker, "work", **options)
+
+
+def worker_on(sim, name):
+    return sim["a"].ref(Worker, "worker", on=name)
+
+
+async def soon(work):
+    """Start a task, and let its call arrive."""
+    task = asyncio.ensure_future(work)
+    await asyncio.sleep(0.05)
+    return task
+
+
+async def command(sim, name, *args, on="a"):
+    return await sim[on].kernel.call(Address(None, COMMAND_SERVER), name, args, {}, 5)
+
+
+async def seconds_to_fail(work, match):
+    began = now()
+    with pytest.raises(CallTimeout, match=match) as raised:
+        await work
+    assert raised.value.executed == "no"
+    return round(now() - began)
+
+
+# -- waiting in a mailbox
+
+
+@pytest.mark.quick
+async def test_the_calls_of_four_nodes_take_turns_at_one_actor():
+    async with SimCluster(4) as sim:
+        await serve(sim, "d")
+        calls = (pool_of(sim, name).call(Worker.work, number, 3) for number, name in enumerate("abcd" * 3))
+        assert await asyncio.gather(*calls) == ["d"] * 12
+        assert [sorted(begun[at : at + 4]) for at in (0, 4, 8)] == [[0, 1, 2, 3], [4, 5, 6, 7], [8, 9, 10, 11]]
+
+
+@pytest.mark.parametrize("host", ["a", "b"], ids=["local", "remote"])
+@pytest.mark.parametrize(("seconds", "is_answered"), [(4.9, True), (5.6, False)])
+async def test_a_call_has_its_timeout_from_when_it_starts(host, seconds, is_answered):
+    async with SimCluster(2) as sim:
+        await serve(sim, host)
+        busy = await soon(worker_on(sim, host).call(Worker.long, 60.2))
+        [outcome] = await asyncio.gather(pool_of(sim).call(Worker.work, 1, seconds), return_exceptions=True)
+        assert outcome == host if is_answered else type(outcome) is CallTimeout
+        await busy
+
+
+@pytest.mark.parametrize(("host", "idle"), ["ab", "ba", "bc"])
+async def test_a_queued_call_moves_to_an_idle_actor_and_that_is_no_failure(host, idle):
+    async with SimCluster(3) as sim:
+        await serve(sim, host)
+        busy = await soon(worker_on(sim, host).call(Worker.long, 60))
+        queued = await soon(pool_of(sim).call(Worker.work, 1))
+        await serve(sim, idle)
+        assert queued.result() == idle
+        await busy
+        await asyncio.sleep(1)
+        assert begun == [1]
+        assert not sim["a"].kernel.telemetry.call_failures.totals.total()
+
+
+@pytest.mark.parametrize("trouble", ["hangs", "is suspended", "stops"])
+async def test_a_queued_call_leaves_an_actor_in_trouble_even_for_a_busy_one(trouble):
+    async with SimCluster(3) as sim:
+        await serve(sim, "b")
+        own = sim["b"].ref(Worker, "worker")
+        if trouble == "hangs":
+            await own.cast(Worker.hang)
+        elif trouble == "is suspended":
+            await sim["b"].suspend(own)
+        else:
+            await soon(asyncio.gather(own.call(Worker.long, 60), return_exceptions=True))
+        queued = await soon(pool_of(sim).call(Worker.work, 1))
+
+        await sim.run("c", sim["c"].start(Worker(), name="worker"))
+        busy = await soon(worker_on(sim, "c").call(Worker.long, 20))
+        await sim.run("c", sim["c"].services.register("worker", "work"))
+        stopping = await soon(sim.stop("b") if trouble == "stops" else asyncio.sleep(0))
+        await asyncio.sleep(8)
+        assert len(sim["c"].kernel.find("worker")) == 1
+        assert (await queued, begun) == ("c", [1])
+        await asyncio.gather(busy, stopping)
+
+
+async def test_a_call_times_out_behind_the_only_actor_once_that_is_stuck():
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        await worker_on(sim, "b").cast(Worker.hang)
+        await asyncio.sleep(6)
+        began = now()
+        with pytest.raises(CallTimeout):
+            await pool_of(sim).with_(timeout=2).call(Worker.work, 1)
+        assert round(now() - began) == 2
+
+
+async def test_a_call_that_a_starting_node_holds_is_looked_after_once_its_actor_runs():
+    async with SimCluster(2) as sim:
+        await sim.run("b", sim["b"].services.register("worker", "work"))
+        await sim["a"].services.wait_for("work")
+        with sim["b"].kernel.inbound.starting.during():
+            calls = [await soon(pool_of(sim, per_actor=3).call(Worker.work, number, 2.5)) for number in range(3)]
+            await asyncio.sleep(1)
+            await sim.run("b", sim["b"].start(Worker(), name="worker"))
+        assert await asyncio.gather(*calls) == ["b"] * 3
+
+
+@pytest.mark.parametrize("question", [("look", ("worker", "1")), ("idle", ()), ("other", ())])
+async def test_an_unreadable_question_is_refused(question):
+    async with SimCluster(2) as sim:
+        with pytest.raises(TypeError, match="cannot read"):
+            await sim["a"].kernel.call(Address(sim["b"].id, SERVICE), *question, {}, 5)
+
+
+# -- actors that cannot take a call
+
+
+@pytest.mark.parametrize(
+    ("method", "args", "kwargs"),
+    [(Worker.added, (), {}), (Worker.added, (0.1,), {}), (Worker.work, (), {"is_new": True})],
+    ids=["a method with one argument", "a method with two arguments", "a parameter"],
+)
+async def test_calls_pass_an_actor_that_lacks_something_and_keep_their_order(method, args, kwargs):
+    async with SimCluster(3) as sim:
+        await serve(sim, "b", kind=OldWorker)
+        await serve(sim, "c")
+        calls = (pool_of(sim).call(method, number, *args, **kwargs) for number in range(100))
+        assert await asyncio.gather(*calls) == ["c"] * 100
+        assert begun[2:] == sorted(begun[2:])
+
+
+async def test_a_call_that_waits_for_an_able_actor_does_not_hold_up_the_others():
+    async with SimCluster(3) as sim:
+        await serve(sim, "c")
+        busy = await soon(pool_of(sim).call(Worker.long, 60))
+        await serve(sim, "b", kind=OldWorker)
+        new, misspelt = [await soon(pool_of(sim).call(name, 1)) for name in ("added", "wrok")]
+        began = now()
+        assert (await pool_of(sim).call(Worker.work, 2), round(now() - began, 1)) == ("b", 0.1)
+        assert await asyncio.gather(busy, new) == [None, "c"]
+        with pytest.raises(NoSuchMethod):
+            await misspelt
+
+
+async def test_a_missing_method_is_named_although_another_offer_has_no_actor():
+    async with SimCluster(3) as sim:
+        await sim.run("c", sim["c"].services.register("worker", "work"))
+        await serve(sim, "b", kind=OldWorker)
+        for _ in range(5):
+            with deadline(2), pytest.raises(NoSuchMethod):
+                await pool_of(sim).call(Worker.added, 1)
+
+
+async def test_an_actor_that_calls_its_pool_gets_another_actor():
+    async with SimCluster(3) as sim:
+        await serve(sim, "b", "c")
+        assert {await pool_of(sim).call(Worker.delegate) for _ in range(20)} == {("b", "c"), ("c", "b")}
+
+
+# -- accept_timeout
+
+
+@pytest.mark.parametrize(("accept_timeout", "expected"), [(3, 3), (float("inf"), 30)])
+async def test_blocks_that_wait_for_their_own_pool_fail_and_name_the_mistake(accept_timeout, expected):
+    async def nested():
+        async with pool.acquire():
+            await asyncio.sleep(0)
+            await asyncio.gather(pool.call(Worker.work, 1))
+
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        pool = pool_of(sim, accept_timeout=accept_timeout)
+        assert await seconds_to_fail(nested(), "a block of acquire") == expected
+        assert await pool.call(Worker.work, 2) == "b"
+
+
+async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works():
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        async with pool_of(sim).acquire() as ref:
+            later = await soon(pool_of(sim).call(Worker.work, 1))
+            for _ in range(20):
+                await ref.call(Worker.work, 0, 4)
+        assert await later == "b"
+
+
+async def test_accept_timeout_runs_from_when_the_actor_of_a_held_block_is_gone():
+    async def hold():
+        async with pool_of(sim).acquire():
+            await asyncio.sleep(100)
+
+    async def withdraw():
+        await asyncio.sleep(40)
+        await sim.run("b", sim["b"].services.deregister("worker"))
+
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        others = await soon(asyncio.gather(hold(), withdraw()))
+        assert await seconds_to_fail(pool_of(sim, accept_timeout=10).call(Worker.work, 1), "no reachable") == 50
+        await others
+
+
+async def test_a_short_accept_timeout_holds_behind_a_long_one():
+    async with SimCluster(1) as sim:
+        calls = (pool_of(sim, accept_timeout=seconds).call(Worker.work, 1) for seconds in (60, 2, 9))
+        assert await asyncio.gather(*(seconds_to_fail(one, "no reachable") for one in calls)) == [60, 2, 9]
+
+
+async def test_accept_timeout_ends_a_backlog_whose_actors_are_stuck():
+    async with SimCluster(3) as sim:
+        await serve(sim, "b", "c")
+        for name in "bc":
+            await worker_on(sim, name).cast(Worker.hang)
+        await asyncio.sleep(6)
+        calls = (pool_of(sim).call(Worker.work, number) for number in range(200))
+        assert {*await asyncio.gather(*(seconds_to_fail(one, "is stuck") for one in calls))} <= {30, 31}
+
+
+async def test_a_long_call_keeps_the_pool_busy_although_its_actor_had_refused_it():
+    async with SimCluster(2) as sim:
+        await sim.run("b", sim["b"].services.register("worker", "work"))
+        await asyncio.sleep(2)
+        calls = await soon(asyncio.gather(*(pool_of(sim).call(Worker.long, 60) for _ in range(2))))
+        await asyncio.sleep(2)
+        await serve(sim, "b")
+        assert await calls == [None, None]
+
+
+# -- what an operator sees
+
+
+async def pool_gauges(sim):
+    samples = await command(sim, "metrics")
+    return [dict(samples[f"clusterkit_pool_{name}"]).get("work") for name in ("waiting_calls", "lacks_actors")]
+
+
+async def failures(sim):
+    rows = (await command(sim, "status"))["rows"]
+    return [(row["name"], problem["why"]) for row in rows for problem in row["problems"] if not problem["harmless"]]
+
+
+async def test_the_backlog_is_counted_on_its_node_and_listed_by_every_member():
+    async with SimCluster(3) as sim:
+        await serve(sim, "c")
+        assert (pool_of(sim).waiting, await pool_gauges(sim), await command(sim, "pools")) == (0, [0, 0], [])
+        calls = [await soon(pool_of(sim, name).call(Worker.long, 10)) for name in "aaabbbb"]
+        await asyncio.sleep(1)
+
+        # The first call of b waits in the mailbox.
+        assert (pool_of(sim).waiting, pool_of(sim, "b").waiting, await pool_gauges(sim)) == (2, 4, [2, 0])
+        listed = [[*row.values()] for row in await command(sim, "pools", on="c")]
+        assert listed == [["b", "work", 4], ["a", "work", 2]]
+        await asyncio.gather(*calls)
+        assert (pool_of(sim, "b").waiting, await failures(sim)) == (0, [])
+
+
+@pytest.mark.parametrize("limit", ["accept_timeout", "deadline", "cancellation"])
+async def test_status_fails_while_a_pool_has_no_actors(limit):
+    async with SimCluster(2) as sim:
+        with pytest.raises((CallTimeout, TimeoutError)), deadline(1 if limit == "deadline" else 100):
+            await asyncio.wait_for(pool_of(sim).call(Worker.work, 1), 1 if limit == "cancellation" else 100)
+        [(row, why)] = await failures(sim)
+        assert (row, "services.register" in why, await pool_gauges(sim)) == ("pools", True, [0, 1])
+        await serve(sim, "b")
+        assert (await failures(sim), await pool_gauges(sim)) == ([], [0, 0])
+
+
+async def test_status_fails_until_an_actor_that_was_stuck_answers_again():
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        await sim["b"].suspend(own := sim["b"].ref(Worker, "worker"))
+        await asyncio.gather(*(pool_of(sim).call(Worker.work, 1) for _ in range(20)), return_exceptions=True)
+        assert Counter(row for row, _ in await failures(sim)) == {"pools": 1}
+        await sim["b"].resume(own)
+        await pool_of(sim).call(Worker.work, 2)
+        assert (await failures(sim), begun) == ([], [2])
+
+
+async def test_a_deadline_behind_busy_actors_is_counted_but_fails_no_status():
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        async with pool_of(sim).acquire():
+            with deadline(1), pytest.raises(CallTimeout):
+                await pool_of(sim).call(Worker.work, 1)
+            assert (await failures(sim), sim["a"].kernel.telemetry.call_failures.totals["CallTimeout"]) == ([], 1)
