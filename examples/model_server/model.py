@@ -15,7 +15,8 @@ class Model(GenServer):
         self.size = size
 
     async def init(self) -> None:
-        await asyncio.to_thread(time.sleep, 0.2)  # loads the weights, without blocking this node's event loop
+        # This loads the weights. It uses a thread, because a node whose event loop is blocked for long counts as dead.
+        await asyncio.to_thread(time.sleep, 0.2)  # noqa: TID251
         self.offer = await self.node.services.register("model", RESOURCE)  # from now on, pools send it calls
 
     @call
