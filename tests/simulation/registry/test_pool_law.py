@@ -36,15 +36,15 @@ def forget_the_callers_deadline(watch, *arguments, create=Watch.__init__):
     watch._deadline = inf
 
 
-def count_waiting_blocks_as_busy(queue, quiet_since=PoolQueue._quiet_since):
+def count_waiting_blocks_as_busy(queue, quiet_since=PoolQueue.quiet_since):
     blocks, queue.blocks = queue.blocks, set()
     since = quiet_since(queue)
     queue.blocks = blocks
     return since
 
 
-def check_only_the_first_call(queue, ticket, quiet_since=None, overdue=PoolQueue.overdue):
-    is_first = ticket is next(iter(queue.waiting), ticket)
+def check_only_the_first_call(queue, ticket, quiet_since, overdue=PoolQueue.overdue):
+    is_first = ticket.number <= min((line[0].number for line in queue.lines.values()), default=inf)
     return overdue(queue, ticket, quiet_since) if is_first else None
 
 
@@ -57,7 +57,7 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     "nobody looks for idle actors": ("idle", 14, Mailboxes, "probe", nothing),
     "a kept call outlasts its deadline": ("deadline", 6, Watch, "__init__", forget_the_callers_deadline),
     "no actor is ever stuck": ("ends", 2, Mailboxes, "_is_stuck", nothing),
-    "a block that waits keeps its actor busy": ("ends", 0, PoolQueue, "_quiet_since", count_waiting_blocks_as_busy),
+    "a block that waits keeps its actor busy": ("ends", 0, PoolQueue, "quiet_since", count_waiting_blocks_as_busy),
     "only the first call can be overdue": ("accept", 0, PoolQueue, "overdue", check_only_the_first_call),
 }
 

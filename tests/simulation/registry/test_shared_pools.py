@@ -1,7 +1,6 @@
 """Several nodes share a pool's actors, and some of these are stuck, old or gone. `test_pool_law.py` adds load."""
 
 import asyncio
-from collections import Counter
 
 import pytest
 
@@ -145,6 +144,34 @@ async def test_a_queued_call_leaves_an_actor_in_trouble_even_for_a_busy_one(trou
         await asyncio.gather(busy, stopping)
 
 
+async def test_no_call_starves_beside_a_stuck_actor():
+    async def user(name):
+        for _ in range(40):
+            with deadline(10):
+                await pool_of(sim, name).call(Worker.work, 1, 0.15)
+
+    async with SimCluster(4) as sim:
+        await serve(sim, "c", "d")
+        await worker_on(sim, "c").cast(Worker.hang)
+        await asyncio.sleep(6)
+        await asyncio.gather(*(sim.run(name, user(name)) for name in "abcd" * 4))
+
+
+async def test_blocks_avoid_a_stuck_actor_and_calls_return_to_it_when_it_recovers():
+    async def in_a_block():
+        async with pool_of(sim).acquire() as ref:
+            return await ref.call(Worker.work, 1)
+
+    async with SimCluster(3) as sim:
+        await serve(sim, "b", "c")
+        await sim["b"].suspend(own := sim["b"].ref(Worker, "worker"))
+        outcomes = [(await asyncio.gather(in_a_block(), return_exceptions=True))[0] for _ in range(100)]
+        assert outcomes.count("c") >= 97
+        await sim["b"].resume(own)
+        await asyncio.sleep(5)
+        assert {await pool_of(sim).call(Worker.work, 2) for _ in range(20)} == {"b", "c"}
+
+
 async def test_a_call_times_out_behind_the_only_actor_once_that_is_stuck():
     async with SimCluster(2) as sim:
         await serve(sim, "b")
@@ -204,13 +231,24 @@ async def test_a_call_that_waits_for_an_able_actor_does_not_hold_up_the_others()
             await misspelt
 
 
-async def test_a_missing_method_is_named_although_another_offer_has_no_actor():
+async def test_a_backlog_of_a_new_method_does_not_hold_up_the_others():
     async with SimCluster(3) as sim:
-        await sim.run("c", sim["c"].services.register("worker", "work"))
         await serve(sim, "b", kind=OldWorker)
-        for _ in range(5):
-            with deadline(2), pytest.raises(NoSuchMethod):
-                await pool_of(sim).call(Worker.added, 1)
+        await serve(sim, "c")
+        backlog = await soon(asyncio.gather(*(pool_of(sim).call(Worker.added, number) for number in range(300))))
+        with deadline(2):
+            assert await pool_of(sim).call(Worker.work, -1) == "b"
+        assert await backlog == ["c"] * 300
+
+
+async def test_a_call_ends_if_the_only_able_actor_refuses_it_while_the_others_are_busy():
+    async with SimCluster(3) as sim:
+        await sim.run("c", sim["c"].services.register("worker", "work"))  # without such an actor
+        await serve(sim, "b", kind=OldWorker)
+        missing = await soon(pool_of(sim, accept_timeout=3).call(Worker.added, 1))
+        for _ in range(50):
+            await pool_of(sim).call(Worker.work, 2)
+        assert type(missing.exception()) is NoSuchMethod
 
 
 async def test_an_actor_that_calls_its_pool_gets_another_actor():
@@ -234,6 +272,15 @@ async def test_blocks_that_wait_for_their_own_pool_fail_and_name_the_mistake(acc
         pool = pool_of(sim, accept_timeout=accept_timeout)
         assert await seconds_to_fail(nested(), "a block of acquire") == expected
         assert await pool.call(Worker.work, 2) == "b"
+
+
+async def test_a_block_that_calls_its_pool_ends_although_a_stuck_actor_is_free():
+    async with SimCluster(3) as sim:
+        await serve(sim, "b")
+        async with pool_of(sim).acquire():
+            await serve(sim, "c")
+            await worker_on(sim, "c").cast(Worker.hang)
+            assert await seconds_to_fail(pool_of(sim).call(Worker.work, 1), "a block of acquire") < 40
 
 
 async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works():
@@ -325,23 +372,31 @@ async def test_status_fails_while_a_pool_has_no_actors(limit):
         assert (row, "services.register" in why, await pool_gauges(sim)) == ("pools", True, [0, 1])
         await serve(sim, "b")
         assert (await failures(sim), await pool_gauges(sim)) == ([], [0, 0])
+        await sim.stop("b")
+        assert await failures(sim) == []
 
 
-async def test_status_fails_until_an_actor_that_was_stuck_answers_again():
+@pytest.mark.parametrize("calls", [1, 20])
+@pytest.mark.parametrize("end", ["an answer", "a quiet minute"])
+async def test_status_fails_while_the_only_actor_is_stuck(calls, end):
     async with SimCluster(2) as sim:
         await serve(sim, "b")
         await sim["b"].suspend(own := sim["b"].ref(Worker, "worker"))
-        await asyncio.gather(*(pool_of(sim).call(Worker.work, 1) for _ in range(20)), return_exceptions=True)
-        assert Counter(row for row, _ in await failures(sim)) == {"pools": 1}
+        await asyncio.gather(*(pool_of(sim).call(Worker.work, 1) for _ in range(calls)), return_exceptions=True)
+        [(row, why)] = await failures(sim)
+        assert (row, "is stuck" in why) == ("pools", True)
+
+        await asyncio.sleep(1)
         await sim["b"].resume(own)
-        await pool_of(sim).call(Worker.work, 2)
-        assert (await failures(sim), begun) == ([], [2])
+        await (pool_of(sim).call(Worker.work, 2) if end == "an answer" else asyncio.sleep(60))
+        assert (await failures(sim), 1 in begun) == ([], False)
 
 
 async def test_a_deadline_behind_busy_actors_is_counted_but_fails_no_status():
     async with SimCluster(2) as sim:
         await serve(sim, "b")
-        async with pool_of(sim).acquire():
-            with deadline(1), pytest.raises(CallTimeout):
-                await pool_of(sim).call(Worker.work, 1)
-            assert (await failures(sim), sim["a"].kernel.telemetry.call_failures.totals["CallTimeout"]) == ([], 1)
+        busy = await soon(pool_of(sim).call(Worker.long, 9))
+        with deadline(1), pytest.raises(CallTimeout):
+            await pool_of(sim).call(Worker.work, 1)
+        assert (await failures(sim), sim["a"].kernel.telemetry.call_failures.totals["CallTimeout"]) == ([], 1)
+        await busy
