@@ -194,11 +194,11 @@ async def test_a_call_that_a_starting_node_holds_is_looked_after_once_its_actor_
         assert await asyncio.gather(*calls) == ["b"] * 3
 
 
-@pytest.mark.parametrize("question", [("look", ("worker", "1")), ("idle", ()), ("other", ())])
-async def test_an_unreadable_question_is_refused(question):
+@pytest.mark.parametrize("sent", [("look", ("worker", "1")), ("idle", ()), ("other", ())])
+async def test_an_unreadable_request_is_refused(sent):
     async with SimCluster(2) as sim:
         with pytest.raises(TypeError, match="cannot read"):
-            await sim["a"].kernel.call(Address(sim["b"].id, SERVICE), *question, {}, 5)
+            await sim["a"].kernel.call(Address(sim["b"].id, SERVICE), *sent, {}, 5)
 
 
 # -- actors that cannot take a call
