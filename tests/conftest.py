@@ -27,7 +27,7 @@ from tests.support.nodes import COOKIE, QUICK, eventually
 
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
-pytest_plugins = [f"tests.support.{name}" for name in ("selection", "pausing", "law_seeds", "resuming")]
+pytest_plugins = [f"tests.support.{name}" for name in ("selection", "pausing", "law_seeds", "plants", "resuming")]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved CLI contexts
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings

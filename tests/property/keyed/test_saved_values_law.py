@@ -15,7 +15,8 @@ from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 from clusterkit.values.checksums import named_types
 from tests.support.marks import long
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.plants import Plants
+from tests.support.seeds import violations_by_seed
 from tests.support.state_values import HOME, actor_class, describe, generate_fields
 
 
@@ -138,6 +139,6 @@ FAULTS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*FAULTS[fault])
-    first_failing_seed(600, check, "a restart changes")
+def test_a_planted_fault_is_found(fault: str, plants: Plants) -> None:
+    plants.setattr(*FAULTS[fault])
+    plants.find("a restart changes", check, range(600))

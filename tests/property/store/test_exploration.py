@@ -216,8 +216,8 @@ def a_follower_ignores_its_promise(patch):
         (a_follower_ignores_its_promise, election, 2),
     ],
 )
-def test_a_planted_fault_is_caught(monkeypatch, plant, start, invariant):
+def test_a_planted_fault_is_caught(plants, plant, start, invariant):
     model = start()
-    plant(monkeypatch)
-    with pytest.raises(Violation, match=f"^{invariant}:"):
+    plant(plants)
+    with plants.watching(), pytest.raises(Violation, match=f"^{invariant}:"):
         every_surprise(model, surprises=2)

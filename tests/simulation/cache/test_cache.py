@@ -27,7 +27,8 @@ from tests.simulation.cache.cache_histories import broken_promises
 from tests.simulation.cache.cache_programs import Caches
 from tests.simulation.cache.cache_rules import caches_under_faults
 from tests.support.marks import long
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.plants import Plants
+from tests.support.seeds import violations_by_seed
 
 pytestmark = pytest.mark.quick
 
@@ -286,8 +287,8 @@ def what_is_forgotten_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a node that missed more than the log holds receives only what the log holds."""
     after = InvalidationLog.after
 
-    def after_all(self: InvalidationLog, seq: int) -> tuple[list[Invalidation], int]:
-        return after(self, max(seq, self._forgotten))
+    def after_all(self: InvalidationLog, seq: int, *, own: bool = False) -> tuple[list[Invalidation], int]:
+        return after(self, max(seq, self._own_forgotten if own else self._forgotten), own=own)
 
     monkeypatch.setattr(InvalidationLog, "after", after_all)
 
@@ -358,28 +359,29 @@ BY_CHANCE: list[tuple[Plant, str, int]] = [
 ]
 """Each fault, the violation that it causes, and a seed that is likely to find it."""
 
-BY_HAND: list[tuple[Plant, Scene]] = [
-    (the_silent_are_asked_again, scenes.an_owner_that_stands_still),
-    (the_silent_are_asked_again, scenes.a_crowd_before_a_silent_owner),
-    (a_crowd_tells_nothing, scenes.a_crowd_and_an_invalidation),
-    (silence_is_borne, scenes.an_owner_that_stands_still),
-    (a_question_is_passed_on, scenes.owners_in_a_circle),
-    (questions_tell_nothing, scenes.one_who_knows_asks_one_who_does_not),
-    (the_last_heard_counts, scenes.two_invalidations_cross),
-    (told_once, scenes.two_ways_that_are_cut),
-    (nobody_tells_for_another, scenes.a_way_that_is_cut_for_long),
-    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_dies),
-    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_begins_anew),
-    (incarnations_are_those_of_the_start, scenes.an_invalidator_whose_clock_is_behind),
-    (the_new_are_told_nothing, scenes.a_new_life_takes_what_is_old),
-    (nobody_tells_the_new, scenes.one_that_began_beyond_a_cut),
-    (all_is_kept_outside_the_ring, scenes.one_who_was_out_of_the_ring),
-    (all_is_kept_outside_the_ring, scenes.one_who_was_removed),
-    (what_is_forgotten_is_not_told, scenes.more_than_anybody_remembers),
-    (nothing_is_stale, scenes.a_load_that_is_overtaken),
-    (overtaken_loads_are_joined, scenes.a_load_that_is_overtaken),
-    (overtaken_questions_are_joined, scenes.a_load_that_is_overtaken),
-    (each_asks_the_source, scenes.cold_keys),
+OLD, SLOW = " gives v", "it took"
+BY_HAND: list[tuple[Plant, Scene, str]] = [
+    (the_silent_are_asked_again, scenes.an_owner_that_stands_still, SLOW),
+    (the_silent_are_asked_again, scenes.a_crowd_before_a_silent_owner, SLOW),
+    (a_crowd_tells_nothing, scenes.a_crowd_and_an_invalidation, OLD),
+    (silence_is_borne, scenes.an_owner_that_stands_still, SLOW),
+    (a_question_is_passed_on, scenes.owners_in_a_circle, "before the deadline"),
+    (questions_tell_nothing, scenes.one_who_knows_asks_one_who_does_not, OLD),
+    (the_last_heard_counts, scenes.two_invalidations_cross, OLD),
+    (told_once, scenes.two_ways_that_are_cut, OLD),
+    (nobody_tells_for_another, scenes.a_way_that_is_cut_for_long, OLD),
+    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_dies, OLD),
+    (nobody_goes_on_for_the_gone, scenes.an_invalidator_that_begins_anew, OLD),
+    (incarnations_are_those_of_the_start, scenes.an_invalidator_whose_clock_is_behind, OLD),
+    (the_new_are_told_nothing, scenes.a_new_life_takes_what_is_old, OLD),
+    (nobody_tells_the_new, scenes.one_that_began_beyond_a_cut, OLD),
+    (all_is_kept_outside_the_ring, scenes.one_who_was_out_of_the_ring, OLD),
+    (all_is_kept_outside_the_ring, scenes.one_who_was_removed, OLD),
+    (what_is_forgotten_is_not_told, scenes.more_than_anybody_remembers, OLD),
+    (nothing_is_stale, scenes.a_load_that_is_overtaken, OLD),
+    (overtaken_loads_are_joined, scenes.a_load_that_is_overtaken, OLD),
+    (overtaken_questions_are_joined, scenes.a_load_that_is_overtaken, OLD),
+    (each_asks_the_source, scenes.cold_keys, "was loaded"),
 ]
 
 
@@ -390,17 +392,17 @@ BY_HAND: list[tuple[Plant, Scene]] = [
     [*BY_CHANCE[:2], *(long(*case) for case in BY_CHANCE[2:])],
     ids=[plant.__name__ for plant, *_ in BY_CHANCE],
 )
-def test_random_runs_find_a_planted_fault(
-    monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str, likely: int
-) -> None:
-    plant(monkeypatch)
-    first_failing_seed(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence, likely)
+def test_random_runs_find_a_planted_fault(plants: Plants, plant: Plant, sentence: str, likely: int) -> None:
+    plant(plants)
+    seeds = [likely, *range(SEEDS)]
+    plants.find(sentence, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), seeds)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("plant", "scene"), BY_HAND, ids=[f"{plant.__name__}-{scene.__name__}" for plant, scene in BY_HAND]
+    ("plant", "scene", "rule"), BY_HAND, ids=[f"{plant.__name__}-{scene.__name__}" for plant, scene, _ in BY_HAND]
 )
-def test_a_scripted_scenario_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant: Plant, scene: Scene) -> None:
-    plant(monkeypatch)
-    assert any(simulate(scene, seed=seed) for seed in range(8))  # some faults need links to reopen in a certain order
+def test_a_scripted_scenario_finds_a_planted_fault(plants: Plants, plant: Plant, scene: Scene, rule: str) -> None:
+    plant(plants)
+    seeds = range(8)  # some faults need links to reopen in a certain order
+    plants.find(rule, lambda seed: simulate(scene, seed=seed), seeds)

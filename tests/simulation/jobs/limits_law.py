@@ -167,8 +167,10 @@ class Run:
                 self.problems.append(f"the rate of {kind.name} was exceeded")
 
         counted, started = records[RATE + "hourly"].count(0.0), len(self._starts["hourly"])
-        if counted < started or (counted > started and self.is_gentle):
-            self.problems.append(f"{counted} starts were counted instead of {started}")
+        if counted < started:
+            self.problems.append(f"too few starts were counted: {counted} instead of {started}")
+        if counted > started and self.is_gentle:
+            self.problems.append(f"too many starts were counted: {counted} instead of {started}")
 
 
 async def problems_of(monkeypatch):

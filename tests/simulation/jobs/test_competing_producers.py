@@ -140,6 +140,5 @@ def a_retry_keeps_the_deadline(monkeypatch):
         long(a_retry_keeps_the_deadline),
     ],
 )
-def test_a_planted_fault_is_noticed(plant, monkeypatch):
-    expected = plant(monkeypatch)
-    assert any(expected in problem for seed in range(1, 9) for problem in violations(seed))
+def test_a_planted_fault_is_noticed(plant, plants):
+    plants.find(plant(plants), violations, range(1, 9))

@@ -87,7 +87,7 @@ async def test_no_wake_up_is_lost():
     assert await unwoken_parents() == []
 
 
-def test_the_checker_finds_a_parent_that_does_not_recheck_its_child(monkeypatch):
+def test_the_checker_finds_a_parent_that_does_not_recheck_its_child(plants):
     is_unfinished, seen = Waking.is_unfinished, {}
 
     async def look_once(families, child):
@@ -95,8 +95,8 @@ def test_the_checker_finds_a_parent_that_does_not_recheck_its_child(monkeypatch)
             seen[families, child] = await is_unfinished(families, child)
         return seen[families, child]
 
-    monkeypatch.setattr(Waking, "is_unfinished", look_once)
-    assert any(simulate(unwoken_parents, seed=seed) for seed in range(5))
+    plants.setattr(Waking, "is_unfinished", look_once)
+    plants.find("waits", lambda seed: [f"{parent} waits" for parent in simulate(unwoken_parents, seed=seed)], range(5))
 
 
 @pytest.mark.simulation(seeds=3)

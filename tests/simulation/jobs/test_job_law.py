@@ -46,6 +46,9 @@ def test_a_job_does_what_a_straight_run_does_with_more_seeds(seed, faults):
     assert simulate(lambda: violations(FAULTS[faults]), seed=seed) == []
 
 
+WRONG_EFFECTS, WRONG_RESULT = "times instead of", "returned ["  # a job that fails returns no list
+
+
 def hiding(monkeypatch, is_hidden):
     find = step_store.StepStore.find
 
@@ -58,36 +61,44 @@ def hiding(monkeypatch, is_hidden):
 
 def failed_steps_run_again(monkeypatch):
     hiding(monkeypatch, lambda step: step.error)
+    return WRONG_EFFECTS
 
 
 def cancelled_steps_run_again(monkeypatch):
     hiding(monkeypatch, lambda step: step.cancelled_after)
+    return WRONG_EFFECTS
 
 
 def waits_end_in_the_wrong_order(monkeypatch):
     ended = StepOrder.ended
     monkeypatch.setattr(StepOrder, "ended", lambda self, key, time: ended(self, key, -time))
+    return WRONG_RESULT
 
 
 def a_late_run_ends_all_waits_at_once(monkeypatch):
     admit = StepOrder._admit
     monkeypatch.setattr(StepOrder, "_admit", lambda self, wall, quiet, **_: admit(self, wall, quiet, is_running=False))
+    return WRONG_RESULT
 
 
 def the_stored_order_is_ignored(monkeypatch):
     monkeypatch.setattr(step_store, "overview_of", lambda *args: history.overview_of(*args)._replace(positions={}))
+    return WRONG_RESULT
 
 
 def a_value_is_taken_twice(monkeypatch):
     monkeypatch.setattr(step_store, "overview_of", lambda *args: history.overview_of(*args)._replace(taken={}))
+    return WRONG_RESULT
 
 
 def the_ends_of_waits_are_not_stored(monkeypatch):
     monkeypatch.setattr(Run, "_save", lambda self: asyncio.sleep(0))
+    return WRONG_RESULT
 
 
 def a_draining_worker_begins_new_steps(monkeypatch):
     monkeypatch.setattr(Jobs, "_outlives_node", lambda self: False)
+    return WRONG_EFFECTS
 
 
 @pytest.mark.weekly
@@ -105,7 +116,7 @@ def a_draining_worker_begins_new_steps(monkeypatch):
         long(the_ends_of_waits_are_not_stored),
     ],
 )
-def test_a_planted_fault_is_noticed(plant, monkeypatch):
-    plant(monkeypatch)
+def test_a_planted_fault_is_noticed(plant, plants):
+    rule = plant(plants)
     faults = FAULTS["stops" if plant is a_draining_worker_begins_new_steps else "waits"]
-    assert any(simulate(lambda: violations(faults), seed=seed) for seed in range(1, 9))
+    plants.find(rule, lambda seed: simulate(violations, faults, seed=seed), range(1, 9))

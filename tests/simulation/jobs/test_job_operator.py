@@ -71,7 +71,7 @@ def stored_steps_are_not_found(monkeypatch):
 
 def an_ended_child_is_settled_without_waking_its_parent(monkeypatch):
     succeed = transitions.succeed
-    monkeypatch.setattr(transitions, "succeed", lambda *args: succeed(*args)._replace(unsettled=False))
+    monkeypatch.setattr(transitions, "succeed", lambda *a, **k: succeed(*a, **k)._replace(unsettled=False))
     return "never ends"
 
 
@@ -113,8 +113,8 @@ def limits_always_have_room(monkeypatch):
         limits_always_have_room,
     ],
 )
-def test_a_planted_fault_is_noticed(plant, monkeypatch):
-    expected = plant(monkeypatch)
-    monkeypatch.setattr("tests.simulation.jobs.job_operator.TIMEOUT", 30.0)
+def test_a_planted_fault_is_noticed(plant, plants):
+    expected = plant(plants)
+    plants.setattr("tests.simulation.jobs.job_operator.TIMEOUT", 30.0)
     actions = [JobOperator.crash_loop]
-    assert any(expected in problem for seed in range(1, 9) for problem in violations(seed, actions))
+    plants.find(expected, lambda seed: violations(seed, actions), range(1, 9))

@@ -128,12 +128,14 @@ async def test_each_row_runs_once(seed):
     assert await compete(seed) == [*range(12)]
 
 
-async def test_the_check_finds_a_mark_that_can_change(monkeypatch):
-    monkeypatch.setattr(Rows, "marked", lambda _, row, mark: row._replace(mark=mark))
-    for seed in range(30):
-        if await compete(seed) != [*range(12)]:
-            return
-    pytest.fail("no seed has found it")
+async def test_the_check_finds_a_mark_that_can_change(plants):
+    plants.setattr(Rows, "marked", lambda _, row, mark: row._replace(mark=mark))
+    with plants.watching():
+        for seed in range(30):
+            ran = await compete(seed)
+            if len(ran) > len(set(ran)):
+                return
+    pytest.fail("no row has run twice")
 
 
 async def test_the_placeholder_of_a_dead_drainer_is_invisible_and_does_not_expire():

@@ -11,7 +11,7 @@ from clusterkit.keyed.state.actor_state import ActorState
 from tests.simulation.keyed import receipt_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
 from tests.support.marks import long
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.seeds import violations_by_seed
 
 
 @pytest.mark.law
@@ -31,8 +31,8 @@ def test_the_bank_is_right_for_hundreds_of_seeds(first):
 
 
 @pytest.mark.slow
-def test_the_bank_is_wrong_with_plain_calls():
-    first_failing_seed(5, lambda seed: violations(seed, is_plain=True), "the total is")
+def test_the_bank_is_wrong_with_plain_calls(plants):
+    plants.find("the total is", lambda seed: violations(seed, is_plain=True), range(5))
 
 
 def answer_before_the_save(gate, request, send, answer):
@@ -41,18 +41,19 @@ def answer_before_the_save(gate, request, send, answer):
 
 
 FAULTS = {
-    "moved receipts are not read": (Receipts, "to_look_up", lambda *_: []),
-    "receipts in the snapshot are not read": (Receipts, "find", lambda *_: None),
-    "an answer does not wait for the save": (ReceiptGate, "_after_save", answer_before_the_save),
-    "an exception hides its change": (ReceiptGate, "note_changes", lambda _: None),
+    "moved receipts are not read": ("booked twice", Receipts, "to_look_up", lambda *_: []),
+    "receipts in the snapshot are not read": ("booked twice", Receipts, "find", lambda *_: None),
+    "an answer does not wait for the save": ("not in the books", ReceiptGate, "_after_save", answer_before_the_save),
+    "an exception hides its change": ("booked twice", ReceiptGate, "note_changes", lambda _: None),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
-    monkeypatch.setattr(*FAULTS[fault])
-    first_failing_seed(20, violations, "book")
+def test_a_planted_fault_breaks_the_law(fault, plants):
+    rule, *replacement = FAULTS[fault]
+    plants.setattr(*replacement)
+    plants.find(rule, violations, range(20))
 
 
 # -- drawn classes
@@ -91,8 +92,8 @@ FAULTS_OF_DRAWN = {  # what is replaced, and a word of the violation
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS_OF_DRAWN)
-def test_a_drawn_class_finds_a_planted_fault(fault, monkeypatch):
+def test_a_drawn_class_finds_a_planted_fault(fault, plants):
     cls, replaced, word = FAULTS_OF_DRAWN[fault]
     for name, value in replaced.items():
-        monkeypatch.setattr(cls, name, value)
-    first_failing_seed(40, receipt_law.violations, word)
+        plants.setattr(cls, name, value)
+    plants.find(word, receipt_law.violations, range(40))

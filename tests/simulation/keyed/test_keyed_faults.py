@@ -18,6 +18,7 @@ from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import rng
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.journals import Journal, Ledger, hold_journals
+from tests.support.plants import Plants
 
 pytestmark = pytest.mark.quick
 
@@ -132,20 +133,19 @@ def test_no_answered_change_is_lost_for_hundreds_of_seeds() -> None:
     assert {seed: found for seed in range(300) if (found := simulate(play, seed=seed)[0])} == {}
 
 
-def is_found(word: str, faults: Sequence[str]) -> bool:
-    runs = (simulate(partial(play, faults, pace=0.02), seed=seed)[0] for seed in range(40))
-    return any(violation.startswith(word) for violations in runs for violation in violations)
+def violations_of_joins(seed: int) -> list[str]:
+    return simulate(partial(play, ["join", "join"], pace=0.02), seed=seed)[0]
 
 
-def test_the_checker_finds_replies_that_leave_before_the_save(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Activation, "commit", lambda self: [self.state.save()])
-    monkeypatch.setattr(KeyHandover, "wait_for", lambda *_: asyncio.sleep(0))
-    assert is_found("lost", ["join", "join"])
+def test_the_checker_finds_replies_that_leave_before_the_save(plants: Plants) -> None:
+    plants.setattr(Activation, "commit", lambda self: [self.state.save()])
+    plants.setattr(KeyHandover, "wait_for", lambda *_: asyncio.sleep(0))
+    plants.find("lost", violations_of_joins, range(40))
 
 
 @pytest.mark.slow
-def test_version_checks_alone_prevent_lost_changes_when_a_key_runs_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(KeyHandover, "wait_for", lambda *_: asyncio.sleep(0))
+def test_version_checks_alone_prevent_lost_changes_when_a_key_runs_twice(plants: Plants) -> None:
+    plants.setattr(KeyHandover, "wait_for", lambda *_: asyncio.sleep(0))
     for seed in range(10):
         violations, ledger = simulate(partial(play, ["join", "join"], pace=0.02), seed=seed)
         assert violations == []
@@ -154,10 +154,10 @@ def test_version_checks_alone_prevent_lost_changes_when_a_key_runs_twice(monkeyp
     else:
         pytest.fail("there never were two copies")
     write: Any = SnapshotStore.write
-    monkeypatch.setattr(SnapshotStore, "write", lambda self, key, value, _, done: write(self, key, value, None, done))
-    assert is_found("lost", ["join", "join"])
+    plants.setattr(SnapshotStore, "write", lambda self, key, value, _, done: write(self, key, value, None, done))
+    plants.find("lost", violations_of_joins, range(40))
 
 
-def test_the_checker_finds_reordered_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Route, "wait", lambda *_: asyncio.sleep(0))
-    assert is_found("out of order", ["join", "join"])
+def test_the_checker_finds_reordered_messages(plants: Plants) -> None:
+    plants.setattr(Route, "wait", lambda *_: asyncio.sleep(0))
+    plants.find("out of order", violations_of_joins, range(40))

@@ -39,21 +39,33 @@ def save_half_an_alarm(self, request, *, is_error):
     return None if self.commit() else self.state.when_saved
 
 
-FAULTS = {  # each with a seed that finds it
-    "a running task is not saved": (2, Saver, "save_in_background", lambda self: False),
-    "a task is not saved when it ends": (16, Saver, "task_ended", lambda self, task: None),
-    "a task's change waits for the next handler": (2, Saver, "before_handler", lambda self, request: None),
-    "a task saves half a handler": (2, Saver, "_in_turn", False),
-    "a reply saves half an alarm": (1, Saver, "barrier_for", save_half_an_alarm),
-    "a writer does not wait for the alarm": (10, ChangeTracker, "unsaved", lambda self: Unsaved.TURN),
-    "save_state does not save": (0, Saver, "_save_whole", lambda self: None),
-    "a loss is not reported": (4, Schema, "take_warnings", lambda self: []),
+FAULTS = {  # each with the value that it changes, and a seed that finds it
+    "a running task is not saved": ("journal is", 2, Saver, "save_in_background", lambda self: False),
+    "a task is not saved when it ends": ("journal is", 16, Saver, "task_ended", lambda self, task: None),
+    "a task's change waits for the next handler": (
+        "journal is",
+        2,
+        Saver,
+        "before_handler",
+        lambda self, request: None,
+    ),
+    "a task saves half a handler": ("journal is", 2, Saver, "_in_turn", False),
+    "a reply saves half an alarm": ("journal is", 1, Saver, "barrier_for", save_half_an_alarm),
+    "a writer does not wait for the alarm": (
+        "journal is",
+        10,
+        ChangeTracker,
+        "unsaved",
+        lambda self, **_: Unsaved.TURN,
+    ),
+    "save_state does not save": ("outside is", 0, Saver, "_save_whole", lambda self: None),
+    "a loss is not reported": ("fragile is", 4, Schema, "take_warnings", lambda self: []),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_breaks_the_law(fault, monkeypatch, caplog):
-    first, *patch = FAULTS[fault]
-    monkeypatch.setattr(*patch)
-    assert any(violations(seed, caplog) for seed in range(first, first + 40))
+def test_a_planted_fault_breaks_the_law(fault, plants, caplog):
+    rule, first, *patch = FAULTS[fault]
+    plants.setattr(*patch)
+    plants.find(rule, lambda seed: violations(seed, caplog), range(first, first + 40))

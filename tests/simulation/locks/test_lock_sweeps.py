@@ -19,7 +19,8 @@ from tests.simulation.locks.lock_mistakes import Mistake
 from tests.simulation.locks.lock_voters import NAMES, Voters
 from tests.support.lock_checker import RecordingRegisters, find_nonlinearizable
 from tests.support.marks import with_long
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.plants import Plants
+from tests.support.seeds import violations_by_seed
 
 pytestmark = pytest.mark.quick
 
@@ -109,6 +110,6 @@ MISTAKES = {
 @pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", with_long(MISTAKES, MISTAKES.keys() - {"forget the version"}))
-def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    Mistake(*MISTAKES[name], "", Voters).plant(monkeypatch)
-    first_failing_seed(300, faults, "not linearizable")
+def test_each_mistake_is_found(name: str, plants: Plants) -> None:
+    Mistake(*MISTAKES[name], "", Voters).plant(plants)
+    plants.find("not linearizable", faults, range(300))

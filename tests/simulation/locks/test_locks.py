@@ -13,7 +13,7 @@ from tests.simulation.locks.lock_histories import World, simulate_locks
 from tests.simulation.locks.lock_mistakes import MISTAKES
 from tests.simulation.locks.lock_voters import Voters
 from tests.support.lock_checker import Access, Event, find_faults, find_nonlinearizable
-from tests.support.seeds import first_failing_seed
+from tests.support.plants import Plants
 
 IN_CI = {
     *("count from the answer", "count what was seen of earlier versions", "count tokens on each node"),
@@ -75,10 +75,11 @@ def test_no_two_holders_overlap_for_a_thousand_seeds(place: Any, first: int) -> 
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in MISTAKES]
 )
-def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_mistake_is_found(name: str, plants: Plants) -> None:
     mistake = MISTAKES[name]
-    mistake.plant(monkeypatch)
-    first_failing_seed(300, lambda seed: faults_of(simulate_locks(seed, mistake.place)), mistake.shows, mistake.seed)
+    mistake.plant(plants)
+    seeds = [mistake.seed, *range(300)]
+    plants.find(mistake.shows, lambda seed: faults_of(simulate_locks(seed, mistake.place)), seeds)
 
 
 def test_the_checker_accepts_only_histories_that_a_single_register_can_produce() -> None:

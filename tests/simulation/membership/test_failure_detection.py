@@ -15,6 +15,7 @@ from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Rank
 from tests.simulation.membership.failure_detectors import Watchers
 from tests.support.marks import long
+from tests.support.plants import Plants
 
 Scenario = Callable[[int, LivenessSafeguards], list[str]]
 ALL_ON = LivenessSafeguards()
@@ -416,33 +417,36 @@ def found_within(seeds: Iterable[int], scenario: Scenario, guards: LivenessSafeg
     return next((found for seed in seeds if (found := scenario(seed, guards))), [])
 
 
-ABLATIONS: list[tuple[str, Scenario]] = [
-    ("indirect_probes", dead_link),
-    ("suspicion", stalled),
-    ("refutation_raises", stalled),
-    ("confirmations", nobody_else_to_ask),
-    ("local_health", talkative),
-    ("lag_voids", blocked_for_less_than_a_second),
-    ("stall_protection", awoken),
-    ("stall_protection", verdict_while_blocked),
-    ("grace", wakes_a_little_late),
-    ("pulse", wakes_in_time),
-    ("second_observer", firewall),
-    ("refusal_window", firewall),
-    ("incarnations", restarted),
-    ("tellers", crowd),
+ABLATIONS: list[tuple[str, Scenario, str]] = [
+    ("indirect_probes", dead_link, "accused: "),
+    ("suspicion", stalled, "false: "),
+    ("refutation_raises", stalled, "false: "),
+    ("confirmations", nobody_else_to_ask, "false: "),
+    ("local_health", talkative, "by a slow prober"),
+    ("lag_voids", blocked_for_less_than_a_second, "by the stalled one"),
+    ("stall_protection", awoken, "by the stalled one"),
+    ("stall_protection", verdict_while_blocked, "false: "),
+    ("grace", wakes_a_little_late, "false: "),
+    ("pulse", wakes_in_time, "false: "),
+    ("second_observer", firewall, "false: "),
+    ("refusal_window", firewall, "false: "),
+    ("incarnations", restarted, "false: "),
+    ("tellers", crowd, " messages"),
 ]
 
 
 @pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("safeguard", "scenario"),
+    ("safeguard", "scenario", "rule"),
     [*ABLATIONS[:4], *(long(*case) for case in ABLATIONS[4:])],
-    ids=[f"{name}{number}" for number, (name, _) in enumerate(ABLATIONS)],
+    ids=[f"{name}{number}" for number, (name, *_) in enumerate(ABLATIONS)],
 )
-def test_a_guarantee_breaks_only_when_its_safeguard_is_disabled(safeguard: str, scenario: Scenario) -> None:
-    assert found_within(range(200), scenario, replace(ALL_ON, **{safeguard: False})) != []
+def test_a_guarantee_breaks_only_when_its_safeguard_is_disabled(
+    safeguard: str, scenario: Scenario, rule: str, plants: Plants
+) -> None:
+    guards = replace(ALL_ON, **{safeguard: False})
+    plants.find(rule, lambda seed: scenario(seed, guards), range(200))
     assert found_within(range(8), scenario, ALL_ON) == []
 
 

@@ -28,6 +28,7 @@ from tests.simulation.membership.membership_changes import COMINGS
 from tests.simulation.membership.membership_scenarios import FAULTS, Scenario
 from tests.simulation.membership.memberships import Memberships
 from tests.support.marks import long
+from tests.support.plants import Plants
 
 SCENARIOS = (*FAULTS, *COMINGS)
 SEEDS = 80
@@ -190,11 +191,9 @@ def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
 )
-def test_a_planted_fault_is_found(
-    monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: Scenario, sentence: str
-) -> None:
-    plant(monkeypatch)
-    assert any(sentence in each for seed in range(SEEDS) for each in scenario(seed))
+def test_a_planted_fault_is_found(plants: Plants, plant: Plant, scenario: Scenario, sentence: str) -> None:
+    plant(plants)
+    plants.find(sentence, scenario, range(SEEDS))
 
 
 # -- how long it takes -------------------------------------------------------------------

@@ -14,6 +14,7 @@ from clusterkit.gossip.replication.state import RingState
 from tests.simulation.membership import ring_mistakes
 from tests.simulation.membership.ring_convergence import run, wrong_under
 from tests.simulation.membership.ring_mistakes import MISTAKES, SAFE, Plant
+from tests.support.plants import Plants
 
 SEEDS = 250
 """Every mistake below is found within them."""
@@ -195,18 +196,48 @@ def test_each_scripted_scenario_passes_with_all_safeguards(scene: Callable[[Safe
 # -- each rule is needed, and the model can see
 
 
+RULES: dict[Plant, str] = {
+    ring_mistakes.no_causal_wait: "lost: ",
+    ring_mistakes.no_base_on_deltas: "lost: ",
+    ring_mistakes.winner_chosen_at_merge: "lost: ",
+    ring_mistakes.merge_takes_the_greater_side: "lost: ",
+    ring_mistakes.no_fence: "back: ",
+    ring_mistakes.context_without_what_was_replaced: "back: ",
+    ring_mistakes.retirement_without_its_context: "back: ",
+    ring_mistakes.merge_is_a_union: "back: ",
+    ring_mistakes.one_writer_over_restarts: "dot: ",
+    ring_mistakes.no_removal_frontier: "fence: ",
+    ring_mistakes.fence_dropped_by_gc: "fence: ",
+    ring_mistakes.fence_stays_behind: "fence: ",
+    ring_mistakes.fence_not_in_deltas: "fence: ",
+    ring_mistakes.insert_under_a_removed_incarnation: "fence: ",
+    ring_mistakes.removal_forgets_without_a_frontier: "fence: ",
+    ring_mistakes.claims_fall: "claim: ",
+    ring_mistakes.claims_of_old_incarnations_count: "rest: ",
+    ring_mistakes.whole_value_winner: "read: ",
+    ring_mistakes.weights_win_with_their_address: "read: ",
+    ring_mistakes.stamp_not_above_what_it_replaces: "read: ",
+    ring_mistakes.lower_incarnations_stand: "read: ",
+    ring_mistakes.retirement_without_reports: "floor: ",
+    ring_mistakes.floors_cover_nothing: "rest: ",
+    ring_mistakes.removed_state_is_kept: "rest: ",
+    ring_mistakes.refutation_without_a_number: "rest: ",
+}
+"""The rule that each mistake without a scripted scenario must break."""
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", [each for each in MISTAKES if each not in SCENES], ids=lambda each: each.__name__)
-def test_random_runs_of_the_model_find_a_planted_mistake(mistake: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
-    safeguards = mistake(monkeypatch)
-    found = next((found for seed in range(SEEDS) if (found := run(seed, safeguards))), None)
-    assert found is not None
+def test_random_runs_of_the_model_find_a_planted_mistake(mistake: Plant, plants: Plants) -> None:
+    safeguards = mistake(plants)
+    plants.find(RULES[mistake], lambda seed: list(filter(None, [run(seed, safeguards)])), range(SEEDS))
 
 
 @pytest.mark.parametrize("mistake", SCENES, ids=lambda each: each.__name__)
-def test_a_scripted_scenario_finds_its_planted_mistake(mistake: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
-    safeguards = mistake(monkeypatch)
-    assert not SCENES[mistake](safeguards)
+def test_a_scripted_scenario_finds_its_planted_mistake(mistake: Plant, plants: Plants) -> None:
+    safeguards = mistake(plants)
+    with plants.watching():
+        assert not SCENES[mistake](safeguards)
 
 
 def test_there_are_at_least_twenty_mistakes() -> None:

@@ -83,7 +83,7 @@ def test_the_rules_hold_with_up_to_64_members(seed):
 
 
 @pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_breaks_its_rule(bug, monkeypatch):
+def test_a_planted_bug_breaks_its_rule(bug, plants):
     rule, seed, *replacement = BUGS[bug]
-    monkeypatch.setattr(*replacement)
-    assert rule in broken_rules(seed)
+    plants.setattr(*replacement)
+    plants.find(rule, lambda seed: list(broken_rules(seed)), [seed])

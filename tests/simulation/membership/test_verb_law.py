@@ -14,6 +14,7 @@ from clusterkit.testing import simulate
 from tests.simulation.membership.verb_programs import Program
 from tests.support.encryption import encryption_required
 from tests.support.marks import with_long
+from tests.support.plants import failed_assertion
 
 
 def drop_invitations(effects, name, message, send=Effects.send):
@@ -35,17 +36,17 @@ async def do_nothing(*_):
     pass
 
 
-BUGS = {  # each with a seed that finds it
-    "invitations are dropped": (1, Effects, "send", drop_invitations),
-    "a removed seed is not invited": (10, Membership, "_receive_absent", forget_absent_seeds),
-    "a former weight returns": (19, Membership, "_has_removed_state", lambda *_: False),
-    "missed events are not reported": (1, ReportedMembers, "update", lambda *_: []),
-    "a move is not reported": (3, ReportedMembers, "joined", lambda _: []),
-    "a cancelled leave stops halfway": (25, JoinedRing, "_leave", stop_halfway),
-    "no node rejoins": (5, JoinedRing, "_rejoin", do_nothing),
+BUGS = {  # each with the rule that it breaks, and a seed that finds it
+    "invitations are dropped": ("the incarnation that", 1, Effects, "send", drop_invitations),
+    "a removed seed is not invited": ("the ring of", 10, Membership, "_receive_absent", forget_absent_seeds),
+    "a former weight returns": ("the weights of", 19, Membership, "_has_removed_state", lambda *_: False),
+    "missed events are not reported": ("monitor_nodes on", 1, ReportedMembers, "update", lambda *_: []),
+    "a move is not reported": ("monitor_nodes on", 3, ReportedMembers, "joined", lambda _: []),
+    "a cancelled leave stops halfway": ("the list of", 25, JoinedRing, "_leave", stop_halfway),
+    "no node rejoins": ("the ring of", 5, JoinedRing, "_rejoin", do_nothing),
 }
 # The first four have services, a group, both, and crossed dials that break a handshake.
-QUICK = {4, 27, 56, 497, *(seed for seed, *_ in BUGS.values())}
+QUICK = {4, 27, 56, 497, *(seed for _, seed, *_ in BUGS.values())}
 
 
 def run(seed, folder):
@@ -63,11 +64,10 @@ def test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("bug", BUGS)
-def test_a_quick_seed_finds_a_planted_bug(bug, tmp_path, monkeypatch):
-    seed, *replacement = BUGS[bug]
-    monkeypatch.setattr(*replacement)
-    with pytest.raises(AssertionError):
-        run(seed, tmp_path)
+def test_a_quick_seed_finds_a_planted_bug(bug, tmp_path, plants):
+    rule, seed, *replacement = BUGS[bug]
+    plants.setattr(*replacement)
+    plants.find(rule, lambda seed: failed_assertion(run, seed, tmp_path), [seed])
 
 
 @pytest.mark.parametrize("seed", with_long(range(40), set(range(40)) - {4, 27}))

@@ -13,7 +13,8 @@ import pytest
 from clusterkit.kernel.calls import Call
 from clusterkit.testing import simulate
 from tests.simulation.messages.calls_under_faults import CALLERS, CALLS, broken_promises, calls_under_faults
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.plants import Plants
+from tests.support.seeds import violations_by_seed
 
 SEEDS = 20
 """Every fault below is found within them."""
@@ -85,6 +86,6 @@ def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
 )
-def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, method: str, fault: Plant, sentence: str) -> None:
-    monkeypatch.setattr(Call, method, fault)
-    assert first_failing_seed(SEEDS, broken, sentence) < SEEDS
+def test_a_planted_fault_is_found(plants: Plants, method: str, fault: Plant, sentence: str) -> None:
+    plants.setattr(Call, method, fault)
+    plants.find(sentence, broken, range(SEEDS))

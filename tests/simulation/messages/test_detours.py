@@ -13,6 +13,8 @@ from clusterkit.transport.detour import Detour
 from clusterkit.transport.link import Link
 from tests.support.marks import long
 
+LAST = 1_000
+
 
 class Log(GenServer):
     def __init__(self):
@@ -35,7 +37,7 @@ async def set_up(sim):
     return log, proxy, sim["a"].kernel.links.get("b").detour, sim["b"].kernel.links.get("a").detour
 
 
-async def is_exact(seed):
+async def play(seed):
     chance = random.Random(seed)
     async with SimCluster(2, conditions=Conditions(latency=0.01)) as sim:
         log, proxy, sender, receiver = await set_up(sim)
@@ -69,13 +71,33 @@ async def is_exact(seed):
         sim.heal()
         await asyncio.gather(*calls, asyncio.sleep(20))
         has_lasted = sessions == [sim["a"].kernel.links.get("b").session, sim["b"].kernel.links.get("a").session]
-        return has_lasted and log.casts == [*range(sent)] and log.calls == sorted(set(log.calls))
+        rules = {
+            "the session has ended": has_lasted,
+            "casts were lost, repeated or reordered": log.casts == [*range(sent)],
+            "calls were repeated or reordered": log.calls == sorted(set(log.calls)),
+            "messages do not arrive in calm times": await delivers(log, proxy),
+        }
+        return [violation for violation, holds in rules.items() if not holds]
+
+
+async def delivers(log, proxy):
+    with suppress(CallError):
+        await proxy.note(LAST)
+        await proxy.ask(LAST)
+    return log.casts[-1:] == log.calls[-1:] == [LAST]
+
+
+def violations(seed):
+    try:
+        return simulate(play, seed, seed=seed)
+    except ProtocolError as error:
+        return [f"a count is impossible: {error}"]
 
 
 @pytest.mark.law
 @pytest.mark.parametrize("seed", [*range(8), *map(long, range(8, 1_000))])
 def test_parcels_may_be_late_lost_or_repeated(seed):
-    assert simulate(lambda: is_exact(seed), seed=seed)
+    assert violations(seed) == []
 
 
 def ignored(_owner, _value):
@@ -83,17 +105,17 @@ def ignored(_owner, _value):
 
 
 FAULTS = {
-    "no connection is cut": (Link, "interrupt", lambda _: None),
-    "tokens never expire": (Detour, "token", property(lambda _: 0, ignored)),
+    "no connection is cut": ("a count is impossible", Link, "interrupt", lambda _: None),
+    "tokens never expire": ("casts were lost, repeated or reordered", Detour, "token", property(lambda _: 0, ignored)),
 }
 
 
 @pytest.mark.weekly
 @pytest.mark.parametrize("fault", [long(fault) for fault in FAULTS])
-def test_a_planted_fault_is_noticed(fault, monkeypatch):
-    monkeypatch.setattr(*FAULTS[fault], raising=False)
-    with suppress(ProtocolError):  # an impossible count
-        assert not all(simulate(lambda seed=seed: is_exact(seed), seed=seed) for seed in range(200))
+def test_a_planted_fault_is_noticed(fault, plants):
+    rule, *replacement = FAULTS[fault]
+    plants.setattr(*replacement, raising=False)
+    plants.find(rule, violations, range(200))
 
 
 @pytest.mark.simulation

@@ -10,6 +10,7 @@ from clusterkit.testing.history import History
 from clusterkit.testing.workloads import check_broadcast, check_counter, check_echo, check_unique_ids
 from tests.simulation.messages import maelstrom
 from tests.simulation.messages.maelstrom import Service
+from tests.support.plants import Plants
 
 Check = Callable[[History], list[str]]
 CHECKS: dict[str, Check] = {
@@ -56,13 +57,18 @@ async def adds_twice(self: Service, number: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("workload", "fault"),
-    [("echo", echoes_the_last), ("generate", forgets_its_name), ("broadcast", forgets), ("add", adds_twice)],
+    ("workload", "fault", "rule"),
+    [
+        ("echo", echoes_the_last, "and got"),
+        ("generate", forgets_its_name, "was handed out"),
+        ("broadcast", forgets, "lacks it"),
+        ("add", adds_twice, "possible are"),
+    ],
     ids=["echo", "generate", "broadcast", "add"],
 )
-def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, workload: str, fault: Callable[..., Any]) -> None:
-    monkeypatch.setattr(Service, workload, with_the_mark_of(workload, fault))
-    assert any(CHECKS[workload](simulate(maelstrom.run, workload, seed=seed)) for seed in range(5))
+def test_a_planted_fault_is_found(plants: Plants, workload: str, fault: Callable[..., Any], rule: str) -> None:
+    plants.setattr(Service, workload, with_the_mark_of(workload, fault))
+    plants.find(rule, lambda seed: CHECKS[workload](simulate(maelstrom.run, workload, seed=seed)), range(5))
 
 
 def with_the_mark_of(workload: str, fault: Callable[..., Any]) -> Callable[..., Any]:

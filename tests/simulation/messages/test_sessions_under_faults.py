@@ -30,7 +30,8 @@ from tests.simulation.messages.sessions_under_faults import BrokenLinks, session
 from tests.simulation.messages.sessions_under_faults import broken_promises as verdict
 from tests.support.encryption import encryption_required
 from tests.support.marks import long, with_long
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.plants import Plants
+from tests.support.seeds import violations_by_seed
 
 SEEDS = 20
 """Every fault below is found within them, but for three that name their seeds."""
@@ -182,12 +183,10 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
 )
-def test_a_fault_planted_in_connections_is_found(
-    monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str, likely: int
-) -> None:
-    plant(monkeypatch)
+def test_a_fault_planted_in_connections_is_found(plants: Plants, plant: Plant, sentence: str, likely: int) -> None:
+    plant(plants)
     strict = partial(sessions_under_faults, 1.0)  # finds rare coincidences sooner
-    assert first_failing_seed(SEEDS, partial(broken, strict), sentence, likely) in (likely, *range(SEEDS))
+    plants.find(sentence, partial(broken, strict), [likely, *range(SEEDS)])
 
 
 def numbers_of_sessions_are_not_checked(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -262,18 +261,16 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
         (written_goes_to_the_next, "times", 7),
         (nothing_was_executed, 'executed="no", and it was taken', 0),
         (nothing_is_reported, "is nowhere", 0),
-        (nothing_is_counted, "0 lost", 0),
+        (nothing_is_counted, ": 0 lost", 0),
         (nothing_is_flushed, "it had been accepted before the node closed", 1),
         (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 1),
         (any_incarnation_will_do, "was taken by", 0),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
 )
-def test_a_fault_planted_in_restarts_is_found(
-    monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str, likely: int
-) -> None:
-    plant(monkeypatch)
-    assert first_failing_seed(200, partial(broken, restarts_under_faults), sentence, likely) < 200
+def test_a_fault_planted_in_restarts_is_found(plants: Plants, plant: Plant, sentence: str, likely: int) -> None:
+    plant(plants)
+    plants.find(sentence, partial(broken, restarts_under_faults), [likely, *range(200)])
 
 
 @pytest.mark.law

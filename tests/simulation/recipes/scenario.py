@@ -9,6 +9,7 @@ import math
 import random
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 
@@ -18,6 +19,7 @@ from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.marks import long
 from tests.support.pages import ROOT, blocks_of
+from tests.support.plants import failed_assertion
 
 RECIPES = ROOT / "docs/guides/recipes.md"
 FAULTY = Path(__file__).with_name("faulty_programs.md")
@@ -38,15 +40,9 @@ def load(words, page=RECIPES, *, replace=None):
     return module
 
 
-def is_found(symptom, scenario, program):
-    """Return whether one of the first seeds fails a check whose message contains ``symptom``."""
-    for seed in range(20):
-        try:
-            simulate(scenario, program, seed=seed)
-        except AssertionError as error:
-            if symptom in str(error):
-                return True
-    return False
+def find(plants, symptom, scenario, program):
+    """Require that one of the first seeds fails a check whose message contains ``symptom``."""
+    plants.find(symptom, lambda seed: failed_assertion(partial(simulate, scenario, program, seed=seed)), range(20))
 
 
 @dataclass

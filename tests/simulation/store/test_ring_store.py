@@ -32,6 +32,7 @@ from tests.simulation.store.store_rules import (
     members_that_move,
 )
 from tests.support.marks import long
+from tests.support.plants import Plants
 
 pytestmark = pytest.mark.quick
 
@@ -272,6 +273,8 @@ def a_repeated_write_happens_again(monkeypatch: pytest.MonkeyPatch) -> None:
         a_write_goes_over_any_version,
     ],
 )
-def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
-    plant(monkeypatch)
-    assert any(broken_under(leaders_that_are_cut_off, [seed]) for seed in range(1, 100))
+def test_a_planted_fault_is_found(plant: Plant, plants: Plants) -> None:
+    plant(plants)
+    plants.find(
+        "not linearizable", lambda seed: broken_promises(simulate(leaders_that_are_cut_off, seed=seed)), range(1, 100)
+    )

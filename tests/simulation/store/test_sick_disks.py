@@ -106,9 +106,9 @@ def test_a_disk_that_has_hung_before_is_passed_over_again():
     assert simulate(with_hanging_disks, "abc", 3, "c", 2, seed=1) == []
 
 
-def test_new_keys_fail_if_a_member_with_a_hanging_disk_keeps_its_turn(monkeypatch):
-    monkeypatch.setattr(StoreMember, "is_stalled", False)
-    assert simulate(with_hanging_disks, "abc", 3, "c", seed=1)
+def test_new_keys_fail_if_a_member_with_a_hanging_disk_keeps_its_turn(plants):
+    plants.setattr(StoreMember, "is_stalled", False)
+    plants.find("later", lambda seed: simulate(with_hanging_disks, "abc", 3, "c", seed=seed), [1])
 
 
 async def with_slow_disks(latency, timeout) -> int:

@@ -121,13 +121,14 @@ def a_restored_voter_votes(monkeypatch):
         a_restored_voter_votes,
     ],
 )
-def test_a_missing_rule_is_caught(remove_rule, monkeypatch):
-    action, symptom = remove_rule(monkeypatch)
-    assert any(symptom in problem for seed in range(40) for problem in problems(seed, action))
+def test_a_missing_rule_is_caught(remove_rule, plants):
+    action, symptom = remove_rule(plants)
+    plants.find(symptom, lambda seed: problems(seed, action), range(40))
 
 
 @pytest.mark.long
 @pytest.mark.weekly
-def test_the_comparison_with_crashes_notices_a_leave(monkeypatch):
-    leave_on_close_is_ignored(monkeypatch)
-    assert any(map(lost_by_clean_stops, range(40)))
+def test_the_comparison_with_crashes_notices_a_leave(plants):
+    leave_on_close_is_ignored(plants)
+    with plants.watching():
+        assert any(map(lost_by_clean_stops, range(40)))

@@ -20,6 +20,7 @@ from clusterkit.store.client.pages import Gathering, KeyUpdate, updates_in
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.path import Conditions
 from tests.support.marks import long
+from tests.support.plants import Plants
 
 SEEDS = 2
 KEYS = [f"k{number}" for number in range(12)]
@@ -256,24 +257,28 @@ def test_watchers_see_every_write_for_hundreds_of_seeds() -> None:
     assert broken_under(range(500)) == {}
 
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+Plant = Callable[[pytest.MonkeyPatch], str]
+"""Plants a fault, and returns some words of the violation that it must cause."""
 
 
-def changes_come_from_each_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+def changes_come_from_each_leader(monkeypatch: pytest.MonkeyPatch) -> str:
     def take(self: Progress, news: StoreNews) -> list[KeyUpdate]:
         self._positions[news.part] = news.position
         return list(updates_in(news.updates or ()))
 
     monkeypatch.setattr(Progress, "take", take)
+    return "a watch went back"
 
 
-def changes_come_again_after_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def changes_come_again_after_the_state(monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setattr(WatchBacklog, "_is_in", lambda *_: False)
+    return "a watch went back"
 
 
-def partitions_without_a_leader_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def partitions_without_a_leader_are_left_out(monkeypatch: pytest.MonkeyPatch) -> str:
     add = Gathering.add
     monkeypatch.setattr(Gathering, "add", lambda self, pages: add(self, pages) and [])
+    return "items had"
 
 
 @pytest.mark.weekly
@@ -286,6 +291,6 @@ def partitions_without_a_leader_are_left_out(monkeypatch: pytest.MonkeyPatch) ->
         partitions_without_a_leader_are_left_out,
     ],
 )
-def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
-    plant(monkeypatch)
-    assert any(broken_under([seed]) for seed in range(100))
+def test_a_planted_fault_is_found(plant: Plant, plants: Plants) -> None:
+    rule = plant(plants)
+    plants.find(rule, lambda seed: simulate(a_store_under_faults, seed=seed).wrong, range(100))

@@ -12,7 +12,7 @@ from clusterkit.testing import simulate
 from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.peers import Peers
 from tests.simulation.topics.gap_rules import FAMILIES, Verdict, topics_with_gaps
-from tests.support.seeds import first_failing_seed, violations_by_seed
+from tests.support.seeds import violations_by_seed
 
 NEEDLESS_SHARE = 0.3  # of the subscribers, in runs with pauses or splits
 
@@ -81,6 +81,6 @@ def no_peer_counts_as_served(monkeypatch):
         (no_peer_counts_as_served, "deploys", "missed nothing"),
     ],
 )
-def test_a_planted_fault_is_found(plant, family, sentence, monkeypatch):
-    plant(monkeypatch)
-    first_failing_seed(40, lambda seed: violations(family, simulate(topics_with_gaps, family, seed=seed)), sentence)
+def test_a_planted_fault_is_found(plant, family, sentence, plants):
+    plant(plants)
+    plants.find(sentence, lambda seed: violations(family, simulate(topics_with_gaps, family, seed=seed)), range(40))
