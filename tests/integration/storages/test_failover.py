@@ -273,6 +273,7 @@ async def test_a_rate_limit_holds_through_a_failover_and_keeps_no_token(pair, st
     if standby == "synchronous":
         assert shortest_span(starts, limit) >= period
     else:
+        assert pending <= limit
         assert shortest_span(starts[:before], limit) >= period
         assert shortest_span(starts[before:], limit + pending) >= period
 

@@ -176,7 +176,8 @@ class Installer:
     async def stop(self, machine: str, *ways: str) -> str:
         how = self.chance.choice(ways or ("leave", "close", "kill", "crash"))
         self.note(how, machine)
-        if how in ("kill", "crash"):  # its saved member list may still have those that have just left
+        is_last = not any(self.sim.is_running(other) for other in self.members if other != machine)
+        if how in ("kill", "crash") and is_last:  # every saved member list may still have those that have just left
             self.retired += [name for name, left_at in self._left_at.items() if now() < left_at + SAVED_WITHIN]
         await self.sim.end(machine, how)
         return how
