@@ -9,6 +9,7 @@ import pytest
 
 from clusterkit.jobs.model import cron
 from clusterkit.jobs.model.records import Declaration
+from tests.support.plants import failed_assertion
 
 CHANGES = [
     ("Europe/Berlin", (3, 29)),
@@ -72,3 +73,13 @@ def test_a_schedule_recovers_from_any_clock_and_repeats_no_occurrence(seed):
     assert all(earlier != later for earlier, later in pairwise(ids))
     usual = [job_id for job_id in ids if not job_id.endswith("+")]
     assert usual == sorted(set(usual))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    def plan_no_run(*arguments, plan=cron.plan, **options):
+        return plan(*arguments, **options)._replace(enqueues=False)
+
+    plants.setattr(cron, "plan", plan_no_run)
+    law = test_a_schedule_recovers_from_any_clock_and_repeats_no_occurrence
+    plants.find("it stood still", lambda seed: failed_assertion(law, seed), [0])

@@ -142,3 +142,9 @@ FAULTS = {
 def test_a_planted_fault_is_found(fault: str, plants: Plants) -> None:
     plants.setattr(*FAULTS[fault])
     plants.find("a restart changes", check, range(600))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants: Plants) -> None:
+    plants.setattr(saved_values, "is_same", lambda *_: True)
+    plants.find("a restart changes", check, [1])

@@ -11,6 +11,7 @@ violated rule:
   rest to a task, if the called handler is concurrent and so starts at once, or if the waiting turn belongs to an
   earlier incarnation of the server's node.
 - `CallCycle.chain` names the waiting server.
+- Some calls to other nodes are answered.
 """
 
 import asyncio
@@ -189,6 +190,8 @@ async def call_some(evidence: Cycles, node: Node) -> None:
 def broken_promises(evidence: Cycles) -> list[str]:
     """Check each call against the calls that waited for it."""
     wrong = [f"{made}: {why}" for made in evidence.made for why in wrong_with_a_call(made, evidence)]
+    if not any(made.ended < FOR_EVER and not made.error and node_of(made.life) != made.to for made in evidence.made):
+        wrong.append("nothing gets done: no call to another node was answered")
     return [*wrong, *(f"{what} when all was over" for what in evidence.left)]
 
 

@@ -12,6 +12,7 @@ connections break. `broken_promises` returns one sentence for each violated rule
 - The Down arrives after all messages that the target sent to the watcher, and after the reply to a call that stopped
   the target.
 - Each of two linked actors is notified of the other's exit (`tests.simulation.actors.actor_links`).
+- Some monitors do report an exit.
 - No monitors remain at the end of the run.
 """
 
@@ -332,6 +333,8 @@ def broken_promises(evidence: Ends) -> list[str]:
         wrong += wrong_with_the_news(life, heard, evidence)
     for pair in evidence.pairs:
         wrong += [f"{pair}: {why}" for why in wrong_with_a_pair(pair, evidence)]
+    if not any(reason not in ("noconnection", "noproc") for watch in evidence.watches for _, reason in watch.downs):
+        wrong.append("nothing gets done: no monitor has reported an exit")
     return [*wrong, *(f"{what} when all was over" for what in evidence.left)]
 
 

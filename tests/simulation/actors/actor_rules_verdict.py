@@ -22,6 +22,10 @@ def broken_promises(evidence: Requests) -> list[str]:
             found += wrong_with_the_end(sent, runs[sent.tag], evidence)
             found += [why for run in runs[sent.tag] for why in wrong_with_a_run(sent, run, evidence)]
         wrong += [f"{sent}: {why}" for why in found]
+    if not any(
+        sent.kind == "call" and sent.outcome == "ok" and sent.home != sent.to for sent in evidence.sent.values()
+    ):
+        wrong.append("nothing gets done: no call to another node was answered")
     return [*wrong, *(f"{what} when all was over" for what in evidence.left)]
 
 

@@ -8,6 +8,7 @@ violated rule:
 - A monitor that receives the exit reason of a supervised actor finds a new instance under the same name, unless the
   supervisor is stopping too or a fault explains the absence.
 - After a supervisor has been stopped or killed, none of its children is running and all their names are free.
+- Some monitors do find a new instance.
 """
 
 import asyncio
@@ -210,6 +211,8 @@ def kids_left(node: Node) -> list[Any]:
 def broken_promises(evidence: Trees) -> list[str]:
     """Check the results of the lookups against the lifetimes of the supervisors."""
     wrong = [f"{found}" for found in evidence.found if is_wrong(found, evidence)]
+    if not any(found.after > found.before for found in evidence.found):
+        wrong.append("nothing gets done: no monitor has found a restarted actor")
     return [*evidence.orphans, *wrong, *(f"{what} when all was over" for what in evidence.left)]
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from clusterkit import CallTimeout
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.handover import Handover
 from clusterkit.cache.invalidations import Invalidation, InvalidationLog
@@ -406,3 +407,13 @@ def test_a_scripted_scenario_finds_a_planted_fault(plants: Plants, plant: Plant,
     plant(plants)
     seeds = range(8)  # some faults need links to reopen in a certain order
     plants.find(rule, lambda seed: simulate(scene, seed=seed), seeds)
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants: Plants) -> None:
+    async def time_out(group: CacheGroup, key: str, deadline: float) -> None:
+        await asyncio.sleep(deadline - group._time())
+        raise CallTimeout("no value before the deadline")
+
+    plants.setattr(CacheGroup, "_obtain", time_out)
+    plants.find("at rest", lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), [0])

@@ -4,6 +4,7 @@ All members have disks and none is given up, so nothing excuses a loss. `violati
 that fails:
 
 - Every job that was accepted ends with the right result, unless it was cancelled. So no parent waits for ever.
+- When all members are back, a new job is accepted.
 - A step does not run again once it is stored, and all attempts get the same result from it. A sleep does not end early.
 - No more jobs run at once, run for one key, or start in a period than their limits allow.
 - The descendants of a cancelled job end, although some of them would sleep for days.
@@ -165,6 +166,11 @@ class JobOperator(Operator):
         for job_id in sorted(self.abandoned):  # their clients may have died halfway
             with suppress(LookupError):
                 await (jobs.handle(job_id).retry() if self.accepted.get(job_id) else jobs.handle(job_id).cancel())
+        try:
+            await jobs.enqueue(self.order, 1, id="last order")
+            self.accepted["last order"] = 1
+        except ClusterError as error:
+            self.problems.append(f"no job is accepted in calm times: {error!r}")
         while (left := [info.id async for info in jobs.list() if not info.is_finished]) and now() < deadline:
             await asyncio.sleep(2.0)
         self.problems += [f"job {job_id} never ends" for job_id in left]

@@ -166,7 +166,8 @@ class Run:
             if any(later - first < period - 1e-6 for first, later in zip(starts, starts[limit:], strict=False)):
                 self.problems.append(f"the rate of {kind.name} was exceeded")
 
-        counted, started = records[RATE + "hourly"].count(0.0), len(self._starts["hourly"])
+        started = len(self._starts["hourly"])
+        counted = records[RATE + "hourly"].count(0.0) if RATE + "hourly" in records else 0
         if counted < started:
             self.problems.append(f"too few starts were counted: {counted} instead of {started}")
         if counted > started and self.is_gentle:

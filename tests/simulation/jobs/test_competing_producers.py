@@ -14,6 +14,7 @@ from clusterkit.jobs.working.attempt import Attempt
 from clusterkit.store.store import Store
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_producers import contest
+from tests.support import idle
 from tests.support.marks import long
 
 
@@ -142,3 +143,9 @@ def a_retry_keeps_the_deadline(monkeypatch):
 )
 def test_a_planted_fault_is_noticed(plant, plants):
     plants.find(plant(plants), violations, range(1, 9))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.no_job_starts(plants)
+    plants.find("never ends", violations, [1])

@@ -17,6 +17,7 @@ from clusterkit.runtime import rng
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_law import FAULTS, problems_of
 from tests.simulation.jobs.job_programs import generate
+from tests.support import idle
 from tests.support.marks import long
 
 
@@ -120,3 +121,9 @@ def test_a_planted_fault_is_noticed(plant, plants):
     rule = plant(plants)
     faults = FAULTS["stops" if plant is a_draining_worker_begins_new_steps else "waits"]
     plants.find(rule, lambda seed: simulate(violations, faults, seed=seed), range(1, 9))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.no_job_starts(plants)
+    plants.find("happened 0 times", lambda seed: simulate(violations, FAULTS["waits"], seed=seed), [0])

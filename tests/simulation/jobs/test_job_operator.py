@@ -8,8 +8,10 @@ import logging
 
 import pytest
 
+from clusterkit import NoQuorum
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.jobs.working.step_store import StepStore
@@ -118,3 +120,12 @@ def test_a_planted_fault_is_noticed(plant, plants):
     plants.setattr("tests.simulation.jobs.job_operator.TIMEOUT", 30.0)
     actions = [JobOperator.crash_loop]
     plants.find(expected, lambda seed: violations(seed, actions), range(1, 9))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    async def refuse(*_, **__):
+        raise NoQuorum("no majority answers", executed="no")
+
+    plants.setattr(JobQueue, "enqueue", refuse)
+    plants.find("no job is accepted", lambda seed: violations(seed, [JobOperator.crash_loop]), [1])

@@ -5,11 +5,13 @@
 
 import pytest
 
+from clusterkit import CallTimeout
 from clusterkit.keyed.model.receipts import BEGUN, Receipts
 from clusterkit.keyed.running.receipt_gate import ReceiptGate
 from clusterkit.keyed.state.actor_state import ActorState
 from tests.simulation.keyed import receipt_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
+from tests.support import idle
 from tests.support.marks import long
 from tests.support.seeds import violations_by_seed
 
@@ -97,3 +99,10 @@ def test_a_drawn_class_finds_a_planted_fault(fault, plants):
     for name, value in replaced.items():
         plants.setattr(cls, name, value)
     plants.find(word, receipt_law.violations, range(40))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.no_call_is_handled(plants)
+    with plants.watching(), pytest.raises(CallTimeout):  # the law reads each key in the end
+        receipt_law.violations(0)

@@ -2,7 +2,8 @@
 
 A seed generates a class and a program, which is a sequence of scenes with calls, tasks and alarms. The program runs once
 straight through, and once while its actor is stopped, moved or killed at generated times. After each scene the caller reads
-everything. The two runs must agree, except in a field that a warning has named.
+everything. The two runs must agree, except in a field that a warning has named. In the straight run, every scene must
+take effect.
 
 The guide states which losses are possible, and the program allows for those. It repeats a call that has failed. It is not
 interrupted before a task has made its change, and not killed in the time that a save may take.
@@ -10,6 +11,7 @@ interrupted before a task has made its change, and not killed in the time that a
 
 import pytest
 
+from clusterkit import GenServer
 from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.state.changes import ChangeTracker, Unsaved
 from clusterkit.keyed.state.saving import Saver
@@ -18,7 +20,9 @@ from tests.simulation.keyed.keyed_law import compare_runs
 
 def violations(seed, caplog):
     caplog.clear()
-    return compare_runs(seed, lambda: caplog.text)[1]
+    straight, differences = compare_runs(seed, lambda: caplog.text)
+    undone = [number for number, seen in enumerate(straight) if f"'scene {number}'" not in seen["journal"]]
+    return differences + [f"scene {number} has no effect in the straight run" for number in undone]
 
 
 @pytest.mark.law
@@ -69,3 +73,9 @@ def test_a_planted_fault_breaks_the_law(fault, plants, caplog):
     rule, first, *patch = FAULTS[fault]
     plants.setattr(*patch)
     plants.find(rule, lambda seed: violations(seed, caplog), range(first, first + 40))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(caplog, plants):
+    plants.setattr(GenServer, "set_alarm", lambda *_, **__: None)
+    plants.find("has no effect", lambda seed: violations(seed, caplog), [1])

@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
+from clusterkit.locks.client import LockClient
 from tests.simulation.locks.lock_backends import Etcd, OneFile
 from tests.simulation.locks.lock_histories import World, simulate_locks
 from tests.simulation.locks.lock_mistakes import MISTAKES
 from tests.simulation.locks.lock_voters import Voters
+from tests.support import idle
 from tests.support.lock_checker import Access, Event, find_faults, find_nonlinearizable
 from tests.support.plants import Plants
 
@@ -108,3 +110,9 @@ def test_the_checker_detects_each_kind_of_violation() -> None:
     assert "again" in found(("done", "job", 0), ("enter", "job", 2))
     assert "was not done" in found(("skipped", "job", 0))
     assert not found(("enter", "gpu", 1), ("enter", "gpu", 2), ("write", "gpu", 1), ("write", "gpu", 2))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants: Plants) -> None:
+    plants.setattr(LockClient, "_join", idle.wait_for_ever)
+    plants.find("stayed taken", lambda seed: faults_of(simulate_locks(seed, OneFile)), [0])

@@ -11,6 +11,7 @@ from clusterkit.gossip.liveness.sweep import Sweep
 from clusterkit.gossip.protocol import reconcile, upkeep
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.replication.entry import Rank
+from clusterkit.gossip.ring import GossipRing
 from clusterkit.store.ring import RingBackend
 from clusterkit.testing import simulate
 from tests.simulation.membership.split_law import Story, draw
@@ -87,3 +88,9 @@ def test_a_planted_bug_breaks_its_rule(bug, plants):
     rule, seed, *replacement = BUGS[bug]
     plants.setattr(*replacement)
     plants.find(rule, lambda seed: list(broken_rules(seed)), [seed])
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    plants.setattr(GossipRing, "quorum", lambda *_: False)
+    plants.find("back", lambda seed: list(broken_rules(seed)), [7])

@@ -74,3 +74,9 @@ def test_a_quick_seed_finds_a_planted_bug(bug, tmp_path, plants):
 def test_the_law_holds_with_encryption(seed, tmp_path, caplog):
     with encryption_required():
         test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog)
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(tmp_path, plants):
+    plants.setattr(Effects, "send", lambda *_: None)
+    plants.find("the list of", lambda seed: failed_assertion(run, seed, tmp_path), [4])

@@ -13,6 +13,7 @@ from clusterkit import CallError, Config, GenServer, LinkFull, Mailbox, MailboxF
 from clusterkit.testing import Conditions, SimCluster
 
 KIB, MIB = 1 << 10, 1 << 20
+LAST = 10**9  # the number of the cast that each sender makes when the flood is over
 
 
 @dataclass(frozen=True)
@@ -115,6 +116,9 @@ class Flood:
             self.is_slow = False
             await self.sim.run("a", owner.resume("sink"))
             await self.sim.settle(strict=True)
+            for sender, home in enumerate(plan.homes):
+                assert await self.sim.run(home, self.send(sender, LAST)), f"a cast has raised in calm times: {plan}"
+            await asyncio.sleep(5)
         self.check()
 
     async def send(self, sender, number):

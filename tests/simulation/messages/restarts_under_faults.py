@@ -13,6 +13,7 @@ casts. `broken_promises` returns one sentence for each violated guarantee:
 - A message addressed to an incarnation is handled by that incarnation or not at all.
 - ``LinkDown.lost`` counts the preceding dead letters marked "maybe", plus at most the calls that failed with "maybe".
 - A node that closes cleanly, and could reach its peers, loses nothing that it had accepted before.
+- Some casts are handled, and some calls are answered.
 - At the end of the run nothing is queued, unacknowledged or waiting.
 """
 
@@ -310,6 +311,8 @@ def broken_promises(evidence: Restarts) -> list[str]:
             found.append("was accepted, and is nowhere")
         wrong += [f"{shown(each)}: {why}" for why in found]
     wrong += [f"{run.stream}#{run.number} was taken by {run.incarnation}" for run in evidence.ran if is_anothers(run)]
+    done = {each.name for each in evidence.history if each.ok and taken[each.client, each.argument]}
+    wrong += [f"no {kind} has succeeded" for kind in ("cast", "call") if kind not in done]
     return [*wrong, *miscounted(evidence), *(f"{what} when all was over" for what in evidence.left)]
 
 

@@ -13,6 +13,7 @@ import pytest
 from clusterkit.kernel.calls import Call
 from clusterkit.testing import simulate
 from tests.simulation.messages.calls_under_faults import CALLERS, CALLS, broken_promises, calls_under_faults
+from tests.support import idle
 from tests.support.plants import Plants
 from tests.support.seeds import violations_by_seed
 
@@ -89,3 +90,9 @@ def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
 def test_a_planted_fault_is_found(plants: Plants, method: str, fault: Plant, sentence: str) -> None:
     plants.setattr(Call, method, fault)
     plants.find(sentence, broken, range(SEEDS))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants: Plants) -> None:
+    idle.no_call_is_handled(plants)
+    plants.find("no fault explains it", broken, [0])

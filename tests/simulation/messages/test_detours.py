@@ -11,6 +11,7 @@ from clusterkit.errors import ProtocolError
 from clusterkit.testing import Conditions, SimCluster, simulate
 from clusterkit.transport.detour import Detour
 from clusterkit.transport.link import Link
+from tests.support import idle
 from tests.support.marks import long
 
 LAST = 1_000
@@ -139,3 +140,10 @@ async def test_a_parcel_that_nobody_has_delivered_does_not_revive_a_call_that_ha
         await asyncio.sleep(0.1)
         assert (log.calls, log.casts) == ([], [2])
         assert not sim["b"].kernel.links.get("a").open
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.no_cast_is_accepted(plants)
+    idle.no_call_is_handled(plants)
+    plants.find("in calm times", violations, [0])

@@ -28,6 +28,7 @@ from tests.simulation.messages.restarts_under_faults import broken_promises as v
 from tests.simulation.messages.restarts_under_faults import restarts_under_faults
 from tests.simulation.messages.sessions_under_faults import BrokenLinks, sessions_under_faults
 from tests.simulation.messages.sessions_under_faults import broken_promises as verdict
+from tests.support import idle
 from tests.support.encryption import encryption_required
 from tests.support.marks import long, with_long
 from tests.support.plants import Plants
@@ -279,3 +280,13 @@ def test_a_fault_planted_in_restarts_is_found(plants: Plants, plant: Plant, sent
 def test_the_law_holds_with_encryption(scenario: Scenario, seed: int) -> None:
     with encryption_required():
         assert broken(scenario, seed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scenario", "rule"),
+    [(sessions_under_faults, "was not accepted"), (restarts_under_faults, "no cast has succeeded")],
+)
+def test_the_law_fails_if_nothing_gets_done(scenario: Scenario, rule: str, plants: Plants) -> None:
+    idle.no_cast_is_accepted(plants)
+    plants.find(rule, partial(broken, scenario), [0])

@@ -15,6 +15,7 @@ from clusterkit.portal.scheduler.records import WORKERS
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing import simulate
 from tests.simulation.portal.scheduler_hosts import Way, World
+from tests.support.plants import failed_assertion
 
 pytestmark = pytest.mark.quick
 
@@ -154,7 +155,7 @@ async def play(seed):
             assert len(keys.created) == 4
             await keys.set(KEY, ORDER)
             await asyncio.sleep(15.0)
-            assert (hosts.where(), keys.created, await keys.get(KEY)) == ({}, {}, None)
+            assert (hosts.where(), keys.created, await keys.get(KEY)) == ({}, {}, None), "the order is not obeyed"
         assert keys.mistakes == []
 
 
@@ -270,3 +271,9 @@ def test_an_order_that_is_written_again_while_it_is_carried_out_takes_effect_onc
 
 def test_an_order_that_replaces_the_one_being_carried_out_is_not_lost():
     assert simulate(between_reads, {KEY: ORDER}, {KEY: '{"taskName": "other"}'}) == ([], None)
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    plants.setattr(Transfer, "_take_stop_orders", EarlierTransfer._take_stop_orders)
+    plants.find("is not obeyed", lambda seed: failed_assertion(simulate, play, seed), [0])

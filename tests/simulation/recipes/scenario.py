@@ -134,4 +134,4 @@ class Scenario(SimCluster):
                 assert request.ended >= self.crashed_at, f"failed without a crash: {request}"
                 assert request.began < self.detected_at, f"failed long after the crash: {request}"
                 assert isinstance(request.error, kind), request
-        assert self.answered[-1].began > self.crashed_at
+        assert any(request.began > self.crashed_at for request in self.answered), "no answer since the crash"

@@ -3,7 +3,7 @@
 `broken_promises` returns one sentence for each violated rule:
 
 - Each key is linearizable. So no acknowledged write is lost, no value is invented, and no deleted value returns.
-- After the faults end, each partition has a leader and all its replicas again.
+- After the faults end, each partition has a leader and all its replicas again, and each member can write and read.
 """
 
 import asyncio
@@ -221,6 +221,19 @@ async def _play(
         group.create_task(until_it_is_over())
         for name in names:
             group.create_task(live(name))
+    for node in sim.running:
+        evidence.stuck += await sim.run(node.id.name, unserved(node))
+
+
+async def unserved(node: Node) -> list[str]:
+    """Write and read through a member after all faults have ended, and list what fails."""
+    name, store = node.id.name, node.store("carts").with_(timeout=30)
+    try:
+        await store.put("calm", name)
+        found = await store.get("calm")
+    except ClusterError as error:
+        return [f"{name} cannot write and read in calm times: {error!r}"]
+    return [] if found == name else [f"{name} reads {found!r} in calm times"]
 
 
 def _runs(sim: SimCluster, name: str) -> bool:

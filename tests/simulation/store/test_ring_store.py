@@ -31,6 +31,7 @@ from tests.simulation.store.store_rules import (
     members_that_fail,
     members_that_move,
 )
+from tests.support import idle
 from tests.support.marks import long
 from tests.support.plants import Plants
 
@@ -278,3 +279,9 @@ def test_a_planted_fault_is_found(plant: Plant, plants: Plants) -> None:
     plants.find(
         "not linearizable", lambda seed: broken_promises(simulate(leaders_that_are_cut_off, seed=seed)), range(1, 100)
     )
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants: Plants) -> None:
+    idle.no_write_is_accepted(plants)
+    plants.find("in calm times", lambda seed: broken_promises(simulate(leaders_that_are_cut_off, seed=seed)), [0])

@@ -18,6 +18,8 @@ from clusterkit.testing import SimCluster, simulate
 from tests.simulation.store.store_copies import a_day_with_more_copies
 from tests.simulation.store.store_operator import an_ordinary_day
 from tests.simulation.store.store_rules import CONFIG, disks_for, member_of
+from tests.support import idle
+from tests.support.plants import failed_assertion
 
 OLD_KEYS = [f"old {number}" for number in range(6)]
 
@@ -227,3 +229,9 @@ def test_store_guarantees_hold_with_sick_disks_for_one_seed(seed, copies, caplog
 @pytest.mark.parametrize("first", [0, 250])
 def test_store_guarantees_hold_with_sick_disks_for_hundreds_of_seeds(first, copies, caplog):
     assert sum(play(seed, copies, caplog).stalls for seed in range(first, first + 250))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(caplog, plants):
+    idle.no_write_is_accepted(plants)
+    plants.find("in calm times", lambda seed: failed_assertion(play, seed, 3, caplog), [0])

@@ -17,6 +17,7 @@ from clusterkit.testing import simulate
 from tests.simulation.store import store_maintenance as actions
 from tests.simulation.store.store_maintenance import ACTIONS, a_maintenance_day, availability
 from tests.simulation.store.test_store_formation import IN_MEMORY, no_crashes  # noqa: F401 - a fixture
+from tests.support import idle
 from tests.support.marks import long
 
 
@@ -132,3 +133,9 @@ def test_the_comparison_with_crashes_notices_a_leave(plants):
     leave_on_close_is_ignored(plants)
     with plants.watching():
         assert any(map(lost_by_clean_stops, range(40)))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.no_write_is_accepted(plants)
+    plants.find("cannot write", problems, [0])

@@ -12,6 +12,7 @@ from clusterkit.testing import simulate
 from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.peers import Peers
 from tests.simulation.topics.gap_rules import FAMILIES, Verdict, topics_with_gaps
+from tests.support import idle
 from tests.support.seeds import violations_by_seed
 
 NEEDLESS_SHARE = 0.3  # of the subscribers, in runs with pauses or splits
@@ -84,3 +85,9 @@ def no_peer_counts_as_served(monkeypatch):
 def test_a_planted_fault_is_found(plant, family, sentence, plants):
     plant(plants)
     plants.find(sentence, lambda seed: violations(family, simulate(topics_with_gaps, family, seed=seed)), range(40))
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    idle.every_batch_arrives_as_a_gap(plants)
+    plants.find("in calm times", lambda seed: simulate(topics_with_gaps, "splits", seed=seed).broken, [0])
