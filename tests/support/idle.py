@@ -7,6 +7,7 @@ import pytest
 from clusterkit import MailboxFull, NoQuorum
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.running import dispatch
+from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.jobs.working.worker import Worker
 from clusterkit.store.store import Store
 from clusterkit.topics.receiver import BatchReceiver
@@ -52,6 +53,13 @@ def no_write_is_accepted(plants: pytest.MonkeyPatch) -> None:
 
     for name in ("put", "delete"):
         plants.setattr(Store, name, refusing(getattr(Store, name)))
+
+
+def no_job_is_accepted(plants: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object, **__: object) -> None:
+        raise NoQuorum("no majority answers", executed="no")
+
+    plants.setattr(JobQueue, "enqueue", refuse)
 
 
 def no_job_starts(plants: pytest.MonkeyPatch) -> None:

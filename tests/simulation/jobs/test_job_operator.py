@@ -8,15 +8,14 @@ import logging
 
 import pytest
 
-from clusterkit import NoQuorum
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.backlog import Backlog
-from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.jobs.working.step_store import StepStore
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_operator import JobOperator, a_day_with_jobs
+from tests.support import idle
 from tests.support.marks import long
 
 LIMIT = 20_000.0  # seconds of virtual time: a member may start an hour late
@@ -124,8 +123,5 @@ def test_a_planted_fault_is_noticed(plant, plants):
 
 @pytest.mark.slow
 def test_the_law_fails_if_nothing_gets_done(plants):
-    async def refuse(*_, **__):
-        raise NoQuorum("no majority answers", executed="no")
-
-    plants.setattr(JobQueue, "enqueue", refuse)
+    idle.no_job_is_accepted(plants)
     plants.find("no job is accepted", lambda seed: violations(seed, [JobOperator.crash_loop]), [1])
