@@ -43,25 +43,14 @@ def save_half_an_alarm(self, request, *, is_error):
     return None if self.commit() else self.state.when_saved
 
 
+JOURNAL = "journal is"
 FAULTS = {  # each with the value that it changes, and a seed that finds it
-    "a running task is not saved": ("journal is", 2, Saver, "save_in_background", lambda self: False),
-    "a task is not saved when it ends": ("journal is", 16, Saver, "task_ended", lambda self, task: None),
-    "a task's change waits for the next handler": (
-        "journal is",
-        2,
-        Saver,
-        "before_handler",
-        lambda self, request: None,
-    ),
-    "a task saves half a handler": ("journal is", 2, Saver, "_in_turn", False),
-    "a reply saves half an alarm": ("journal is", 1, Saver, "barrier_for", save_half_an_alarm),
-    "a writer does not wait for the alarm": (
-        "journal is",
-        10,
-        ChangeTracker,
-        "unsaved",
-        lambda self, **_: Unsaved.TURN,
-    ),
+    "a running task is not saved": (JOURNAL, 2, Saver, "save_in_background", lambda self: False),
+    "a task is not saved when it ends": (JOURNAL, 16, Saver, "task_ended", lambda self, task: None),
+    "a task's change waits for the next handler": (JOURNAL, 2, Saver, "before_handler", lambda *_: None),
+    "a task saves half a handler": (JOURNAL, 2, Saver, "_in_turn", False),
+    "a reply saves half an alarm": (JOURNAL, 1, Saver, "barrier_for", save_half_an_alarm),
+    "a writer does not wait for the alarm": (JOURNAL, 10, ChangeTracker, "unsaved", lambda _, **__: Unsaved.TURN),
     "save_state does not save": ("outside is", 0, Saver, "_save_whole", lambda self: None),
     "a loss is not reported": ("fragile is", 4, Schema, "take_warnings", lambda self: []),
 }

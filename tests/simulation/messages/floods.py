@@ -117,7 +117,7 @@ class Flood:
             await self.sim.run("a", owner.resume("sink"))
             await self.sim.settle(strict=True)
             for sender, home in enumerate(plan.homes):
-                assert await self.sim.run(home, self.send(sender, LAST)), f"a cast has raised in calm times: {plan}"
+                await self.sim.run(home, self.send(sender, LAST))
             await asyncio.sleep(5)
         self.check()
 
@@ -189,3 +189,4 @@ class Flood:
         bound = scale.mailbox_size + outboxes * scale.outbox_size + scale.message_limit
         assert self.peak_size <= bound, f"the mailbox has exceeded its bound: {plan}"
         assert not (plan.must_not_raise and self.errors), f"a blocked loop has raised {self.errors}: {plan}"
+        assert all(LAST in handled for handled in self.handled), f"a cast has failed in calm times: {plan}"
