@@ -13,7 +13,7 @@ from tests.support.pages import ROOT
 from tests.support.plants import failed_assertion
 
 FAILED = pytest.fail.Exception
-EXEMPT = {"test_client_law.py", "test_remote_law.py"}
+EXEMPT = {"test_client_law.py"}
 """The laws that do not use the fixture ``plants`` yet."""
 
 

@@ -8,6 +8,7 @@ Steps are often only a part of a round trip apart. In the end all paths heal, al
 - Without faults, no actor stops without a cause, an owner gets the real reason, and ``per_actor`` holds.
 - A call runs at most ``1 + repeat`` times. Whatever raises with ``executed="no"`` has not run.
 - Every call, start and stop ends, and a stop that returns has stopped its actor.
+- Without faults, a last start and a last call of a pool succeed.
 - Once the remaining actors are stopped, no actor, monitor, task or count of the library is left.
 """
 
@@ -236,12 +237,21 @@ class World:
             await asyncio.sleep(70)
             self.check_actors()
             self.check_calls()
+            if not self.has_faults:
+                await self.sim.run("a", self.check_progress(self.sim["a"]))
             for start in self.starts:
                 if self.runs_on(start.unit):
                     self.drive(partial(self.sim.run, start.unit.home.id.name, start.unit.home.stop(start.unit.ref)))
             await asyncio.sleep(10)
             self.check_leaks()
         return self.wrong
+
+    async def check_progress(self, node: Node) -> None:
+        try:
+            await node.stop(await node.start_on("b", Worker))
+            await node.services.pool(Worker, "work").call(Worker.work, self.items, node.id.name, 0, "plain")
+        except ClusterError as error:
+            self.check(False, f"in calm times, a start or a call raised {error!r}")
 
     def check_actors(self) -> None:
         for start in self.starts:
@@ -357,7 +367,7 @@ class Worker(GenServer):
 
 async def app(node: Node) -> None:
     world.nodes.append(node)
-    node.allow_start(Unit, Trapping)
+    node.allow_start(Unit, Trapping, Worker)
     await node.start(Worker(), name="worker")
     await node.services.register("worker", "work")
 

@@ -1,7 +1,10 @@
 """Generated programs keep the law of remote starts and pools, and planted faults break it."""
 
+import asyncio
+
 import pytest
 
+from clusterkit import ActorPool, Node, NodeDown
 from clusterkit.actors.hosting import remote_start
 from clusterkit.actors.running.watching import ActorMonitors
 from clusterkit.registry import pool
@@ -38,7 +41,19 @@ FAULTS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_is_caught(fault, monkeypatch):
+def test_a_planted_fault_is_caught(fault, plants):
     holder, name, replacement, symptom = FAULTS[fault]
-    monkeypatch.setattr(holder, name, replacement)
-    assert any(symptom in problem for seed in range(40) for problem in violations(seed))
+    plants.setattr(holder, name, replacement)
+    plants.find(symptom, violations, range(40))
+
+
+async def refuse(*_, **__):
+    await asyncio.sleep(0.01)
+    raise NodeDown("no node answers", reason="unreachable")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("holder", "name"), [(Node, "start_on"), (ActorPool, "call")])
+def test_the_law_fails_if_nothing_gets_done(holder, name, plants):
+    plants.setattr(holder, name, refuse)
+    plants.find("in calm times", violations, [0])

@@ -147,7 +147,8 @@ class Story:
             self.check("answered", not self.is_calm or limit < inf, f"{request.method} raised {error!r}")
         except Exception as error:
             is_closed = isinstance(error, ClusterError) and node not in self.steady()
-            self.check("answered", is_closed, f"{request.method} raised {error!r}")
+            shown = str(error) if hasattr(error, "executed") else repr(error)  # only a stale plant's class is named
+            self.check("answered", is_closed, f"{request.method} raised {shown}")
         finally:
             request.has_ended = True
         self.check("deadline", not self.is_calm or now() < request.made_at + limit + 0.1, f"{limit} s were exceeded")

@@ -53,7 +53,6 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     "the caller's timeout runs in the mailbox": ("answered", 2, Kernel, "postpone", nothing),
     "a kept call expires at its actor": ("answered", 2, Mailboxes, "_look", keep_the_actors_deadline),
     "a missing method fails the call": ("answered", 0, pool, "_is_unable", nothing),
-    "no call gets an actor": ("answered", 0, PoolQueue, "take", nothing),
     "nobody looks for idle actors": ("idle", 14, Mailboxes, "probe", nothing),
     "a kept call outlasts its deadline": ("deadline", 6, Watch, "__init__", forget_the_callers_deadline),
     "no actor is ever stuck": ("ends", 2, Mailboxes, "_is_stuck", nothing),
@@ -64,7 +63,13 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_breaks_its_rule(bug, monkeypatch):
+def test_a_planted_bug_breaks_its_rule(bug, plants):
     rule, likely, *replacement = BUGS[bug]
-    monkeypatch.setattr(*replacement)
-    assert any(f"rule {rule}," in text for seed in (likely, *range(0, 40, 2)) for text in violations(seed))
+    plants.setattr(*replacement)
+    plants.find(f"rule {rule},", violations, [likely, *range(0, 40, 2)])
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    plants.setattr(PoolQueue, "take", nothing)
+    plants.find("rule answered,", violations, [0])
