@@ -210,7 +210,7 @@ def wrong_with_a_call(made: Made, evidence: Cycles) -> Iterator[str]:
         awaited = is_awaited(made, evidence)
         if awaited is not None and awaited.lasts(made, evidence):
             if made.how != "look":
-                yield from wrong_with_a_cycle(made)
+                yield from wrong_with_a_cycle(made, evidence)
             elif made.is_leaf:
                 yield from wrong_with_a_look(made)
 
@@ -239,10 +239,12 @@ def waits_for_itself(refused: Made, evidence: Cycles, moment: float) -> bool:
     return (refused, True) in reached
 
 
-def wrong_with_a_cycle(made: Made) -> Iterator[str]:
+def wrong_with_a_cycle(made: Made, evidence: Cycles) -> Iterator[str]:
+    # Before a node refuses the call, it asks the node of each turn on the cycle. That is a second round trip.
+    asked = {turn.partition("/")[0] for turn in made.chain}
     if made.error != CallCycle.__name__:
         yield "it closes a cycle"
-    elif made.ended > made.at + TRAVEL:
+    elif made.ended > made.at + 2 * TRAVEL and evidence.is_calm(made.at, made.ended, made.to, *asked):
         yield f"it took {made.ended - made.at:.3f} s to say so"
 
 
