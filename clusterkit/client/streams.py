@@ -19,7 +19,7 @@ from clusterkit.store.client.pages import Scope
 from clusterkit.topics.presence import PresenceFeed
 from clusterkit.topics.presence_queue import PresenceChange
 from clusterkit.topics.queue import MessageQueue
-from clusterkit.topics.subscription import Subscription, TopicMessage
+from clusterkit.topics.subscription import LateMessage, Subscription, TopicMessage
 from clusterkit.topics.watchers import Watchers
 
 _MAX_BATCH = 48 << 10  # bytes of a reply with several items; it fits into the smallest `Config.message_limit`
@@ -73,23 +73,28 @@ def _size_of(message: TopicMessage) -> int:
     return _MESSAGE + len(message.topic.encode()) + len(message.value)
 
 
-def _item_of(message: TopicMessage | Lagged) -> StreamItem:
+def _item_of(message: TopicMessage | Lagged, *, with_waits: bool) -> StreamItem:
     if isinstance(message, Lagged):
         return StreamItem(message.missed, _MESSAGE)
     fields = [message.topic, message.value, message.sender, message.stamp, message.incarnation]
+    if with_waits and type(message) is LateMessage:
+        fields.append(message.waited)
     return StreamItem(fields, _size_of(message))
 
 
-async def messages_of(subscription: Subscription, queue: BudgetedQueue) -> Items:
-    """Yield the history of a subscription, None at its end, and then each new message."""
+async def messages_of(subscription: Subscription, queue: BudgetedQueue, *, with_waits: bool) -> Items:
+    """Yield the history of a subscription, None at its end, and then each new message.
+
+    ``with_waits`` adds a field to a late message, which a client of release 0.11 or earlier could not read.
+    """
     try:
         async with subscription:
             yield None
             while subscription.has_history:
-                yield _item_of(await anext(subscription))
+                yield _item_of(await anext(subscription), with_waits=with_waits)
             yield StreamItem(None, _MESSAGE)
             async for message in subscription:
-                yield _item_of(message)
+                yield _item_of(message, with_waits=with_waits)
     finally:
         queue.release()
 
