@@ -2,7 +2,10 @@
 
 Two clients begin at the member a. Each has several senders, which number their messages. Every receiver must get a
 sender's messages once and in order, and must get all that have returned, except where the guide states a limit.
-A seed draws the storage, the fault, and what happens to the requests of a handover.
+Once the fault is over, every way of sending and the lock must work again.
+
+A seed draws the storage, the fault, the address at which the clients enter, and what happens to the requests of a
+handover. `violations` returns what went wrong, by the rule that was broken.
 """
 
 import asyncio
@@ -10,7 +13,7 @@ import random
 from collections import defaultdict
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
-from itertools import count, pairwise
+from itertools import chain, count, pairwise, repeat
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
@@ -32,6 +35,7 @@ from clusterkit.client.connection import Connection
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.sim_cluster import COOKIE
+from tests.simulation.client.forwarding import FRONT, Forwarding
 
 FAULTS = {  # the members on the small side of the split
     "a is cut off": "a",
@@ -40,6 +44,8 @@ FAULTS = {  # the members on the small side of the split
     "the receivers are cut off": "de",
     "a freezes again": "",
 }
+ENTRANCES = ["announced address", "second address", "load balancer"]
+READERS = "acdxy"
 WORK, LEAVES_WITHIN = 26, 20  # seconds
 ARRIVED = defaultdict(list)  # the numbers of each sender at each receiver
 DEAD_LETTERS = []  # their targets
@@ -75,13 +81,13 @@ async def start(node):
 
 
 class Episode:
-    def __init__(self, sim, chance, fault):
-        self.sim, self.chance, self.fault = sim, chance, fault
+    def __init__(self, sim, chance, fault, entrance):
+        self.sim, self.chance, self.fault, self.entrance = sim, chance, fault, entrance
         self.is_freeze = not FAULTS[fault]
         self.end = now() + WORK
         self.returned = defaultdict(list)
         self.frozen = defaultdict(set)  # what had returned when a froze; it hands nothing over
-        self.problems = []
+        self.problems = defaultdict(list)
         self.sends_to_a = asyncio.Event()
         self.steps = count(1)  # of all handovers
         self.heals_at = chance.choice([None, None, chance.randint(1, 25)])
@@ -141,7 +147,7 @@ class Episode:
                 await asyncio.sleep(self.end - now())
         except LockLost as error:
             if "b" not in FAULTS[self.fault]:  # otherwise its spare may have chosen b
-                self.problems.append(f"{name} has lost its lock: {error}")
+                self.problems["lock kept"].append(f"{name} has lost its lock: {error}")
 
     async def contend(self, client, holders):
         while now() < self.end:
@@ -150,7 +156,7 @@ class Episode:
                     holders.append(client)
                     try:
                         if len(holders) > 1:
-                            self.problems.append("two clients hold one lock")
+                            self.problems["one holder"].append("two clients hold one lock")
                         await asyncio.sleep(self.chance.uniform(0, 2))
                     finally:
                         holders.remove(client)
@@ -194,7 +200,7 @@ class Episode:
         sim.partition([*small], large if "a" in small else [*large, *clients])
         await asyncio.sleep(LEAVES_WITHIN)
         if self.heals_at is None and (left := [n for n, client in clients.items() if client.member.name in small]):
-            self.problems.append(f"{left} have not left their member")
+            self.problems["fail-over"].append(f"{left} have not left their member")
         await asyncio.sleep(self.chance.uniform(0, 5))
         sim.heal()
 
@@ -204,10 +210,11 @@ class Episode:
         for (sender, receiver), numbers in ARRIVED.items():
             where = f"{sender} at {receiver}"
             if len(set(numbers)) < len(numbers):
-                self.problems.append(f"{where}: a message has arrived twice")
+                self.problems["once"].append(f"{where}: a message has arrived twice")
             ordered = [number for number in numbers if number not in self.frozen[sender]]
             if pair := next(((one, two) for one, two in pairwise(ordered) if one > two), None):
-                self.problems.append(f"{where}: {pair[1]} was overtaken by {pair[0]}")
+                rule = "order of topics" if "publish" in sender else "order of actors"
+                self.problems[rule].append(f"{where}: {pair[1]} was overtaken by {pair[0]}")
 
         for sender, returned in self.returned.items():
             lost = set(returned) - set(ARRIVED[sender, "d" if "publish" in sender else "its actor"])
@@ -216,14 +223,38 @@ class Episode:
             else:
                 allowed = 6 if self.is_freeze and "nowait" in sender else 0  # the one request that was in doubt
             if len(lost) > allowed:
-                self.problems.append(f"{sender}: {sorted(lost)} were lost")
-        return self.problems
+                self.problems["no loss"].append(f"{sender}: {sorted(lost)} were lost")
+
+    async def send_in_calm(self, sender, way):
+        with suppress(ClusterError):
+            await way(sender, 1)
+        await asyncio.sleep(1)
+        for receiver in READERS if "publish" in sender else ["its actor"]:
+            if ARRIVED[sender, receiver] != [1]:
+                self.problems["messages in calm"].append(f"{sender} at {receiver}: {ARRIVED[sender, receiver]}")
+
+    async def lock_in_calm(self, name, client):
+        try:
+            async with asyncio.timeout(5), client.lock("shared"):
+                pass
+        except (ClusterError, TimeoutError) as error:
+            self.problems["locks in calm"].append(f"{name}: {error!r}")
+
+    def connect(self, name):
+        """Return a client whose first connection leads to a."""
+        sim = self.sim
+        if self.entrance == "announced address":
+            return connect(sim.address("a"), cookie=COOKIE, network=sim.world.network(name))
+        behind = sim.names if self.entrance == "load balancer" else ["a"]
+        members = chain("a", map(self.chance.choice, repeat(behind)))
+        return connect(FRONT, cookie=COOKIE, network=Forwarding(sim, name, members))
 
     async def run(self, stack):
         sim, enter, clients = self.sim, stack.enter_async_context, {}
         for name in "xy":
-            clients[name] = await enter(connect(sim.address("a"), cookie=COOKIE, network=sim.world.network(name)))
-        for name, cluster in {"a": sim["a"], "c": sim["c"], "d": sim["d"], **clients}.items():
+            clients[name] = await enter(self.connect(name))
+        for name in READERS:
+            cluster = clients[name] if name in clients else sim[name]
             messages = await enter(cluster.topic("numbers").subscribe(limit=100_000))
             stack.callback(asyncio.create_task(self.read(name, messages)).cancel)
 
@@ -240,23 +271,29 @@ class Episode:
         with patch.object(Connection, "request", request):
             await asyncio.gather(*work)
         await asyncio.gather(*self.copies, asyncio.sleep(20))
-        return self.check()
+        self.check()
+
+        for name, client in clients.items():
+            senders = [self.send_in_calm(f"calm {name} {kind}", way) for kind, way in self.ways(client).items()]
+            await asyncio.gather(*senders, self.lock_in_calm(name, client))
+        return dict(self.problems)
 
 
 def add_header(work):
     work.headers["trace"] = work.name
 
 
-async def run(seed, fault, folder):
+async def run(seed, fault, entrance, folder):
     async with SimCluster(5, app=start, state_dir=folder) as sim, AsyncExitStack() as stack:
         await asyncio.sleep(5)  # until the voters have met
-        return await Episode(sim, random.Random(seed), fault).run(stack)
+        return await Episode(sim, random.Random(seed), fault, entrance).run(stack)
 
 
-def violations(seed):
+def violations(seed, entrance=None):
     ARRIVED.clear()
     DEAD_LETTERS.clear()
     fault = [*FAULTS][seed % len(FAULTS)]
+    entrance = entrance or ENTRANCES[seed // len(FAULTS) % len(ENTRANCES)]
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())
 
@@ -269,4 +306,4 @@ def violations(seed):
         stack.enter_context(patch("clusterkit.store.client.places.PARTITIONS", 8))
         if seed % 3 == 0:  # headers take a number of their own in a session
             stack.callback(hooks.remove, hooks.on_send(add_header, kinds=["cast", "call"]))
-        return simulate(partial(run, seed, fault, folder), seed=seed)
+        return simulate(partial(run, seed, fault, entrance, folder), seed=seed)

@@ -1,11 +1,16 @@
 """Whatever happens to a client's member, its acknowledged writes stay, and its messages keep their order."""
 
+import asyncio
+
 import pytest
 
+from clusterkit import NoQuorum
+from clusterkit.client.connection import Connection
+from clusterkit.client.connector import Connector
 from clusterkit.store.protocol import tickets
 from clusterkit.store.sql.plan import TICKET, Plan
 from tests.simulation.client import message_law
-from tests.simulation.client.client_law import SETTINGS, violations
+from tests.simulation.client.client_law import SETTINGS, StoreSender, violations
 from tests.support.marks import long
 
 
@@ -47,9 +52,20 @@ def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.law
-@pytest.mark.parametrize("seed", [*range(10), 66, *map(long, range(100, 300))])
+@pytest.mark.parametrize("seed", [*range(11), 25, 50, 66, *map(long, range(100, 300))])
 def test_messages_keep_their_order_and_locks_are_kept(seed):
-    assert message_law.violations(seed) == []
+    assert message_law.violations(seed) == {}
+
+
+@pytest.mark.slow
+def test_a_store_that_refuses_writes_breaks_the_law(monkeypatch):
+    async def refuse_writes(sender, key, *arguments, write=StoreSender.write):
+        if key != "order":
+            raise NoQuorum("planted")
+        return await write(sender, key, *arguments)
+
+    monkeypatch.setattr(StoreSender, "write", refuse_writes)
+    assert violations(0) == ["more than a quarter of the operations have failed"]
 
 
 async def drop(_carrier, casts):
@@ -64,16 +80,43 @@ async def stay(connector, *_):
     return connector
 
 
-MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault that shows it, and the violation
+def dial_the_same_address(connection):
+    return connection.open_another(connection.member)
+
+
+def identify_by_address(connection, *arguments, init=Connection.__init__):
+    init(connection, *arguments)
+    connection.run = connection.member
+
+
+def refusing(operations, request=Connector.request):
+    """Return a `Connector.request` that refuses these operations, so that no other rule can be broken through them."""
+
+    async def refuse_some(connector, operation, *arguments, **options):
+        if operation in operations:
+            await asyncio.sleep(0.1)
+            raise NoQuorum("planted")
+        return await request(connector, operation, *arguments, **options)
+
+    return refuse_some
+
+
+DIRECT, SECOND, BALANCER = message_law.ENTRANCES
+CONNECTION, CONNECTOR = "client.connection.Connection", "client.connector.Connector"
+MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to try, what is replaced, and by what
     # This shows only if the member wakes before its client closes the connection, which cancels the requests too.
-    "requests never expire": ("client.connection.Connection._end_of", lambda *_: None, 59, "was overtaken"),
-    "new messages do not wait": ("client.connector.ORDERED", (), 0, "was overtaken"),
-    "links are not carried": ("transport.detour.Detour.casts", lambda _: set(), 0, "casts at its actor"),
-    "topics are not carried": ("topics.outbox.TopicOutbox.last", None, 0, "publish"),
-    "recalled casts are dropped": ("client.carrier.Carrier._cast_again", drop, 0, "were lost"),
-    "a subscriber takes repeats": ("client.topics._Subscriber._is_repeat", lambda *_: False, 0, "twice"),
-    "locks stay with the member": ("client.connector.Connector.quickest", stay, 0, "has lost its lock"),
-    "a client never stays": ("client.operations.should_stay", refuse, 3, "was overtaken"),
+    "requests never expire": ("order of actors", DIRECT, 59, f"{CONNECTION}._end_of", lambda *_: None),
+    "new messages do not wait": ("order of actors", DIRECT, 0, "client.connector.ORDERED", ()),
+    "links are not carried": ("order of actors", DIRECT, 0, "transport.detour.Detour.casts", lambda _: set()),
+    "topics are not carried": ("order of topics", DIRECT, 0, "topics.outbox.TopicOutbox.last", None),
+    "recalled casts are dropped": ("no loss", DIRECT, 0, "client.carrier.Carrier._cast_again", drop),
+    "a subscriber takes repeats": ("once", DIRECT, 0, "client.topics._Subscriber._is_repeat", lambda *_: False),
+    "locks stay with the member": ("lock kept", DIRECT, 0, f"{CONNECTOR}.quickest", stay),
+    "a client never stays": ("order of actors", DIRECT, 3, "client.operations.should_stay", refuse),
+    "a member is its address": ("lock kept", SECOND, 50, f"{CONNECTION}.__init__", identify_by_address),
+    "a handover dials the seed": ("order of actors", BALANCER, 25, f"{CONNECTION}.open_again", dial_the_same_address),
+    "no cast is accepted": ("messages in calm", DIRECT, 1, f"{CONNECTOR}.request", refusing({"key.cast"})),
+    "no message is published": ("messages in calm", DIRECT, 1, f"{CONNECTOR}.request", refusing({"topic.publish"})),
 }
 
 
@@ -81,7 +124,7 @@ MESSAGE_FAULTS = {  # what is replaced, by what, the first seed with a fault tha
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("fault", MESSAGE_FAULTS)
 def test_a_planted_fault_breaks_the_law_of_messages(fault, monkeypatch):
-    target, replacement, first, violation = MESSAGE_FAULTS[fault]
+    rule, entrance, first, target, replacement = MESSAGE_FAULTS[fault]
     monkeypatch.setattr(f"clusterkit.{target}", replacement)
     seeds = range(first, first + 60, len(message_law.FAULTS))
-    assert any(violation in found for seed in seeds for found in message_law.violations(seed))
+    assert any(rule in message_law.violations(seed, entrance) for seed in seeds)

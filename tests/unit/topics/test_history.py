@@ -110,3 +110,41 @@ def test_the_age_of_a_message_decides_when_its_stamp_is_wrong():
     assert merge([[after, other], [before, other]], 2, {}, epoch=5_000) == [other, after]
     slightly = at("a", 2, 4_999.9, 0.5)
     assert merge([[slightly, before]], 1, {}, epoch=5_000) == [slightly]
+
+
+def sent(number: int, at: float, waited: float = 0.0, node: str = "a", previous: int = 0) -> KeptMessage:
+    """Return a message that got its stamp and arrived at the time ``at``."""
+    return KeptMessage(node, 1, number, stamp_at(at), b"", at, previous, waited=waited)
+
+
+@pytest.mark.parametrize(
+    ("count", "messages", "kept"),
+    [
+        (1, [sent(1, 50), sent(2, 100, 60)], [1]),
+        (1, [sent(1, 50), sent(2, 100, 40)], [2]),
+        (1, [sent(1, 50), sent(2, 100, 50.05)], [2]),
+        (1, [sent(1, 90, 60), sent(2, 100, 60)], [2]),
+        (1, [sent(1, 90, 10), sent(2, 100, 60), sent(3, 101, 50)], [1]),
+        (2, [sent(1, 50), sent(2, 100, 60)], [1, 2]),
+        (2, [sent(1, 50), sent(2, 51), sent(3, 100, 60)], [1, 2]),
+        (2, [sent(1, 30), sent(2, 51), sent(3, 100, 60)], [2, 3]),
+        (2, [sent(1, 50), sent(2, 100, 60), sent(3, 100, 59)], [2, 3]),
+        (1, [sent(1, 50)._replace(arrived=30), sent(2, 100, 60)], [2]),  # the first stamp is from a fast clock
+        (1, [sent(1, 30)._replace(arrived=50), sent(2, 100, 60)], [2]),  # the first was held up between members
+        (1, [sent(1, 50)._replace(arrived=None), sent(2, 100, 60)], [2]),
+    ],
+)
+def test_a_late_message_stays_out_only_of_a_history_full_of_newer_ones(count, messages, kept) -> None:
+    history = TopicHistories()
+    history.keep("x", count)
+    for message in messages:
+        history.add("x", message)
+    assert [message.number for message in history.last("x", count)] == kept
+    assert [message.number for message in merge([[message] for message in messages], count, {})] == kept
+
+
+def test_late_messages_that_are_left_out_of_a_merge_leave_no_gap() -> None:
+    others = [sent(1, 50, node="b"), sent(2, 51, node="b", previous=1)]
+    own = [sent(1, 52), sent(2, 100, 60, previous=1), sent(3, 100, 60, previous=2), sent(4, 101, previous=3)]
+    merged = list(with_gaps(merge([others, own], 3, {})))
+    assert merged == [others[1], own[0], own[3]._replace(previous=1)]
