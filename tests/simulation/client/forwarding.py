@@ -10,11 +10,14 @@ class Forwarding:
     """
 
     def __init__(self, sim, client, names):
+        self.reaches_front = True
         self.reaches_members = True  # at the addresses that they announce
         self._sim, self._network, self._names = sim, sim.world.network(client), iter(names)
 
     async def connect(self, host, port):
         if f"{host}:{port}" == FRONT:
+            if not self.reaches_front:
+                raise ConnectionRefusedError
             member = self._sim[next(self._names)].id
             host, port = member.host, member.port
         elif not self.reaches_members:

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.client.connection import Connection
 from clusterkit.client.connector import Connector
 from clusterkit.store.protocol import tickets
 from clusterkit.store.sql.plan import TICKET, Plan
@@ -84,9 +83,10 @@ def dial_the_same_address(connection):
     return connection.open_another(connection.member)
 
 
-def identify_by_address(connection, *arguments, init=Connection.__init__):
-    init(connection, *arguments)
-    connection.run = connection.member
+async def identify_by_address(connector, host, port, *arguments, connect=Connector._connect):
+    connection = await connect(connector, host, port, *arguments)
+    connection.run, connection.addresses = connection.member, {(host, port): None}
+    return connection
 
 
 def refusing(operations, request=Connector.request):
@@ -113,7 +113,7 @@ MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to t
     "a subscriber takes repeats": ("once", DIRECT, 0, "client.topics._Subscriber._is_repeat", lambda *_: False),
     "locks stay with the member": ("lock kept", DIRECT, 0, f"{CONNECTOR}.quickest", stay),
     "a client never stays": ("order of actors", DIRECT, 3, "client.operations.should_stay", refuse),
-    "a member is its address": ("lock kept", SECOND, 50, f"{CONNECTION}.__init__", identify_by_address),
+    "a member is its address": ("lock kept", SECOND, 50, f"{CONNECTOR}._connect", identify_by_address),
     "a handover dials the seed": ("order of actors", BALANCER, 25, f"{CONNECTION}.open_again", dial_the_same_address),
     "no cast is accepted": ("messages in calm", DIRECT, 1, f"{CONNECTOR}.request", refusing({"key.cast"})),
     "no message is published": ("messages in calm", DIRECT, 1, f"{CONNECTOR}.request", refusing({"topic.publish"})),

@@ -5,12 +5,14 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from clusterkit import Config, ConfigError, Lagged, TopicMessage, UsageError, connect
+from clusterkit import Config, ConfigError, Lagged, MailboxFull, TopicMessage, UsageError, connect
 from clusterkit.admin.status.warning_rows import SlowSubscribers
+from clusterkit.client.connection import Connection
 from clusterkit.client.operations import OPERATIONS, Operations
 from clusterkit.runtime import wall_time
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
+from clusterkit.transport.link import OVERHEAD
 from tests.simulation.admin.test_status_warnings import problems
 
 pytestmark = pytest.mark.simulation
@@ -141,10 +143,30 @@ async def test_a_publish_that_has_waited_too_does_not_outrank_a_later_message(se
         assert await values_in(door) == ["open"]
 
 
+async def test_a_publish_that_was_accepted_slowly_does_not_outrank_a_later_message(monkeypatch):
+    async def request(connection, operation, *arguments, request=Connection.request):
+        if operation == "topic.publish":
+            await asyncio.sleep(2)
+        if operation == "topic.publish_nowait" and not publishing.done():
+            raise MailboxFull("the member is busy")
+        return await request(connection, operation, *arguments)
+
+    monkeypatch.setattr(Connection, "request", request)
+    async with cluster() as (_, x, _):
+        door = x.topic("door", history=1)
+        publishing = asyncio.create_task(door.publish("shut"))
+        await asyncio.sleep(0.1)
+        door.publish_nowait("open")
+        await publishing
+        assert await values_in(door) == ["open"]
+
+
 @pytest.mark.parametrize("reader", ["a", "b", "y"])
 async def test_large_messages_and_full_batches_have_room_for_their_waits(reader):
     async with cluster(Config(message_limit=64 << 10)) as (sim, x, y):
-        room = 3 if reader == "b" else 200  # b will be the member of x, and needs no batch for its own subscribers
+        room = (
+            3 if reader == "b" else OVERHEAD + 100
+        )  # b will be the member of x, and needs no batch for its own subscribers
         values = [bytes(x.topic.max_value - room), *range(5_000)]
         async with (y if reader == "y" else sim[reader]).topic("t").subscribe(limit=10_000) as messages:
             async with outage(sim):

@@ -34,7 +34,8 @@ async def cluster(size, members):
 
 
 async def test_a_client_that_returns_by_another_address_hands_nothing_over():
-    async with cluster(1, repeat("a")) as (sim, client, _):
+    async with cluster(1, repeat("a")) as (sim, client, network):
+        network.reaches_front = False
         await sim["a"].start(Printer(), name="printer")
         log, printer = client.actors(Log)["k"], client.ref(Printer, "printer").with_(timeout=30).proxy
 
