@@ -35,3 +35,12 @@ def test_a_batch_is_one_flat_array(
 def test_an_invalid_batch_is_an_error(parts: object) -> None:
     with pytest.raises(ValueError, match="batch of topic messages"):
         unpack_batch(encode(parts))
+
+
+def test_the_wait_of_a_late_message_travels_as_a_change_and_leaves_its_fields_alone() -> None:
+    messages = [OutgoingMessage("t", pack_message("t", number, 9, b"")) for number in (1, 2)]
+    messages[1].wait = "", -2, 600.0, False
+    batch = TopicBatch(1, [("t", 1, None, True)], 1, True, {}, messages)
+    *_, changes, _, fields = unpack_batch(pack_batch(7, batch))
+    assert changes == [("t", 1, None, True), ("", -2, 600.0, False)]
+    assert fields == ["t", 1, 9, b"", "t", 2, 9, b""]
