@@ -13,8 +13,6 @@ from tests.support.pages import ROOT
 from tests.support.plants import failed_assertion
 
 FAILED = pytest.fail.Exception
-EXEMPT = {"test_client_law.py"}
-"""The laws that do not use the fixture ``plants`` yet."""
 
 
 @pytest.fixture
@@ -76,10 +74,10 @@ def test_only_an_assertion_counts_as_a_violation():
 def test_every_law_has_a_plant_that_makes_the_product_do_nothing():
     files = [ROOT / law.name for law in find_laws([ROOT / "tests"]) if not law.uses_hypothesis]
     test = "\ndef test_the_law_fails_if_nothing_gets_done("
-    assert {file.name for file in files if test not in file.read_text(encoding="utf-8")} <= EXEMPT
+    assert {file.name for file in files if test not in file.read_text(encoding="utf-8")} == set()
 
 
 def test_no_simulation_plants_a_fault_with_plain_monkeypatch():
     unwatched = re.compile(r"^def test_\w*planted\w*\([^)]*monkeypatch", re.MULTILINE)
     files = (ROOT / "tests/simulation").rglob("test_*.py")
-    assert {file.name for file in files if unwatched.search(file.read_text(encoding="utf-8"))} <= EXEMPT
+    assert {file.name for file in files if unwatched.search(file.read_text(encoding="utf-8"))} == set()

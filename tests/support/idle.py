@@ -69,7 +69,7 @@ def no_job_starts(plants: pytest.MonkeyPatch) -> None:
 def every_batch_arrives_as_a_gap(plants: pytest.MonkeyPatch) -> None:
     """Give subscribers a `Lagged` in place of each message from another node."""
 
-    def report_gaps(receiver: BatchReceiver, peer, fields: list, _: object) -> None:
+    def report_gaps(receiver: BatchReceiver, peer, fields: list, *_: object) -> None:
         for place, topic in enumerate(fields[::4]):
             receiver.subscriptions.put_gap(topic, 1)
             peer.answer.append(place)

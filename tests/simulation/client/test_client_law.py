@@ -42,11 +42,11 @@ FAULTS = {  # what is replaced, by what, and where it shows
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_breaks_the_law(fault, monkeypatch):
+def test_a_planted_fault_breaks_the_law(fault, plants):
     target, replacement, setting = FAULTS[fault]
-    monkeypatch.setattr(f"clusterkit.{target}", replacement)
+    plants.setattr(f"clusterkit.{target}", replacement)
     seeds = range(SETTINGS.index(setting), 900, len(SETTINGS))  # the rarest fault shows in one of 45 seeds
-    assert any("not linearizable" in found for seed in seeds for found in violations(seed))
+    plants.find("not linearizable", violations, seeds)
 
 
 @pytest.mark.slow
@@ -57,14 +57,14 @@ def test_messages_keep_their_order_and_locks_are_kept(seed):
 
 
 @pytest.mark.slow
-def test_a_store_that_refuses_writes_breaks_the_law(monkeypatch):
+def test_the_law_fails_if_nothing_gets_done(plants):
     async def refuse_writes(sender, key, *arguments, write=StoreSender.write):
         if key != "order":
             raise NoQuorum("planted")
         return await write(sender, key, *arguments)
 
-    monkeypatch.setattr(StoreSender, "write", refuse_writes)
-    assert violations(0) == ["more than a quarter of the operations have failed"]
+    plants.setattr(StoreSender, "write", refuse_writes)
+    plants.find("more than a quarter of the operations have failed", violations, [0])
 
 
 async def drop(_carrier, casts):
@@ -123,8 +123,8 @@ MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to t
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("fault", MESSAGE_FAULTS)
-def test_a_planted_fault_breaks_the_law_of_messages(fault, monkeypatch):
+def test_a_planted_fault_breaks_the_law_of_messages(fault, plants):
     rule, entrance, first, target, replacement = MESSAGE_FAULTS[fault]
-    monkeypatch.setattr(f"clusterkit.{target}", replacement)
+    plants.setattr(f"clusterkit.{target}", replacement)
     seeds = range(first, first + 60, len(message_law.FAULTS))
-    assert any(rule in message_law.violations(seed, entrance) for seed in seeds)
+    plants.find(rule, lambda seed: list(message_law.violations(seed, entrance)), seeds)
