@@ -26,7 +26,7 @@ services:
     healthcheck:
       test: [CMD, clusterkit, --group, shop, ready]
       interval: 10s
-      timeout: 10s
+      timeout: 30s # the check starts Python, and shares the container's CPU limit
       start_period: 60s
     stop_grace_period: 40s
     restart: unless-stopped
