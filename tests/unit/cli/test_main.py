@@ -1,11 +1,14 @@
 """The command tree: output and exit codes for given command lines. No node is contacted."""
 
 import json
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from clusterkit.cli.main import Settings, run, run_line
+from clusterkit.disk.local_group import LocalGroup
 
 
 @pytest.fixture(autouse=True)
@@ -84,6 +87,28 @@ def test_help_exits_with_code_0(line: str, capsys: pytest.CaptureFixture[str]) -
     code, out, err = typed(line, capsys)
     assert (code, err) == (0, "")
     assert "lusterkit" in out or "Usage" in out
+
+
+def test_the_json_option_overrides_the_variable(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
+    monkeypatch.setenv("CLUSTERKIT_OUTPUT", "table")
+    assert typed("--group shop ping", capsys)[1] == ""
+    for line in ("--json --group shop ping", "--group shop ping --json"):
+        assert json.loads(typed(line, capsys)[1])["ok"] is False
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the markers of groups")
+def test_the_hint_names_a_private_tmp_only_if_a_node_is_hidden(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    assert "PrivateTmp" not in typed("--group shop ping", capsys)[1]
+    with closing(LocalGroup.open("shop", "the cookie")) as node:
+        node.announce("shop-1@127.0.0.1:1")
+        (tmp_path / "local").rename(tmp_path / "private")
+        assert "PrivateTmp" in typed("--group shop ping", capsys)[1]
 
 
 def test_request_failure_is_json_in_a_pipe(
