@@ -30,6 +30,13 @@ def address_towards(host: str, port: int) -> str:
         return str(probe.getsockname()[0])
 
 
+def outward_ipv6_address() -> str:
+    """Return this machine's address on its default route for IPv6; empty if it has none. Nothing is sent."""
+    with suppress(OSError):
+        return address_towards(_NOWHERE[1], 9)
+    return ""
+
+
 def outward_address() -> str:
     """Return this machine's address on its default route, or else on its first interface; empty if it has none.
 
