@@ -61,3 +61,17 @@ class Broken(RetryJob):
 )
 def test_a_subclass_without_a_valid_delay_gets_the_backoff(error, delay):
     assert judge(error, ())[1:] == (True, delay, True)
+
+
+def test_an_invalid_delay_is_logged_once_for_its_class_and_a_missing_one_never(caplog):
+    @dataclass
+    class RateLimited(RetryJob):
+        delay: object
+
+    judge(RateLimited(None), ())
+    assert not caplog.records
+    for delay in ("300", "60"):
+        judge(RateLimited(delay), ())
+    [record] = caplog.records
+    assert "RateLimited" in record.getMessage()
+    assert "300" in record.getMessage()
