@@ -9,6 +9,7 @@ from clusterkit.store.disposable.table import Table
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.url import SqliteUrl
 from clusterkit.store.store import Store
+from clusterkit.system.forks import no_fork
 
 if TYPE_CHECKING:
     from clusterkit.store.disposable.postgres_server import Server
@@ -32,7 +33,8 @@ class Places:
             return RingTable(self._stores(store_name(name)), name, size)
         if isinstance(database.url, SqliteUrl):
             return FileTable(database.url.path, database.identity, name, size)
-        from clusterkit.store.disposable import postgres, postgres_server  # noqa: PLC0415 - they need the driver
+        with no_fork:  # a child would wait forever for the lock of a module that this thread is importing
+            from clusterkit.store.disposable import postgres, postgres_server  # noqa: PLC0415 - they need the driver
 
         if self._server is None:
             dialect = cast("PostgresDialect", database._dialect)  # noqa: SLF001 - the same package

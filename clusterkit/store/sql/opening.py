@@ -15,6 +15,7 @@ from functools import partial
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import ModuleType
 
 from clusterkit.config import Config
 from clusterkit.errors import ConfigError, NoQuorum, StateError, StoreError
@@ -27,6 +28,7 @@ from clusterkit.store.sql.dialect import Dialect, Unavailable, lasting_part
 from clusterkit.store.sql.lane import retry_delays
 from clusterkit.store.sql.sqlite import SqliteDialect
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
+from clusterkit.system.forks import no_fork
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -74,12 +76,17 @@ async def _open_dialect(url: DatabaseUrl, config: Config, ring: str | None, dead
     if isinstance(url, SqliteUrl):
         return await SqliteDialect.open(url.path, deadline - now(), creates=creates)
     try:
-        postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres.dialect"))
+        postgres = await in_thread(_import_postgres)
     except ModuleNotFoundError as error:
         raise ConfigError(f"PostgreSQL needs the extra [postgres]: pip install {error.name}") from error
     opening = postgres.PostgresDialect.open(url, config.connect_timeout, ring, creates=creates)
     dialect: Dialect = await until(deadline, opening)
     return dialect
+
+
+def _import_postgres() -> ModuleType:
+    with no_fork:  # a child would wait forever for the lock of a module that this thread is importing
+        return import_module("clusterkit.store.sql.postgres.dialect")
 
 
 async def check_state_directory(directory: Path, database: Database | None) -> None:
