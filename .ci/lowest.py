@@ -31,7 +31,13 @@ TESTS = {
     "cronsim": ["unit/jobs/model/test_cron.py"],
     "cryptography": ["unit/wire", "integration/security/test_encryption.py"],
     "httpx": ["integration/locks/test_locks_etcd.py"],
-    "asyncpg": ["integration/storages/test_postgres.py", "integration/storages/test_postgres_environment.py"],
+    "httpcore": ["integration/locks/test_locks_etcd_load.py"],
+    "asyncpg": [
+        "integration/storages/test_postgres.py",
+        "integration/storages/test_postgres_environment.py",
+        "integration/storages/test_postgres_names.py",
+        "integration/storages/test_postgres_tls_by_address.py",
+    ],
     "uvloop": [
         "unit/node/test_watchdog.py::test_uvloop_is_watched_too",
         f"integration/web/test_web.py::{_FRAMEWORKS}",

@@ -4,7 +4,6 @@ httpx's own transport has no option for that, so this one gives httpcore a netwo
 opened with an address: TLS, the Host header and the pool keep the name. As with ``trust_env=False``, no proxy is used.
 """
 
-import ssl
 from typing import Any, NamedTuple
 
 import httpcore
@@ -51,7 +50,7 @@ class _Network(httpcore.AnyIOBackend):
 class EtcdTransport(httpx.AsyncBaseTransport):
     """A pool of connections with the default limits of httpx. It has no timeouts, and reads each answer whole."""
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
+    def __init__(self, tls: Any) -> None:  # an `ssl.SSLContext`, which this layer may not import
         self._pool = httpcore.AsyncConnectionPool(
             tls, max_connections=100, max_keepalive_connections=20, keepalive_expiry=5, network_backend=_Network()
         )
