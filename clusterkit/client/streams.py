@@ -19,7 +19,7 @@ from clusterkit.store.client.pages import Scope
 from clusterkit.topics.presence import PresenceFeed
 from clusterkit.topics.presence_queue import PresenceChange
 from clusterkit.topics.queue import MessageQueue
-from clusterkit.topics.subscription import LateMessage, Subscription, TopicMessage
+from clusterkit.topics.subscription import Subscription, TopicMessage, wait_of
 from clusterkit.topics.watchers import Watchers
 
 _MAX_BATCH = 48 << 10  # bytes of a reply with several items; it fits into the smallest `Config.message_limit`
@@ -77,8 +77,8 @@ def _item_of(message: TopicMessage | Lagged, *, with_waits: bool) -> StreamItem:
     if isinstance(message, Lagged):
         return StreamItem(message.missed, _MESSAGE)
     fields = [message.topic, message.value, message.sender, message.stamp, message.incarnation]
-    if with_waits and type(message) is LateMessage:
-        fields.append(message.waited)
+    if with_waits and wait_of(message):
+        fields.append(wait_of(message))
     return StreamItem(fields, _size_of(message))
 
 

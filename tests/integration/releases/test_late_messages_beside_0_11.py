@@ -29,7 +29,7 @@ async def read(messages):
     return ["Lagged" if isinstance(item, Lagged) else item.value for item in [await anext(messages) for _ in "123"]]
 
 async def main(role, seed):
-    assert not hasattr(subscription, "LateMessage")
+    assert not hasattr(subscription, "with_wait")
     async with Node("old@127.0.0.1:0") if role == "member" else connect(seed) as cluster:
         if role == "member":
             await cluster.ring.join("mixed", [seed], timeout=60)

@@ -2,12 +2,14 @@
 
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
+from dataclasses import asdict
 
 import pytest
 
-from clusterkit import Config, ConfigError, Lagged, MailboxFull, TopicMessage, UsageError, connect
+from clusterkit import Config, ConfigError, Lagged, MailboxFull, NodeDown, TopicMessage, UsageError, connect
 from clusterkit.admin.status.warning_rows import SlowSubscribers
 from clusterkit.client.connection import Connection
+from clusterkit.client.connector import Connector
 from clusterkit.client.operations import OPERATIONS, Operations
 from clusterkit.runtime import wall_time
 from clusterkit.testing import SimCluster
@@ -69,8 +71,11 @@ async def test_sent_at_is_the_time_of_the_publication_and_stamps_still_rise(read
             assert [message.value for message in got] == [*range(5)]
             assert [message.sent_at for message in got] == pytest.approx(times, abs=0.1, rel=0)
             assert sorted({message.stamp for message in got}) == [message.stamp for message in got]
-            assert isinstance(got[0], TopicMessage)
-            assert type(got[-1]) is TopicMessage
+            assert TopicMessage(**asdict(got[0])) == got[0]
+
+        inbox = sim["a"].store("inbox", type=TopicMessage[int])
+        await inbox.put("first", live[0])
+        assert await inbox.get("first") == live[0]
 
 
 async def test_a_member_that_has_only_the_history_of_others_learns_the_time():
@@ -127,6 +132,28 @@ async def test_a_request_that_was_accepted_slowly_does_not_outrank_the_next_one(
                 door.publish_nowait(state)
             await asyncio.sleep(20)
         assert await values_in(door) == states[1:]
+
+
+async def test_a_request_that_is_accepted_after_it_has_failed_does_not_outrank_the_next_one(monkeypatch):
+    request, accepted = Connector.request, []
+
+    async def fail_first(connector, operation, *arguments, **options):
+        if operation != "topic.publish_nowait":
+            return await request(connector, operation, *arguments, **options)
+        if not accepted:  # the connection breaks, and the stalled member performs the request three seconds later
+            accepted.append(asyncio.get_running_loop().call_later(3, member.publish_nowait, "on"))
+            raise NodeDown("the connection was reset", executed="maybe")
+        await asyncio.sleep(3.5)
+        return await request(connector, operation, *arguments, **options)
+
+    monkeypatch.setattr(Connector, "request", fail_first)
+    async with cluster() as (sim, x, _):
+        lamp, member = x.topic("lamp", history=1), sim["a"].topic("lamp", history=1)
+        for state in ("on", "off"):
+            lamp.publish_nowait(state)
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(10)
+        assert await values_in(lamp) == ["off"]
 
 
 @pytest.mark.parametrize("seconds", [2, 4, 4.9, 8])

@@ -126,7 +126,7 @@ def sent(number: int, at: float, waited: float = 0.0, node: str = "a", previous:
         (1, [sent(1, 90, 60), sent(2, 100, 60)], [2]),
         (1, [sent(1, 90, 10), sent(2, 100, 60), sent(3, 101, 50)], [1]),
         (2, [sent(1, 50), sent(2, 100, 60)], [1, 2]),
-        (2, [sent(1, 50), sent(2, 51), sent(3, 100, 60)], [1, 2]),
+        (2, [sent(1, 50), sent(2, 51), sent(3, 100, 60)], [2, 3]),
         (2, [sent(1, 30), sent(2, 51), sent(3, 100, 60)], [2, 3]),
         (2, [sent(1, 50), sent(2, 100, 60), sent(3, 100, 59)], [2, 3]),
         (1, [sent(1, 50)._replace(arrived=30), sent(2, 100, 60)], [2]),  # the first stamp is from a fast clock
@@ -134,17 +134,10 @@ def sent(number: int, at: float, waited: float = 0.0, node: str = "a", previous:
         (1, [sent(1, 50)._replace(arrived=None), sent(2, 100, 60)], [2]),
     ],
 )
-def test_a_late_message_stays_out_only_of_a_history_full_of_newer_ones(count, messages, kept) -> None:
+def test_a_late_message_stays_out_only_if_it_would_replace_a_newer_value(count, messages, kept) -> None:
     history = TopicHistories()
     history.keep("x", count)
     for message in messages:
         history.add("x", message)
     assert [message.number for message in history.last("x", count)] == kept
     assert [message.number for message in merge([[message] for message in messages], count, {})] == kept
-
-
-def test_late_messages_that_are_left_out_of_a_merge_leave_no_gap() -> None:
-    others = [sent(1, 50, node="b"), sent(2, 51, node="b", previous=1)]
-    own = [sent(1, 52), sent(2, 100, 60, previous=1), sent(3, 100, 60, previous=2), sent(4, 101, previous=3)]
-    merged = list(with_gaps(merge([others, own], 3, {})))
-    assert merged == [others[1], own[0], own[3]._replace(previous=1)]
