@@ -150,7 +150,7 @@ async def compare(port, options, variables):
         return await outcome(_open(dsn)), await outcome(_open_at(dsn, DETOUR))
 
 
-async def check_all(port, files):
+async def check_all(port, files, *, refuses_tls=False):
     """Check each mode with each set of parameters: in the URL, in variables, and in the URL against laxer variables."""
     lax = {"PGSSLMODE": "disable", "PGSSLROOTCERT": files["other"]}
     different, seen = [], set()
@@ -167,7 +167,9 @@ async def check_all(port, files):
         for way in ways:
             by_name, by_address = await compare(port, *way)
             seen.add(by_name)
-            if by_name != by_address:
+            # After a refused login with TLS, only the driver's own connection tries again without it.
+            is_refused = refuses_tls and mode in ("", "prefer") and by_address is None
+            if by_name != by_address and not is_refused:
                 different.append((way, by_name, by_address))
     assert different == []
     assert None in seen
@@ -177,7 +179,7 @@ async def check_all(port, files):
 @pytest.mark.parametrize("kind", SERVERS)
 async def test_every_setting_has_the_same_outcome(server, files, kind):
     restart_as(server, files, kind)
-    await check_all(server.port, files)
+    await check_all(server.port, files, refuses_tls=kind == "refuses TLS")
 
 
 async def test_every_setting_has_the_same_outcome_in_a_closed_home(server, files, monkeypatch):
@@ -201,6 +203,15 @@ def test_uvloop_checks_the_name_too(server, files, kind):
         by_name, by_address = runner.run(compare(server.port, options, {}))
     assert by_name == by_address
     assert (by_address is not None) == (kind == "right")
+
+
+async def test_prefer_does_not_repeat_a_refused_login_without_the_name(server, files, monkeypatch):
+    logins, connect = [], asyncpg.connect
+    monkeypatch.setattr(asyncpg, "connect", lambda *dsn, **options: logins.append(options) or connect(*dsn, **options))
+    restart_as(server, files, "right")
+    dsn = Hidden(parse_url(f"postgresql://app:wrong@localhost:{server.port}/postgres").dsns[0])
+    assert await outcome(_open_at(dsn, DETOUR)) is None
+    assert [options["ssl"].name for options in logins] == ["localhost"]
 
 
 @pytest.mark.parametrize("answer", [b"E", b"S", b""], ids=["an error", "a broken handshake", "a closed connection"])
