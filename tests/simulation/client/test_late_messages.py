@@ -1,4 +1,4 @@
-"""A message that has waited in a client keeps its time, and displaces no newer message from a history."""
+"""A message that has waited in a client keeps its time, and does not replace a newer one in ``history=1``."""
 
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
@@ -134,11 +134,12 @@ async def test_a_request_that_was_accepted_slowly_does_not_outrank_the_next_one(
         assert await values_in(door) == states[1:]
 
 
-async def test_a_request_that_is_accepted_after_it_has_failed_does_not_outrank_the_next_one(monkeypatch):
+@pytest.mark.parametrize("is_awaited", [False, True])
+async def test_a_request_that_is_accepted_after_it_has_failed_does_not_outrank_the_next_one(is_awaited, monkeypatch):
     request, accepted = Connector.request, []
 
     async def fail_first(connector, operation, *arguments, **options):
-        if operation != "topic.publish_nowait":
+        if not operation.startswith("topic.publish"):
             return await request(connector, operation, *arguments, **options)
         if not accepted:  # the connection breaks, and the stalled member performs the request three seconds later
             accepted.append(asyncio.get_running_loop().call_later(3, member.publish_nowait, "on"))
@@ -149,9 +150,13 @@ async def test_a_request_that_is_accepted_after_it_has_failed_does_not_outrank_t
     monkeypatch.setattr(Connector, "request", fail_first)
     async with cluster() as (sim, x, _):
         lamp, member = x.topic("lamp", history=1), sim["a"].topic("lamp", history=1)
-        for state in ("on", "off"):
-            lamp.publish_nowait(state)
-            await asyncio.sleep(0.1)
+        if is_awaited:
+            with pytest.raises(NodeDown):
+                await lamp.publish("on")
+        else:
+            lamp.publish_nowait("on")
+        await asyncio.sleep(0.1)
+        lamp.publish_nowait("off")
         await asyncio.sleep(10)
         assert await values_in(lamp) == ["off"]
 

@@ -1,6 +1,7 @@
 """Several nodes share a pool's actors, and some of these are stuck, old or gone. `test_pool_law.py` adds load."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -142,6 +143,57 @@ async def test_a_queued_call_leaves_an_actor_in_trouble_even_for_a_busy_one(trou
         assert len(sim["c"].kernel.find("worker")) == 1
         assert (await queued, begun) == ("c", [1])
         await asyncio.gather(busy, stopping)
+
+
+@pytest.mark.parametrize("owner", ["its caller", "its handler"])
+async def test_an_actor_is_not_stuck_within_the_long_timeout_of_its_running_call(owner):
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        if owner == "its caller":
+            running = worker_on(sim, "b").with_(timeout=100).call(Worker.work, 0, 60)
+        else:
+            running = worker_on(sim, "b").with_(timeout=1).call(Worker.long, 60)
+        busy = await soon(asyncio.gather(running, return_exceptions=True))
+        assert await pool_of(sim).call(Worker.work, 1) == "b"
+        await busy
+
+
+async def test_an_actor_that_has_long_been_idle_is_not_stuck():
+    """A node that has stalled reads a call and the request about it together, before the actor can start that call."""
+    async with SimCluster(1) as sim:
+        await serve(sim, "a")
+        await asyncio.sleep(60)
+        assert not sim["a"].services._pools.mailboxes._is_stuck(sim["a"].kernel.find("worker"), 5)
+
+
+async def test_an_actor_that_is_offered_again_is_no_longer_avoided():
+    async with SimCluster(3) as sim:
+        await serve(sim, "c")
+        busy = await soon(pool_of(sim).call(Worker.long, 60))
+        await serve(sim, "b")
+        await sim["b"].suspend(own := sim["b"].ref(Worker, "worker"))
+        waiting = await soon(pool_of(sim).call(Worker.work, 1))
+        await asyncio.sleep(1)
+        await sim.run("b", sim["b"].stop(own, drain=False))
+        await serve(sim, "b")
+        assert waiting.result() == "b"
+        await busy
+
+
+async def test_a_call_of_an_earlier_session_with_the_same_number_is_not_taken_back():
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        await sim["b"].suspend(sim["b"].ref(Worker, "worker"))
+        called = await soon(worker_on(sim, "b").call(Worker.work, 1))
+        queued = next(iter(sim["b"].kernel.find("worker")._user))
+        look = partial(sim["a"].kernel.call, Address(sim["b"].id, SERVICE), "look")
+        arguments = "worker", queued.number, 5, 5, ["stuck"]
+
+        session, queued.session = queued.session, None
+        assert await look(arguments, {}, 5) == ["taken", False]
+        queued.session = session
+        assert await look(arguments, {}, 5) == ["stuck", True]
+        called.cancel()
 
 
 async def test_no_call_starves_beside_a_stuck_actor():
