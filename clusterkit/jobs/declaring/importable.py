@@ -1,12 +1,11 @@
 """How a fresh interpreter finds the function of a job with ``process="spawn"``."""
 
 import pickle
-import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from clusterkit.errors import ConfigError
+from clusterkit.processes.program import main_module
 
 FINDER = "__clusterkit_find__"
 """The attribute for a function that cannot be imported by name. It holds a picklable callable that returns it."""
@@ -41,12 +40,3 @@ def importable(function: Callable[..., Any]) -> Importable:
             " a package's __main__.py: move it into a module"
         )
     return Importable(function.__module__, packed, finder is not None)
-
-
-def main_module() -> dict[str, str]:
-    """Return how `multiprocessing.spawn.prepare` imports the main module again; empty if it cannot."""
-    main = sys.modules["__main__"]
-    if (spec := getattr(main, "__spec__", None)) is not None:
-        return {} if spec.name.rpartition(".")[2] == "__main__" else {"init_main_from_name": spec.name}
-    file = getattr(main, "__file__", None)
-    return {"init_main_from_path": str(Path(file).absolute())} if file and Path(file).is_file() else {}

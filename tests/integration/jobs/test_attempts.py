@@ -14,7 +14,7 @@ import pytest
 
 from clusterkit import ConfigError, GenServer, JobFailed, UsageError, call, current_job, hooks, job
 from clusterkit.jobs import FailJob, RetryJob
-from clusterkit.jobs.forked.nursery import ChildSockets
+from clusterkit.processes.nursery import ChildSockets
 from tests.conftest import eventually
 
 WAIT = 60.0

@@ -22,7 +22,7 @@ import psutil
 import pytest
 
 from clusterkit import ConfigError, JobFailed, Node, current_job, hooks, job
-from clusterkit.jobs.forked.nursery import Nursery
+from clusterkit.processes.nursery import Nursery
 from clusterkit.system.forks import open_descriptors
 from tests.certificates import Authority
 from tests.conftest import COOKIE, QUICK, eventually

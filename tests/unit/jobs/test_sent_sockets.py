@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from clusterkit.jobs.forked.nursery import Nursery
+from clusterkit.processes.nursery import Nursery
 from clusterkit.system.forks import open_descriptors
 from tests.conftest import eventually
 
