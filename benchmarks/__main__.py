@@ -58,6 +58,7 @@ BENCHMARKS = {
     "full-link": Benchmark("message_path link", RIVALS, 90),
     "streams": Benchmark("streams", RIVALS, 20),
     "pools": Benchmark("pools", RIVALS, 90),
+    "cores": Benchmark("cores", RIVALS, 90),
     "growth": Benchmark("message_path ring", RIVALS, 35),
     "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),
     "store": Benchmark("store", RIVALS, 135),

@@ -1,6 +1,7 @@
-"""The actor that the driver starts on the machines. Both sides import it, because no code is sent."""
+"""The actor that runs in each child process, or on each machine. Both sides import it, because no code is sent."""
 
 import asyncio
+import os
 import time
 
 from clusterkit import GenServer, call
@@ -24,6 +25,10 @@ class Model(GenServer):
         """Return the name of this machine, and the answer."""
         await asyncio.sleep(0.02)
         return self.node.id.name, len(text.split())
+
+    @call
+    async def process_id(self) -> int:
+        return os.getpid()
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002
         await self.offer.deregister()

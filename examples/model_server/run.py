@@ -6,11 +6,11 @@ python -m examples.model_server.run
 import asyncio
 import os
 import sys
-from collections import Counter
 from functools import partial
 from pathlib import Path
 
 from clusterkit import Exit, GenServer, Node, call
+from examples.model_server.local import burst
 from examples.model_server.model import RESOURCE, Model
 
 GROUP = f"models-{os.getpid()}"  # so that two runs do not meet
@@ -44,13 +44,6 @@ async def start_machine(node: Node, processes: dict[str, asyncio.subprocess.Proc
         while not any(offer.peer.name == name for offer in node.services.offers("machines")):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
     return name
-
-
-async def burst(node: Node, size: int) -> None:
-    """Send all requests simultaneously. Counting words twice does no harm, so a lost call may be repeated."""
-    models = node.services.pool(Model, RESOURCE).with_(repeat=1)
-    answers = await asyncio.gather(*(models.call(Model.count_words, "a few words") for _ in range(size)))
-    print(f"{len(answers)} answers: {dict(sorted(Counter(machine for machine, _ in answers).items()))}")
 
 
 async def story(node: Node, processes: dict[str, asyncio.subprocess.Process]) -> None:

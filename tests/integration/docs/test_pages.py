@@ -44,6 +44,7 @@ ELSEWHERE = {
     "del os.environ[name]": "integration/docs/test_desk_pages.py",
     'if "node" in globals()': "integration/docs/test_desk_pages.py",
     "logging.config.dictConfig(": "integration/docs/test_desk_pages.py",
+    "node.start_processes(": "integration/docs/test_pages.py",  # as files, which the children import
     "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }
 # The same for commands.
@@ -140,6 +141,12 @@ def test_the_first_program_of_a_guide_runs_as_a_plain_file(guide, tmp_path):
 def test_a_program_about_traces_runs_in_a_process_of_its_own(block, tmp_path):
     """These programs install hooks, a tracer and Sentry for their whole process."""
     run_as_file(block, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("block", [b for b in BLOCKS if "node.start_processes(" in b.text], ids=str)
+def test_a_program_with_child_processes_runs_as_a_file(block, tmp_path):
+    run_as_file(with_required_output(block), tmp_path)
 
 
 def run_as_file(block, tmp_path):
