@@ -54,7 +54,7 @@ class Schema:
     """
 
     def __init__(self, cls: type, factory: Callable[[], Any], reserved: Collection[str] = ()) -> None:
-        sample, hints = factory(), class_hints(cls)
+        sample, hints = _create(cls, factory), class_hints(cls)
         annotated = [name for base in reversed(cls.__mro__) for name in written_annotations(base)]
         shared = {name: value for base in reversed(type(sample).__mro__) for name, value in vars(base).items()}
         slots = [name for name, value in shared.items() if isinstance(value, MemberDescriptorType)]
@@ -142,7 +142,7 @@ class Schema:
 
     def new(self) -> Any:
         """Create an actor whose fields have their defaults."""
-        return self._with_defaults(self._factory())
+        return self._with_defaults(_create(self.cls, self._factory))
 
     def _with_defaults(self, actor: Any) -> Any:
         for name, default in self._defaults.items():
@@ -227,6 +227,19 @@ class Schema:
         Raises `ValueError`, or any exception from the actor's ``migrate``.
         """
         return self._restorer.restore(actor, packed, types)
+
+
+def _create(cls: type, factory: Callable[[], Any]) -> Any:
+    """Create an actor. If its constructor fails because it reads ``self.key``, the error names the remedy."""
+    try:
+        return factory()
+    except AttributeError as error:
+        if error.name != "key" or not isinstance(error.obj, cls):
+            raise
+        raise AttributeError(
+            f"{cls.__name__} has no attribute 'key' yet, because self.key is set after __init__:"
+            " read it in `init`, which runs before the first message"
+        ) from error
 
 
 def _is_blank(value: Any) -> bool:
