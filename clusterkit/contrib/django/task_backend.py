@@ -110,6 +110,12 @@ class TaskBackend(BaseTaskBackend):
     If a task waits for a commit, so does ``task_enqueued``. ``task_started`` is sent for each attempt.
     ``task_finished`` is sent after the last attempt, just before the result is stored, and not after a timeout, a
     crash, a cancellation or an expiry. An exception from its receivers is only logged.
+
+    The worker refuses a ``--queue`` that no back end lists and no ``@job`` names, unless it is in
+    ``CLUSTERKIT["queues"]``. A back end with ``"QUEUES": []`` accepts tasks for any queue, so the worker cannot know
+    their names. It then takes only ``default``, unless you name the queues with ``--queue``. If a back end has the
+    queue ``default``, ``--queue default`` includes its tasks, but only the jobs with ``@job(queue="default")``. Jobs
+    that name no queue are left out.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True

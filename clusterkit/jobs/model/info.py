@@ -100,7 +100,10 @@ class JobInfo:
 
     @property
     def cursor(self) -> str:
-        """The ``after`` that continues a listing of the newest jobs, even if this job is gone or retried by then."""
+        """The ``after`` that continues a listing of the newest jobs, even if this job is gone or retried by then.
+
+        It is a string that you can put into a URL.
+        """
         return cursor_of(self.id, self.enqueued_at)
 
 
