@@ -64,7 +64,7 @@ class Lock:
     def token(self) -> int:
         """The fencing token: a number that is higher than the token of every earlier holder.
 
-        Raises `UsageError` for a shared lock.
+        Raises `UsageError` for a shared lock, and so does passing such a lock to a `Fence` or a store.
         """
         if self._shared:
             raise UsageError(
