@@ -43,10 +43,10 @@ class AsyncOnly:
         )
 
 
-def suggests_keywords(settings: Collection[str] = ()) -> Callable[[F], F]:
+def suggests_keywords(settings: Collection[str] = (), *, of_node: Collection[str] = ()) -> Callable[[F], F]:
     """Make a function's error for an unknown keyword suggest the nearest name.
 
-    ``settings`` are the names that belong in a ``Config`` instead.
+    ``settings`` are the names that belong in a ``Config`` instead, and ``of_node`` those that belong in ``Node(...)``.
     """
 
     def decorate(function: F) -> F:
@@ -58,6 +58,8 @@ def suggests_keywords(settings: Collection[str] = ()) -> Callable[[F], F]:
             for name in kwargs:
                 if name not in known:
                     problem = f"{function.__qualname__}() got an unexpected keyword argument {name!r}"
+                    if name in of_node:
+                        raise TypeError(f"{problem}. It is an argument of the node: write Node({name}=...)")
                     raise TypeError(problem + advice_for_keyword(name, known, settings))
             return function(*args, **kwargs)
 

@@ -1,6 +1,7 @@
 """Settings that are accepted, but probably mean something else; and the messages for two slips in a program."""
 
 import base64
+import inspect
 import json
 import random
 import sys
@@ -14,6 +15,7 @@ from clusterkit import Config, ConfigError, GenServer, Node, call, connect
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.doctor import examine
 from clusterkit.cli.main import run
+from clusterkit.config import _NODE_ARGUMENTS
 from clusterkit.settings import mistakes
 from clusterkit.settings.node import resolve_settings
 from clusterkit.store.limits import check_key
@@ -136,6 +138,18 @@ def test_a_misspelt_field_gets_the_nearest_name_and_a_subclass_keeps_its_own():
     with pytest.raises(TypeError, match="'xyzzy'$"):
         Config(xyzzy=3)
     assert Own(call_timout=3).call_timout == 3
+
+
+@pytest.mark.parametrize("name", inspect.signature(Node).parameters)
+def test_config_sends_an_argument_of_the_node_to_the_node(name):
+    with pytest.raises(TypeError, match=rf"unexpected keyword argument '{name}'.* Node\({name}=") as raised:
+        Config(**{name: "a secret"})
+    assert raised.type is TypeError
+    assert "a secret" not in str(raised.value)
+
+
+def test_config_sends_only_the_arguments_of_the_node_there():
+    assert tuple(inspect.signature(Node).parameters) == _NODE_ARGUMENTS
 
 
 def test_a_plain_with_names_both_remedies_but_libraries_still_see_no_context_manager():
