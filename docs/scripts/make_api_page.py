@@ -1,13 +1,8 @@
 """Write docs/reference/api.md, the index of all exported names: ``python -m docs.scripts.make_api_page``."""
 
-import ast
 import re
-from collections.abc import Iterator
-from functools import cache
-from itertools import pairwise
-from pathlib import Path
-from typing import NamedTuple
 
+from docs.scripts.definitions import find_definition
 from docs.scripts.make_site import DOCUMENTED_AT, FIRST, REFERENCE, RETURNED, ROOT, exported, package_of, shown_name
 
 PAGE = ROOT / "docs/reference/api.md"
@@ -17,7 +12,7 @@ This page lists the names that programs use, each with the first sentence of its
 its source file, whose docstrings describe every method, argument and error. `help(clusterkit.Node)` or your editor shows them too.
 
 To read the same docstrings as a searchable site, run `pip install -e '.[docs]' && python -m docs.scripts.make_site` in a
-checkout and open `build/site/index.html`. There, each heading under "All names" leads to its docstrings."""
+checkout and open `build/site/index.html`. There, each name under "All names" leads to its docstring, and so does each linked name in a guide."""
 ALL_NAMES = """## All names
 
 Import each name from the package that the head of its table names. A name that is marked "no import" is an object that a node or a
@@ -49,13 +44,6 @@ SENTENCE = re.compile(r"(?:`+[^`]+`+|[^`])*?[.?](?= |$)")
 """Text up to the first full stop that ends a word and is not inside code."""
 
 
-class Definition(NamedTuple):
-    """The file that defines a name, and its docstring."""
-
-    file: Path
-    docstring: str
-
-
 def text() -> str:
     """Return the page."""
     rows = "\n".join(f"| `{name}` | {purpose} |" for name, purpose in ESSENTIALS.items())
@@ -85,11 +73,11 @@ def _section(folder: str, names: list[tuple[str, str]]) -> str:
 
 def _row(shown: str, path: str, note: str = "") -> str:
     module, _, name = path.rpartition(".")
-    file, docstring = find_definition(module, name)
-    if not docstring:
+    definition = find_definition(module, name)
+    if not definition.docstring:
         raise ValueError(f"{path} has no docstring, and the API reference needs its first sentence")
-    sentence = first_sentence(docstring).replace("|", r"\|")
-    return f"| [`{shown}`](../../{file.relative_to(ROOT).as_posix()}){note} | {sentence} |"
+    sentence = first_sentence(definition.docstring).replace("|", r"\|")
+    return f"| [`{shown}`](../../{definition.file.relative_to(ROOT).as_posix()}){note} | {sentence} |"
 
 
 def first_sentence(docstring: str) -> str:
@@ -98,55 +86,6 @@ def first_sentence(docstring: str) -> str:
     found = SENTENCE.match(paragraph)
     sentence = found[0] if found else paragraph.rstrip(":") + "."
     return sentence.replace("``", "`")
-
-
-def find_definition(module: str, name: str) -> Definition:
-    """Find a name in the source of a module, and follow imports to the module that defines it.
-
-    Nothing is imported, so the result depends neither on the version of Python nor on the installed extras.
-    """
-    file = ROOT / module.replace(".", "/") / "__init__.py"
-    if not file.exists():
-        file = file.parent.with_suffix(".py")
-
-    docstrings = []  # a function with overloads has several definitions
-    for statement, following in pairwise([*_statements(_parse(file)), ast.Pass()]):
-        match statement:
-            case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef() if statement.name == name:
-                docstrings.append(ast.get_docstring(statement) or "")
-            case ast.Assign(targets=[ast.Name(id=target)]) | ast.AnnAssign(target=ast.Name(id=target)) if (
-                target == name
-            ):
-                docstring = ast.get_docstring(ast.Module([following], []))
-                docstrings.append(docstring or _docstring_of_class(module, statement.value))
-            case ast.ImportFrom(module=str(origin)):
-                for alias in statement.names:
-                    if (alias.asname or alias.name) == name:
-                        return find_definition(origin, alias.name)
-    if not docstrings:
-        raise ValueError(f"{file} does not define {name}")
-    return Definition(file, next(filter(None, docstrings), ""))
-
-
-def _docstring_of_class(module: str, value: ast.expr | None) -> str:
-    """Return what `help` shows for an instance without a docstring of its own, as in ``ready = _Ready()``."""
-    if isinstance(value, ast.Call) and isinstance(value.func, ast.Name):
-        return find_definition(module, value.func.id).docstring
-    return ""
-
-
-@cache
-def _parse(file: Path) -> list[ast.stmt]:
-    return ast.parse(file.read_text(encoding="utf-8")).body
-
-
-def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield the statements of a module, including those under ``if TYPE_CHECKING`` and its ``else``."""
-    for statement in body:
-        if isinstance(statement, ast.If):
-            yield from _statements([*statement.body, *statement.orelse])
-        else:
-            yield statement
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import inspect
 import re
+import tomllib
 from importlib.util import find_spec
 from pathlib import Path
 from pkgutil import resolve_name
@@ -10,7 +11,7 @@ import pytest
 
 import clusterkit
 from docs.scripts import make_api_page
-from docs.scripts.make_site import REFERENCE, RETURNED, ROOT, build, files, menu, page, reference
+from docs.scripts.make_site import LINK, REFERENCE, RETURNED, ROOT, build, docstrings, files, menu, page, reference
 
 
 def test_docs_contents_lists_every_page() -> None:
@@ -70,8 +71,24 @@ def test_the_first_sentence_of_a_docstring(docstring: str, sentence: str) -> Non
     assert make_api_page.first_sentence(docstring) == sentence
 
 
+def sections_of_the_menu() -> dict[str, list[str]]:
+    """Return the titles of the entries in each section."""
+    sections = [section for entry in tomllib.loads(f"nav = {menu()}")["nav"] for section in entry.items()]
+    return {name: [title for entry in listed for title in entry] for name, listed in sections[2:]}
+
+
 def test_the_menu_has_one_entry_for_the_api() -> None:
     assert re.findall(r'"(API[^"]*)" =', menu()) == ["API reference"]
+
+
+def test_the_menu_has_one_reference() -> None:
+    sections = sections_of_the_menu()
+    assert [name for name in sections if "reference" in name.lower()] == ["Reference"]
+    assert "API reference" in sections["Reference"]
+
+
+def test_the_menu_keeps_the_guides_to_actors_together() -> None:
+    assert sections_of_the_menu()["The core"][:4] == ["Actors", "Actors by key", "Streamed replies", "Stopping"]
 
 
 def test_links_are_rewritten_to_the_paths_of_the_site() -> None:
@@ -91,6 +108,64 @@ def test_guides_and_the_index_link_to_the_docstrings() -> None:
     assert page("[a](../reference/api.md#jobs-and-cron)", "docs/guides/jobs.md") == "[a](../api/jobs.md)"
     index = page(make_api_page.text(), "docs/reference/api.md")
     assert re.findall(r"\(\.\./api/(\w+)\.md\)", index) == list(REFERENCE)
+
+
+@pytest.mark.parametrize(
+    ("name", "file", "place"),
+    [
+        ("job", "jobs/declaring/definition.py", "jobs.md#clusterkit.jobs.declaring.definition.job"),
+        ("Node.stop", "node/node.py", "node.md#clusterkit.node.Node.stop"),
+        ("node.stop(ref)", "node/node.py", "node.md#clusterkit.node.Node.stop"),
+        ("Node.stop", "sync/cluster.py", "sync.md#clusterkit.sync.cluster.Node.stop"),
+        ("sync.Node", "sync/cluster.py", "sync.md#clusterkit.sync.cluster.Node"),
+        ("web.lifespan", "web/application.py", "web.md#clusterkit.web.application.lifespan"),
+        ("contrib.django.Cache", "contrib/django/cache.py", "contrib.md#clusterkit.contrib.django.cache.Cache"),
+        ("node.actors", "keyed/classes.py", "keyed.md#clusterkit.keyed.classes.ActorClasses"),
+        ("node.ring.join", "gossip/ring.py", "gossip.md#clusterkit.gossip.ring.GossipRing.join"),
+        ("Config.copies", "config.py", "config.md#clusterkit.config.Config.copies"),
+        ("Jobs.list", "jobs/producing/queue.py", "jobs.md#clusterkit.jobs.member.Jobs.list"),
+        ("node.jobs.list", "jobs/producing/queue.py", "jobs.md#clusterkit.jobs.member.Jobs.list"),
+        ("RunningJob.step", "jobs/running/steps.py", "jobs.md#clusterkit.jobs.running.context.RunningJob.step"),
+    ],
+)
+def test_a_link_from_a_name_to_its_source_leads_to_its_docstring(name: str, file: str, place: str) -> None:
+    assert page(f"[`{name}`](../../clusterkit/{file})", "docs/guides/web.md") == f"[`{name}`](../api/{place})"
+    assert page(f"[`{name}`](clusterkit/{file})", "README.md") == f"[`{name}`](api/{place})"
+
+
+@pytest.mark.parametrize(
+    ("name", "file", "problem"),
+    [
+        ("Node.stopp", "node/node.py", "does not show"),
+        ("Node.spawn", "node/node.py", "does not show"),
+        ("Node._jobs", "node/node.py", "does not show"),
+        ("Lifecycle", "node/lifecycle.py", "does not show"),
+        ("TaskBackend.enqueue", "contrib/django/task_backend.py", "does not show"),
+        ("job", "jobs/member.py", "defined in clusterkit/jobs/declaring/definition.py"),
+        ("sync.Node", "node/node.py", "defined in clusterkit/sync/cluster.py"),
+        ("node.jobs.list", "jobs/member.py", "defined in clusterkit/jobs/producing/queue.py"),
+    ],
+)
+def test_a_wrong_link_to_a_docstring_is_an_error(name: str, file: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=f"docs/guides/web.md: .*{problem}"):
+        page(f"[`{name}`](../../clusterkit/{file})", "docs/guides/web.md")
+
+
+def test_other_links_into_the_package_become_text() -> None:
+    links = {"the source": "errors.py", "`errors.py`": "errors.py", "`alerts.yml`": "metrics/alerts.yml"}
+    for label, file in links.items():
+        assert page(f"[{label}](../../clusterkit/{file})", "docs/guides/web.md") == label
+
+
+def test_every_link_to_a_docstring_names_what_the_reference_shows_and_its_file() -> None:
+    problems = []
+    for path in (path for _, path in files() if path.suffix == ".md"):
+        for link in LINK.finditer(path.read_text(encoding="utf-8")):
+            try:
+                page(link[0], path.relative_to(ROOT).as_posix())
+            except ValueError as error:
+                problems.append(str(error))
+    assert not problems, "\n".join(problems)
 
 
 def test_the_site_has_no_scripts_that_make_pages() -> None:
@@ -117,3 +192,11 @@ def test_the_site_builds_without_a_broken_link(tmp_path: Path) -> None:
     for classes in RETURNED.values():
         for path, names in classes.items():
             assert {f"{path.rpartition('.')[2]}.{name}" for name in names.split()} <= set(members)
+
+    # The quick tests find the docstrings in the source, and must agree with what the site has made of it.
+    anchors = {
+        f"docs/api/{path.stem}.md#{anchor}"
+        for path in (tmp_path / "site" / "api").glob("*.html")
+        for anchor in re.findall(r'<h[23] id="(clusterkit\.[\w.]+)"', path.read_text(encoding="utf-8"))
+    }
+    assert anchors == {docstring.place for found in docstrings().values() for docstring in found}
