@@ -35,24 +35,9 @@ class ReadmeRow(NamedTuple):
 
 README_ROWS = [
     ReadmeRow("Calls between two nodes, 64 callers", "calls", "calls, 64 callers", "tuned Erlang/OTP"),
-    ReadmeRow("", "python-calls", "asyncio, 64 callers", "grpc.aio on streams"),
-    ReadmeRow(
-        "The same, both sides in batches", "python-calls", "asyncio, 64 callers in batches", "grpc.aio in batches"
-    ),
     ReadmeRow("Calls, one caller", "calls", "calls, one caller", "tuned Erlang/OTP"),
-    ReadmeRow("", "python-calls", "asyncio, one caller", "grpc.aio on streams"),
-    ReadmeRow(
-        "Encrypted calls of 64 KiB, 64 callers", "encrypted-calls", "64 KiB, 64 callers", "grpc.aio on streams over TLS"
-    ),
-    ReadmeRow(
-        "Requests to a Django site with jobs, and a `disposable` cache and rate limits",
-        "whole-site",
-        "the usual site",
-        "Redis with Dramatiq",
-    ),
     ReadmeRow("Empty async jobs in SQLite", "job-drain", "SQLite, async", "tuned Dramatiq on Redis"),
     ReadmeRow("Empty async jobs in PostgreSQL", "job-drain", "PostgreSQL, async", "tuned PgQueuer"),
-    ReadmeRow("Reads of Django's cache, one caller", "back-ends", "Django cache `get`", "django-redis"),
 ]
 CAPABILITIES = {
     "A whole Django site": [Headline("requests", "whole-site", "the usual site")],
