@@ -57,7 +57,8 @@ def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
     the same where the script is imported. A class marked twice is sent under the upper name and accepted under both.
 
     Raises `TypeError` if the class is not a dataclass, if it has an `InitVar`, a ``__new__`` or an annotation that
-    cannot be checked, or if another class has the name.
+    cannot be checked, or if another class has the name. Among those annotations are ``Counter[K]``,
+    ``OrderedDict[K, V]`` and ``defaultdict[K, V]``, although a handler may use them.
 
     >>> from dataclasses import dataclass
     >>> @message
