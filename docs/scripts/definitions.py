@@ -30,7 +30,7 @@ class Definition(NamedTuple):
 def find_definition(module: str, name: str) -> Definition:
     """Find a name in the source of a module, and follow imports to the module that defines it.
 
-    The name may begin with that of an imported module, as in ``steps.Steps``. Raises `ValueError` if the package
+    The name may begin with an imported module, as in ``steps.Steps``. Raises `ValueError` if the package
     does not define it.
     """
     first, _, rest = name.partition(".")
@@ -48,7 +48,7 @@ def find_definition(module: str, name: str) -> Definition:
     if found is None:
         raise ValueError(f"{_file_of(module)} does not define {name}")
     match found.statement:
-        # For an instance without a docstring of its own, as in ``ready = _Ready()``, `help` shows that of its class.
+        # An instance without a docstring of its own, as in ``ready = _Ready()``, has the docstring of its class.
         case (
             ast.Assign(value=ast.Call(func=ast.Name(id=maker))) | ast.AnnAssign(value=ast.Call(func=ast.Name(id=maker)))
         ) if not found.docstring:
