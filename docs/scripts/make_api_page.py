@@ -2,8 +2,8 @@
 
 import re
 
-from docs.scripts.definitions import find_definition
-from docs.scripts.make_site import DOCUMENTED_AT, FIRST, REFERENCE, RETURNED, ROOT, exported, package_of, shown_name
+from docs.scripts.definitions import ROOT, find_definition
+from docs.scripts.make_site import DOCUMENTED_AT, FIRST, REFERENCE, RETURNED, exported, package_of, shown_name
 
 PAGE = ROOT / "docs/reference/api.md"
 INTRODUCTION = """# API reference
