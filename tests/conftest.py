@@ -24,10 +24,11 @@ from hypothesis import HealthCheck, settings
 from clusterkit import Config, Node, hooks
 from tests.support.cores import usable_cores
 from tests.support.nodes import COOKIE, QUICK, eventually
+from tests.support.plants import plants  # noqa: F401 - a fixture
 
 __all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
-pytest_plugins = [f"tests.support.{name}" for name in ("selection", "pausing", "law_seeds", "plants", "resuming")]
+pytest_plugins = [f"tests.support.{name}" for name in ("selection", "pausing", "law_seeds", "resuming")]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved CLI contexts
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
