@@ -1,12 +1,7 @@
-"""The replies between the nodes of a cache group (`clusterkit.cache.server`), and how the requester reads them.
-
-A reply is ``[code, kind, body, left, hot]``. ``code`` is one of the constants below. ``kind`` and ``body`` are the
-value (`clusterkit.cache.store.ValueKind`), ``left`` is its time to live in seconds, None for no limit, and ``hot`` is
-True if the requester should keep a copy. With FAILED, ``body`` is the error's text.
-"""
+"""The requests and replies between the nodes of a cache group (`clusterkit.cache.server`), and how they are read."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from clusterkit.cache.loads import Loaded, LoadFailure, Outcome
 from clusterkit.cache.store import CacheEntry, ValueKind
@@ -17,36 +12,83 @@ UNFIT = 1  # the kind of a failure: the value cannot be sent
 MAX_KEYS = 32  # in one request
 MAX_BATCH = 64 << 10  # bytes of the values in one answer to several keys: as many as one record carries
 MAX_OFFERED = 1_000  # keys in one message of a handover
-Reply = tuple[int, int, Any, float | None, bool]
 Answers = list[Loaded | None]
 _MISSING = int(ValueKind.MISSING)
 
 
-def read_reply(reply: Any, time: Callable[[], float]) -> tuple[int, Outcome | None, bool]:
-    """Parse the reply of a cache into its code, its outcome, and whether this node should keep a copy of the value.
+class KeyRequest(NamedTuple):
+    """The arguments of a ``get`` or a ``stale``."""
 
-    The outcome is None for the codes LOADING and ABSENT. Raises `ValueError` for an invalid reply.
-    """
+    key: str
+    served: int = 0
+    """How often the sender has served its copy of the value since it last asked."""
+    invalidations: list[Any] | None = None
+    """The packed invalidations of the key that the owner may have missed."""
+    load: int = 0
+    """The number of the load for which the sender waits, from a reply with LOADING."""
+
+    def arguments(self) -> tuple[Any, ...]:
+        """Return the fields without the defaults at their end, because an earlier release may not accept ``load``.
+
+        >>> KeyRequest("a").arguments(), KeyRequest("a", load=7).arguments()
+        (('a',), ('a', 0, None, 7))
+        """
+        if self.load:
+            return self[:4]
+        if self.invalidations is not None:
+            return self[:3]
+        return self[:2] if self.served else self[:1]
+
+
+ReplyFields = tuple[int, int, Any, float | None, bool]
+"""A `Reply` as a handler returns it. A plain tuple is packed much faster than a named one."""
+
+
+class Reply(NamedTuple):
+    """The answer to a ``get``, a ``peek`` or a ``stale``."""
+
+    code: int
+    """HIT, LOADED, LOADING, FAILED or ABSENT."""
+    kind: int = 0
+    """The `ValueKind` of the value. With LOADING it is the number of the load, and with FAILED it may be UNFIT."""
+    body: bytes | str = b""
+    """The value, or with FAILED the error's text."""
+    left: float | None = None
+    """The value's time to live in seconds, or None for no limit."""
+    is_hot: bool = False
+    """Whether the requester should keep a copy."""
+
+    def fields(self) -> ReplyFields:
+        """Return the reply in the form in which it is sent."""
+        return self[:]
+
+    def outcome(self, time: Callable[[], float]) -> Outcome | None:
+        """Return the value or the failure, or None for LOADING and ABSENT. Raises `ValueError` if it is invalid."""
+        code = self.code
+        if code == HIT:
+            return Loaded(read_entry(self.kind, self.body, self.left, time), "peer")
+        if code == LOADED:
+            return Loaded(read_entry(self.kind, self.body, self.left, time), "load")
+        if code == FAILED:
+            text = str(self.body)
+            return LoadFailure(text, UnsupportedPayload(text) if self.kind == UNFIT else None)
+        if code not in (LOADING, ABSENT):
+            raise ValueError(f"unknown reply code {code!r} of a cache")
+        return None
+
+    def expired(self, time: Callable[[], float]) -> CacheEntry | None:
+        """Return the expired value that a former owner has sent with ABSENT, or None. Raises `ValueError`."""
+        if self.code == ABSENT and self.left is not None:
+            return read_entry(self.kind, self.body, self.left, time)
+        return None
+
+
+def read_reply(fields: Any) -> Reply:
+    """Return the `Reply` that another node has sent. Raises `ValueError` unless it has five fields."""
     try:
-        code, kind, body, left, hot = reply
+        return Reply._make(fields)
     except TypeError as error:
         raise ValueError("not the reply of a cache") from error
-    if code == HIT:
-        return HIT, Loaded(read_entry(kind, body, left, time), "peer"), hot is True
-    if code == LOADED:
-        return LOADED, Loaded(read_entry(kind, body, left, time), "load"), hot is True
-    if code == FAILED:
-        text = str(body)
-        return FAILED, LoadFailure(text, UnsupportedPayload(text) if kind == UNFIT else None), False
-    if code not in (LOADING, ABSENT):
-        raise ValueError(f"unknown reply code {code!r} of a cache")
-    return code, None, False
-
-
-def read_expired(reply: Reply, time: Callable[[], float]) -> CacheEntry | None:
-    """Return the expired value that a former owner has sent with ABSENT, or None. Raises `ValueError`."""
-    code, kind, body, left, _ = reply
-    return read_entry(kind, body, left, time) if code == ABSENT and left is not None else None
 
 
 def read_entry(kind: Any, body: Any, left: Any, time: Callable[[], float]) -> CacheEntry:

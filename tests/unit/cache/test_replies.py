@@ -1,0 +1,40 @@
+"""The named requests and replies of a cache travel as the plain lists that members of every release read."""
+
+import pytest
+
+from clusterkit.cache.replies import ABSENT, FAILED, HIT, LOADING, KeyRequest, Reply, read_reply
+from clusterkit.values.payload import decode, encode
+
+
+@pytest.mark.parametrize(
+    ("request_", "sent"),
+    [
+        (KeyRequest("a"), ["a"]),
+        (KeyRequest("a", served=3), ["a", 3]),
+        (KeyRequest("a", invalidations=[1]), ["a", 0, [1]]),
+        (KeyRequest("a", load=7), ["a", 0, None, 7]),
+        (KeyRequest("a", invalidations=[1], load=7), ["a", 0, [1], 7]),
+    ],
+)
+def test_a_request_ends_with_its_last_field_that_is_set(request_, sent):
+    assert encode(request_.arguments()) == encode(sent)
+
+
+@pytest.mark.parametrize(
+    ("reply", "sent"),
+    [
+        (Reply(HIT, kind=1, body=b"x", left=2.5, is_hot=True), [0, 1, b"x", 2.5, True]),
+        (Reply(LOADING, kind=7), [2, 7, b"", None, False]),
+        (Reply(FAILED, body="why"), [3, 0, "why", None, False]),
+        (Reply(ABSENT), [4, 0, b"", None, False]),
+    ],
+)
+def test_a_reply_always_has_five_fields(reply, sent):
+    assert encode(reply.fields()) == encode(sent)
+    assert read_reply(decode(encode(sent))) == reply
+
+
+@pytest.mark.parametrize("sent", [None, 7, [4], [4, 0, b"", None, False, 0], [9, 0, b"", None, False], [0] * 5])
+def test_an_invalid_reply_is_refused(sent):
+    with pytest.raises(ValueError, match="of a cache"):
+        read_reply(sent).outcome(float)
