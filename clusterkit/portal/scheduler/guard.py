@@ -12,10 +12,34 @@ import json
 import os
 import signal
 import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypedDict
 
 _KILL_AGAIN = 0.5  # seconds; by then, a worker that was starting when the lease expired is in the file
+
+
+class SavedWorker(TypedDict):
+    """A worker's process in the agent's file. An agent of an earlier release accepts no other fields here."""
+
+    task: str
+    pid: int
+    started: str
+    """The result of `started_at` for the pid."""
+    since: float
+    """Unix time."""
+
+
+class SavedState(TypedDict, total=False):
+    """The content of the agent's file, ``workers.json``. An agent of an earlier release writes no ``keepers``."""
+
+    boot: str
+    agent: str
+    guard: Sequence[Any] | None
+    """The pid and start time of the guard."""
+    workers: dict[str, SavedWorker]
+    keepers: Mapping[str, Sequence[Any]]
+    """The pid and start time of each worker's keeper."""
 
 
 def main(file: str) -> None:
@@ -41,10 +65,10 @@ def kill_all(file: str) -> None:
         signal_group(worker["pid"], worker["started"], signal.SIGKILL)
 
 
-def read_state(file: str) -> dict[str, Any]:
+def read_state(file: str) -> SavedState:
     """Read the file of an agent. Return an empty state if it is missing, damaged, or from before the last reboot."""
     with suppress(OSError, ValueError), open(file, encoding="utf-8") as opened:  # noqa: PTH123 - pathlib takes half of the start
-        state = json.load(opened)
+        state: SavedState = json.load(opened)
         if isinstance(state, dict) and state.get("boot") == boot():
             return state
     return {}

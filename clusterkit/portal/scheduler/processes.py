@@ -31,14 +31,14 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.errors import StateError
 from clusterkit.portal.scheduler import guard
-from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
+from clusterkit.portal.scheduler.guard import SavedState, SavedWorker, is_running, read_state, signal_group, started_at
 from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
@@ -65,6 +65,17 @@ class Running:
     """The pid and start time of its keeper."""
 
 
+class Measurement(NamedTuple):
+    """The load of a worker, including its children."""
+
+    seconds: float
+    """The processor time that its running processes have used."""
+    cpu: float
+    """The percentage of one core that it has used since the previous measurement."""
+    memory: int
+    """Resident bytes."""
+
+
 class WorkerProcesses:
     """The processes of one agent, in ``folder``."""
 
@@ -83,7 +94,7 @@ class WorkerProcesses:
         self._guard: subprocess.Popen[bytes] | None = None
         self._former_guard: tuple[int, str] | None = None
         self._lock: LockedFile | None = None
-        self._measured: dict[str, tuple[float, float, int]] = {}  # processor seconds, their share, bytes
+        self._measured: dict[str, Measurement] = {}
         self._measured_at = 0.0
         self._machine: dict[str, Any] = {}
 
@@ -105,7 +116,7 @@ class WorkerProcesses:
 
         state = read_state(str(self._file))
         self.agent = state.get("agent", "")
-        self._former_guard = tuple(state["guard"]) if state.get("guard") else None
+        self._former_guard = tuple(former) if (former := state.get("guard")) else None
         keepers = {name: (pid, started) for name, (pid, started) in state.get("keepers", {}).items()}
         found = {name: Running(**fields, keeper=keepers.get(name)) for name, fields in state.get("workers", {}).items()}
 
@@ -141,12 +152,11 @@ class WorkerProcesses:
         """
         own = self._guard and (self._guard.pid, started_at(self._guard.pid))
         workers = {
-            name: {"task": worker.task, "pid": worker.pid, "started": worker.started, "since": worker.since}
+            name: SavedWorker(task=worker.task, pid=worker.pid, started=worker.started, since=worker.since)
             for name, worker in self.running.items()
         }
-        # Not within "workers", where an agent of an earlier release accepts no other fields.
         keepers = {name: worker.keeper for name, worker in self.running.items() if worker.keeper}
-        state = {
+        state: SavedState = {
             "boot": guard.boot(),
             "agent": self.agent,
             "guard": own or self._former_guard,
@@ -343,18 +353,17 @@ class WorkerProcesses:
         passed = time - self._measured_at
         if passed >= _PAUSE:
             self._measured_at = time
-            former = self._measured
-            self._measured = {
-                name: (seconds, _share(seconds - former[name][0], passed) if name in former else 0.0, size)
-                for name, (seconds, size) in self._sum_up().items()
-            }
+            former, measured = self._measured, {}
+            for name, (seconds, memory) in self._sum_up().items():
+                cpu = _share(seconds - former[name].seconds, passed) if name in former else 0.0
+                measured[name] = Measurement(seconds, cpu, memory)
+            self._measured = measured
             self._machine = _measure_machine()
             if self.failure:
                 self._save()
             rotate_logs(self.folder / "logs", self.running)
-        return {
-            name: {"cpu": share, "memory": size} for name, (_, share, size) in self._measured.items()
-        }, self._machine
+        loads = {name: {"cpu": load.cpu, "memory": load.memory} for name, load in self._measured.items()}
+        return loads, self._machine
 
     def _sum_up(self) -> dict[str, tuple[float, int]]:
         """Return the processor seconds and memory bytes of each worker, summed over its Unix session."""
@@ -366,8 +375,8 @@ class WorkerProcesses:
                     process = psutil.Process(pid)
                     with process.oneshot():
                         times, size = process.cpu_times(), process.memory_info().rss
-                    before = sums.get(name, (0.0, 0))
-                    sums[name] = before[0] + times.user + times.system, before[1] + size
+                    seconds, memory = sums.get(name, (0.0, 0))
+                    sums[name] = seconds + times.user + times.system, memory + size
         return sums
 
 
