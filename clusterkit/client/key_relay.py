@@ -4,23 +4,30 @@ A cast to a key waits on the member until an actor has handled it, and follows t
 therefore arrive long after its client has sent later casts through another member. So the client takes back the casts
 that no handler can have begun, and sends them again. Its requests that still wait behind those casts are refused, or
 they would overtake them.
+
+A recall has two steps, and `clusterkit.client.handover` calls both:
+
+1. `KeyRelay.recall` refuses the client's requests, and withdraws the casts that wait on this member.
+2. `KeyRelay.recall_rest` deals with the casts that were in flight to other members during the first step.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from clusterkit.client.protocol import MOVED, PING
 from clusterkit.client.serving import ServingNode
-from clusterkit.errors import CallError, ClusterError, NodeDown
+from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.introspection.loops import task_of
 from clusterkit.kernel.losses import UNCONFIRMED
-from clusterkit.keyed.relayed import Relayed
+from clusterkit.keyed.relayed import Relayed, RelayedCast
 from clusterkit.transport.link import Link
 from clusterkit.values.signatures import UNTYPED
 
 T = TypeVar("T")
+Names = Container[str]
+"""The names under which one client has connected to this member."""
 
 
 class KeyRelay:
@@ -29,92 +36,119 @@ class KeyRelay:
     def __init__(self, node: ServingNode) -> None:
         self._node = node
         self._open: dict[Relayed, None] = {}  # in the order of their arrival
-        self.moved: set[Link] = set()  # the open connections of clients that have begun a recall
+        self._moved: set[Link] = set()  # the open connections of clients that have begun a recall
 
     def is_idle(self) -> bool:
         """Return whether no relayed message is in progress, and no client is recalling messages."""
-        return not (self._open or self.moved)
+        return not (self._open or self._moved)
 
-    async def send(self, link: Link, send: Callable[[Relayed], Awaitable[T]], cast: list[Any] | None = None) -> T:
+    def forget(self, link: Link) -> None:
+        """Forget a client's connection that has closed. The casts that came through it are still delivered."""
+        self._moved.discard(link)
+
+    # -- sending
+
+    async def send(self, link: Link, send: Callable[[Relayed], Awaitable[T]], cast: Sequence[Any] = ()) -> T:
         """Run ``send`` for a request of the client on ``link``, and return the result.
 
-        Raises `NodeDown` with the reason `MOVED` if the client recalls the request.
+        For a cast, ``cast`` has the fields of a `RelayedCast`. Raises `NodeDown` with the reason `MOVED` if the client
+        recalls the request.
         """
         task = task_of(self._node.kernel.loop)
         assert task is not None
         relayed = Relayed(link.peer.name, task)
         self._open[relayed] = None
         try:
-            if link not in self.moved:
+            if link not in self._moved:
                 return await send(relayed)
         except asyncio.CancelledError:
-            if not relayed.is_withdrawn or task.uncancel():
+            if not relayed.is_withdrawn or task.uncancel():  # something other than a recall has cancelled the task
                 raise
         finally:
             if relayed.task is task:
                 del self._open[relayed]
-            else:
-                relayed.cast = cast
-                relayed.task.add_done_callback(lambda _: self._open.pop(relayed))
+            else:  # ``send`` has handed the cast to a background task
+                relayed.continue_as(RelayedCast(*cast), on_end=self._open.pop)
         raise NodeDown(f"this client has left {self._node.kernel.id.name}", reason=MOVED)
 
-    def _of(self, names: Container[str]) -> list[Relayed]:
-        return [relayed for relayed in self._open if relayed.client in names]
+    # -- recalling
 
-    def _withdraw(self, names: Container[str]) -> list[Any]:
-        return [relayed.cast for relayed in self._of(names) if relayed.withdraw() and relayed.cast]
-
-    async def recall(self, names: Container[str]) -> list[Any]:
+    async def recall(self, names: Names) -> list[RelayedCast]:
         """Stop accepting messages from the client with these ``names``, and withdraw its waiting messages.
 
         Return the casts among the withdrawn messages.
         """
-        self.moved.update(link for link in self._node.kernel.links if link.open and link.peer.name in names)
-        for relayed in self._of(names):
-            if relayed.cast is None:
-                relayed.withdraw()
+        self._refuse_requests(names)
         await asyncio.sleep(0)  # the task of a new cast must have begun, or it would keep its place in the key's queue
-        return self._withdraw(names)
+        return self._withdraw_waiting(names)
 
-    async def recall_rest(self, names: Container[str]) -> list[Any]:
-        """Withdraw and return the casts that were in flight during `recall` and can be withdrawn now.
+    async def recall_rest(self, names: Names) -> list[RelayedCast]:
+        """Withdraw and return the casts that were in flight during `recall`, and have been refused since.
 
-        The casts that are still in flight are kept from being handled after the client's later messages. The client
-        requests this step after it has carried the parcels for all other receivers.
+        The client asks for this last, when it has carried this member's unconfirmed messages to the members that they
+        are for, as far as it could. Casts that are still in flight then stay with this member.
         """
-        calls = {relayed.task: relayed.call for relayed in self._of(names) if relayed.cast and relayed.call}
-        if answerable := [task for task, call in calls.items() if call.link is not None and call.link.open]:
-            await asyncio.wait(answerable, timeout=PING)
-        casts = self._withdraw(names)
-
-        # The others are in flight to another member, and must not be handled after the client's later messages.
-        kernel, has_quorum = self._node.kernel, self._node.ring.quorum()
-        unconfirmed = {cast for link in kernel.links for cast in link.detour.casts()}
-        for relayed in self._of(names):
-            call = relayed.call
-            if not relayed.cast or call is None or call.is_done or call.link is None:
-                continue
-            if call.link.is_silent:
-                # A member that has the cast handles it first. But it may have refused it instead, which this member
-                # learns only when the split heals.
-                relayed.is_final = call not in unconfirmed
-            elif not has_quorum:
-                # That member is cut off too, so its actor may start only when the split heals.
-                call.fail(CallError(f"{call.link.peer.name} was cut off when the client moved", executed="maybe"))
-                call.give_up(kernel.counters)
+        await self._wait_for_answers(names)
+        casts = self._withdraw_waiting(names)
+        self._prevent_late_handling(names)
         return casts
 
-    async def send_again(self, cast: list[Any], *, is_in_doubt: bool) -> None:
+    def _messages_of(self, names: Names) -> list[Relayed]:
+        return [relayed for relayed in self._open if relayed.client in names]
+
+    def _casts_of(self, names: Names) -> list[Relayed]:
+        return [relayed for relayed in self._messages_of(names) if relayed.cast]
+
+    def _refuse_requests(self, names: Names) -> None:
+        """Make `send` raise for the client's later requests, and for those open requests that can be withdrawn."""
+        self._moved.update(link for link in self._node.kernel.links if link.open and link.peer.name in names)
+        for relayed in self._messages_of(names):
+            if relayed.cast is None:
+                relayed.withdraw()
+
+    def _withdraw_waiting(self, names: Names) -> list[RelayedCast]:
+        """Withdraw each message for which no handler can have begun, and return the casts among them."""
+        withdrawn = [relayed for relayed in self._messages_of(names) if relayed.withdraw()]
+        return [relayed.cast for relayed in withdrawn if relayed.cast]
+
+    async def _wait_for_answers(self, names: Names) -> None:
+        """Wait briefly for the casts whose receivers are connected, and may thus still handle or refuse them."""
+        if tasks := [relayed.task for relayed in self._casts_of(names) if relayed.is_connected]:
+            await asyncio.wait(tasks, timeout=PING)
+
+    def _prevent_late_handling(self, names: Names) -> None:
+        """Keep the casts that are in flight to another member from being handled after the client's later messages."""
+        kernel, has_quorum = self._node.kernel, self._node.ring.quorum()
+        unconfirmed = {cast for link in kernel.links for cast in link.detour.casts()}
+        for relayed in self._casts_of(names):
+            if (link := relayed.awaited_link) is None:
+                continue
+            if link.is_silent:
+                # A receiver that has got the cast handles it before the client's later messages, or has refused it.
+                # This member would learn of a refusal only when the split heals, which is too late for another attempt.
+                relayed.make_final_if_confirmed(unconfirmed)
+            elif not has_quorum:
+                # The receiver is cut off together with this member, so its actor may start only when the split heals.
+                relayed.give_up(f"{link.peer.name} was cut off when the client moved", kernel.counters)
+
+    # -- if the client disconnects during its recall
+
+    async def send_again(self, cast: RelayedCast, *, is_in_doubt: bool) -> None:
         """Send a recalled cast from this member after all.
 
-        With ``is_in_doubt``, the client may have sent the cast already, so it is reported as possibly lost instead.
+        With ``is_in_doubt``, the client may have sent the cast already, so it is reported as possibly lost instead. So
+        is a cast that cannot be sent.
         """
-        cls, key, handler, args, kwargs, headers = cast
-        kernel, why = self._node.kernel, "its client has disconnected during a fail-over"
         if not is_in_doubt:
             with suppress(ClusterError):
-                casts = self._node.actors.routes_to(cls).casts
-                return await casts.cast(key, handler, args, kwargs, kernel.config.call_timeout, UNTYPED, headers)
-        kernel.dead(kernel.id, f"{cls}.{handler}", why, "maybe", "session_ended")
-        kernel.losses.add(kernel.id.name, f"{cls}.{handler}", UNCONFIRMED, why)
-        return None
+                casts = self._node.actors.routes_to(cast.class_name).casts
+                timeout = self._node.kernel.config.call_timeout
+                await casts.cast(cast.key, cast.handler, cast.args, cast.kwargs, timeout, UNTYPED, cast.headers)
+                return
+        self._report_possible_loss(cast)
+
+    def _report_possible_loss(self, cast: RelayedCast) -> None:
+        kernel, target = self._node.kernel, f"{cast.class_name}.{cast.handler}"
+        why = "its client has disconnected during a fail-over"
+        kernel.dead(kernel.id, target, why, "maybe", "session_ended")
+        kernel.losses.add(kernel.id.name, target, UNCONFIRMED, why)
