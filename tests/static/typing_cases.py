@@ -15,15 +15,20 @@ from clusterkit import (
     ActorInfo,
     ActorPool,
     CacheGroup,
+    CallError,
     Child,
     ClusterClient,
     Config,
+    Conflict,
     Down,
     From,
     GenServer,
+    Item,
     KeyPut,
     Mailbox,
     Node,
+    NodeDown,
+    NodeId,
     NoReply,
     Ref,
     Replies,
@@ -46,6 +51,7 @@ from clusterkit import (
     sync,
 )
 from clusterkit.contrib.celery import AsyncResult, Task, shared_task
+from clusterkit.portal import PortalItem
 from clusterkit.testing import isolated
 
 T = TypeVar("T")
@@ -452,3 +458,38 @@ async def pools_and_remote_starts(node: Node) -> None:
 def blocking_remote_start(node: sync.Node) -> None:
     node.allow_start(Account, Other)
     assert_type(node.start_on("b", partial(Account, 3)), sync.Ref[Account])
+
+
+def errors_show_the_types_of_their_attributes(conflict: Conflict, error: CallError) -> None:
+    assert_type(conflict.current.version, str | Any)
+    assert_type(conflict.current.exists, bool | Any)
+    assert_type(error.node, NodeId | Any | None)
+    if error.node is not None:
+        assert_type(error.node.name, str | Any)
+
+
+def the_item_of_a_conflict_allows_every_use(conflict: Conflict, item: Item[int], entry: PortalItem) -> None:
+    of_store: Item[int] = conflict.current
+    of_portal: PortalItem | None = conflict.current
+    print(of_store, of_portal, conflict.current.value + 1, conflict.current.key, conflict.current.ttl > 5)
+    print(conflict.current is None, conflict.current == entry, Conflict("taken", "anything"))
+    conflict.current = item
+    conflict.current = entry
+    conflict.current = None
+
+
+def the_node_of_an_error_may_be_any_object(error: CallError, node: object) -> list[object]:
+    print(error.node is None, error.node == "a", isinstance(error.node, str))
+    print(CallError("failed", node=node), NodeDown("down", node="a"))
+    nodes = [error.node]
+    error.node = "a"
+    error.node = node
+    return nodes
+
+
+class NarrowedConflict(Conflict):
+    current: PortalItem | None = None
+
+
+class NarrowedCallError(CallError):
+    node: str = ""
