@@ -40,7 +40,10 @@ async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> Job
 
 
 def warn_of_missing_unique_key(kind: JobType, record: JobRecord) -> None:
-    """Warn once if a job's function is declared unique, but its producer has given the job no unique key."""
+    """Warn, once for each function, if a job has no unique key. Call this only if the function is declared unique.
+
+    A job of a schedule and a child job get no warning.
+    """
     if not (record.unique or record.schedule or record.parent):
         warn_once(
             logger,

@@ -111,7 +111,8 @@ _MAX_RUNS = 1_000
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _MIN_WASTE = 1 << 20  # bytes of the log and of free pages, before the file is rewritten
 _MAX_REWRITE = 64 << 20  # bytes of content; more would hold up writes for too long, and waits for the next opening
-_BUSY = 256 << 10  # bytes written since the last `tidy`, above which it does nothing: new writes reuse the space
+# If more bytes were written since the last `tidy`, it skips an open file, whose next writes will reuse the free space.
+_BUSY = 256 << 10
 _FIELDS = 7  # of an entry in the log
 
 _Entries: TypeAlias = dict[str, StoreEntry | None]
