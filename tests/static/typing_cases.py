@@ -463,9 +463,10 @@ def blocking_remote_start(node: sync.Node) -> None:
 def errors_show_the_types_of_their_attributes(conflict: Conflict, error: CallError) -> None:
     assert_type(conflict.current.version, str | Any)
     assert_type(conflict.current.exists, bool | Any)
-    assert_type(error.node, NodeId | Any | None)
-    if error.node is not None:
-        assert_type(error.node.name, str | Any)
+    assert_type(error.node, NodeId | object)
+    if isinstance(error.node, NodeId):
+        assert_type(error.node.name, str)
+    print(error.node.name)  # type: ignore[attr-defined]  # pyright: ignore  # a node that may be None
 
 
 def the_item_of_a_conflict_allows_every_use(conflict: Conflict, item: Item[int], entry: PortalItem) -> None:
@@ -491,5 +492,5 @@ class NarrowedConflict(Conflict):
     current: PortalItem | None = None
 
 
-class NarrowedCallError(CallError):
-    node: str = ""
+class OwnCallError(CallError):
+    node: object = "a"
