@@ -415,6 +415,20 @@ async def test_the_backlog_is_counted_on_its_node_and_listed_by_every_member():
         assert (pool_of(sim, "b").waiting, await failures(sim)) == (0, [])
 
 
+async def test_many_offered_resources_do_not_multiply_the_gauges_or_hide_a_backlog():
+    async with SimCluster(2) as sim:
+        for number in range(100):
+            await sim["b"].services.register("shards", f"tenant-{number}")
+        await serve(sim, "b")
+        await sim.settle()
+        assert len((await command(sim, "metrics"))["clusterkit_pool_waiting_calls"]) == 50
+
+        calls = [await soon(pool_of(sim).call(Worker.long, 10)) for _ in range(3)]
+        await asyncio.sleep(1)
+        assert await pool_gauges(sim) == [2, 0]
+        await asyncio.gather(*calls)
+
+
 @pytest.mark.parametrize("limit", ["accept_timeout", "deadline", "cancellation"])
 async def test_status_fails_while_a_pool_has_no_actors(limit):
     async with SimCluster(2) as sim:
