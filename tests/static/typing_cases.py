@@ -24,7 +24,9 @@ from clusterkit import (
     KeyPut,
     Mailbox,
     Node,
+    NodeId,
     NoReply,
+    Processes,
     Ref,
     Replies,
     Services,
@@ -452,3 +454,41 @@ async def pools_and_remote_starts(node: Node) -> None:
 def blocking_remote_start(node: sync.Node) -> None:
     node.allow_start(Account, Other)
     assert_type(node.start_on("b", partial(Account, 3)), sync.Ref[Account])
+
+
+def plain_setup(node: Node) -> None:
+    node.allow_start(Account)
+
+
+async def async_setup(node: Node, balance: int = 0) -> None:
+    await node.start(Account(balance))
+
+
+def blocking_setup(node: sync.Node) -> None: ...
+
+
+def needs_gpu(node: Node, gpu: int) -> None: ...
+
+
+async def child_processes(node: Node) -> None:
+    children = await node.start_processes(plain_setup, 2)
+    assert_type(children, Processes)
+    assert_type(children.nodes, list[NodeId])
+    assert_type(await node.start_on(children.nodes[0], Other), Ref[Other])
+    await children.aclose()
+    await node.start_processes(async_setup, 2, start_timeout=10, stall_timeout=timedelta(minutes=10))
+    await node.start_processes(partial(async_setup, balance=3), 2)
+    await node.start_processes(partial(needs_gpu, gpu=0), 1)
+    await node.start_processes(blocking_setup, 2)  # type: ignore[arg-type]  # pyright: ignore  # wrong parameter of a setup
+    await node.start_processes(needs_gpu, 2)  # type: ignore[arg-type]  # pyright: ignore  # a setup that needs arguments
+    await node.start_processes(plain_setup)  # type: ignore[call-arg]  # pyright: ignore  # no count of processes
+
+
+def blocking_child_processes(node: sync.Node) -> None:
+    children = node.start_processes(plain_setup, 2)
+    assert_type(children, sync.Processes)
+    assert_type(children.nodes, list[NodeId])
+    children.close()
+    node.start_processes(async_setup, 2)
+    node.start_processes(partial(needs_gpu, gpu=0), 1)
+    node.start_processes(blocking_setup, 2)  # type: ignore[arg-type]  # pyright: ignore  # a child's node is async

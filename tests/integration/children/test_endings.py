@@ -1,0 +1,101 @@
+"""However a program ends, neither its children nor the commands that they have started are left."""
+
+import os
+import signal
+from contextlib import contextmanager, suppress
+
+import psutil
+import pytest
+
+from tests.integration.children import ending_app
+from tests.integration.children.family import WAIT, is_running, running
+from tests.support.nodes import eventually
+
+pytestmark = pytest.mark.slow
+
+
+class Program:
+    """A running `ending_app`."""
+
+    def __init__(self, folder, process):
+        self.folder, self.process, self.descendants = folder, process, []
+
+    @property
+    def output(self):
+        return (self.folder / "output").read_text()
+
+    async def wait_until_ready(self):
+        await eventually(lambda: (self.folder / "ready").exists() or self.process.poll() is not None, WAIT)
+        assert self.process.poll() is None, self.output
+        self.descendants = psutil.Process(self.process.pid).children(recursive=True)
+        self.nursery, self.child, _command = self.descendants
+
+    async def ended(self):
+        """Wait until all processes are gone, and return the exit code of the program."""
+        await eventually(lambda: self.process.poll() is not None and not any(map(is_running, self.descendants)), WAIT)
+        return self.process.returncode
+
+
+@contextmanager
+def started(folder, *arguments):
+    with running(folder, ending_app.__file__, *arguments) as process:
+        program = Program(folder, process)
+        try:
+            yield program
+        finally:
+            for descendant in program.descendants:
+                with suppress(psutil.NoSuchProcess):
+                    descendant.kill()
+
+
+async def test_a_normal_end(tmp_path):
+    with started(tmp_path, "return", "idle") as program:
+        await program.wait_until_ready()
+        (tmp_path / "go").touch()
+        assert await program.ended() == 0, program.output
+    assert (tmp_path / "reason").read_text() == "shutdown"
+
+
+async def test_an_exception(tmp_path):
+    with started(tmp_path, "exception", "blocked") as program:
+        await program.wait_until_ready()
+        (tmp_path / "go").touch()
+        assert await program.ended() == 1
+    assert "LookupError: no weights" in program.output
+
+
+async def test_ctrl_c(tmp_path):
+    with started(tmp_path, "return", "blocked") as program:
+        await program.wait_until_ready()
+        os.killpg(program.process.pid, signal.SIGINT)
+        assert await program.ended() == -signal.SIGINT
+    assert program.output.count("\nKeyboardInterrupt") == 1
+
+
+async def test_sigterm_for_all_processes_is_one_orderly_stop(tmp_path):
+    with started(tmp_path, "signal", "idle") as program:
+        await program.wait_until_ready()
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            program.nursery.send_signal(number)
+            program.child.send_signal(number)
+        program.process.terminate()
+        assert await program.ended() == 0, program.output
+    assert "the child answers: True" in program.output
+    assert "has failed" not in program.output
+    assert (tmp_path / "reason").read_text() == "shutdown"
+
+
+async def test_a_kill_of_the_parent(tmp_path):
+    with started(tmp_path, "return", "blocked") as program:
+        await program.wait_until_ready()
+        program.process.kill()
+        assert await program.ended() == -signal.SIGKILL
+
+
+async def test_a_kill_of_the_nursery_and_the_parent(tmp_path):
+    with started(tmp_path, "return", "blocked") as program:
+        await program.wait_until_ready()
+        program.process.send_signal(signal.SIGSTOP)  # it must not start a replacement
+        program.nursery.kill()
+        program.process.kill()
+        assert await program.ended() == -signal.SIGKILL
