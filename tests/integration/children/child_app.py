@@ -85,6 +85,13 @@ async def serve_rooms(node: Node) -> None:
     node.actors(Room)
 
 
+async def serve_until(node: Node, gate: str) -> None:
+    """Offer the service at once, and return when the file ``gate`` exists."""
+    await serve(node)
+    Path(f"{gate}.reached").touch()
+    await eventually(Path(gate).exists, FOREVER)
+
+
 def do_nothing(node: Node) -> None: ...
 
 

@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from clusterkit import Config, Processes, State, sync
+from clusterkit import Config, Node, Processes, State, sync
+from clusterkit.testing.ports import hold_port
 from clusterkit.wire.proof import prepare_cookies
 from tests.integration.children import child_app
 from tests.integration.children.child_app import Room, Worker, serve, serve_rooms
@@ -67,6 +68,24 @@ async def test_the_children_of_a_node_with_an_address_are_numbered_and_join_its_
     await first.aclose()
     await eventually(lambda: names(other) == {"a", "a.2", "b"})
     assert await worker_on(other, "a.2").call(Worker.pid)
+
+
+@pytest.mark.slow
+async def test_a_child_listens_on_a_port_of_its_own_and_is_not_ready_during_its_setup(tmp_path):
+    with hold_port() as held:
+        address = f"127.0.0.1:{held.getsockname()[1]}"
+        async with Node(f"a@{address}", listen=address, cookie=COOKIE, config=QUICK) as node:
+            await node.ring.join("test")
+            setup = partial(child_app.serve_until, gate=str(tmp_path / "gate"))
+            starting = asyncio.create_task(node.start_processes(setup, 1))
+            await eventually(lambda: starting.done() or node.ring.has("a.1"), WAIT)
+            await eventually((tmp_path / "gate.reached").exists, WAIT)
+            assert not node.ring.member("a.1").ready
+
+            (tmp_path / "gate").touch()
+            [child] = (await starting).nodes
+            assert node.ring.member(child).ready
+            assert child.port != node.id.port
 
 
 @pytest.mark.slow

@@ -167,7 +167,8 @@ async def test_a_child_that_stays_blocked_is_killed_after_drain_timeout(node, tm
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["no drain", "cancelled aclose", "cancelled close of the node"])
 async def test_a_close_in_a_hurry_does_not_wait_for_a_blocked_child(tmp_path, caplog, how):
-    async with Node("shop", config=replace(QUICK, drain_timeout=3_600)) as node:
+    config = replace(QUICK, drain_timeout=3_600, redial_first=30, redial_most=30)  # no refused dial ends the call
+    async with Node("shop", config=config) as node:
         children = await node.start_processes(serve, 1, stall_timeout=3_600)
         calling = await hang(node, children.nodes[0], tmp_path / "began")
         if how == "no drain":
@@ -176,5 +177,6 @@ async def test_a_close_in_a_hurry_does_not_wait_for_a_blocked_child(tmp_path, ca
             with suppress(TimeoutError):
                 await asyncio.wait_for((children if how == "cancelled aclose" else node).aclose(), 1.5)
         assert not started_processes()
-        await asyncio.gather(calling, return_exceptions=True)
+        await eventually(calling.done, 15)
+        assert calling.exception()
     assert "had not closed in time" in failures(caplog)[0].getMessage()
