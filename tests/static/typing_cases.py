@@ -30,6 +30,7 @@ from clusterkit import (
     NodeDown,
     NodeId,
     NoReply,
+    Processes,
     Ref,
     Replies,
     Services,
@@ -494,3 +495,41 @@ class NarrowedConflict(Conflict):
 
 class OwnCallError(CallError):
     node: object = "a"
+
+
+def plain_setup(node: Node) -> None:
+    node.allow_start(Account)
+
+
+async def async_setup(node: Node, balance: int = 0) -> None:
+    await node.start(Account(balance))
+
+
+def blocking_setup(node: sync.Node) -> None: ...
+
+
+def needs_gpu(node: Node, gpu: int) -> None: ...
+
+
+async def child_processes(node: Node) -> None:
+    children = await node.start_processes(plain_setup, 2)
+    assert_type(children, Processes)
+    assert_type(children.nodes, list[NodeId])
+    assert_type(await node.start_on(children.nodes[0], Other), Ref[Other])
+    await children.aclose()
+    await node.start_processes(async_setup, 2, start_timeout=10, stall_timeout=timedelta(minutes=10))
+    await node.start_processes(partial(async_setup, balance=3), 2)
+    await node.start_processes(partial(needs_gpu, gpu=0), 1)
+    await node.start_processes(blocking_setup, 2)  # type: ignore[arg-type]  # pyright: ignore  # wrong parameter of a setup
+    await node.start_processes(needs_gpu, 2)  # type: ignore[arg-type]  # pyright: ignore  # a setup that needs arguments
+    await node.start_processes(plain_setup)  # type: ignore[call-arg]  # pyright: ignore  # no count of processes
+
+
+def blocking_child_processes(node: sync.Node) -> None:
+    children = node.start_processes(plain_setup, 2)
+    assert_type(children, sync.Processes)
+    assert_type(children.nodes, list[NodeId])
+    children.close()
+    node.start_processes(async_setup, 2)
+    node.start_processes(partial(needs_gpu, gpu=0), 1)
+    node.start_processes(blocking_setup, 2)  # type: ignore[arg-type]  # pyright: ignore  # a child's node is async
