@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from tests.integration.children import ending_app
-from tests.integration.children.family import WAIT, is_running, running
+from tests.integration.children.family import WAIT, is_running, run, running
 from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.slow
@@ -99,3 +99,29 @@ async def test_a_kill_of_the_nursery_and_the_parent(tmp_path):
         program.nursery.kill()
         program.process.kill()
         assert await program.ended() == -signal.SIGKILL
+
+
+QUIET_PROGRAM = """
+import asyncio, atexit, time
+from clusterkit import Node
+
+def finish():
+    time.sleep(0.3)
+    print("finished")
+
+def serve(node):
+    atexit.register(finish)
+
+async def main():
+    async with Node("shop") as node:
+        await node.start_processes(serve, 1)
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+def test_a_child_runs_its_exit_functions_in_a_program_without_log_handlers(tmp_path):
+    (tmp_path / "quiet.py").write_text(QUIET_PROGRAM)
+    code, output = run(tmp_path, "quiet.py")
+    assert (code, "finished" in output, "killed" in output) == (0, True, False), output
