@@ -317,7 +317,7 @@ async def test_blocks_that_wait_for_their_own_pool_fail_and_name_the_mistake(acc
     async def nested():
         async with pool.acquire():
             await asyncio.sleep(0)
-            await asyncio.gather(pool.call(Worker.work, 1))
+            await pool.call(Worker.work, 1)
 
     async with SimCluster(2) as sim:
         await serve(sim, "b")
@@ -335,13 +335,19 @@ async def test_a_block_that_calls_its_pool_ends_although_a_stuck_actor_is_free()
             assert await seconds_to_fail(pool_of(sim).call(Worker.work, 1), "a block of acquire") < 40
 
 
-async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works():
+@pytest.mark.parametrize("work", ["short calls", "a long call", "no call"])
+async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works(work):
     async with SimCluster(2) as sim:
         await serve(sim, "b")
         async with pool_of(sim).acquire() as ref:
             later = await soon(pool_of(sim).call(Worker.work, 1))
-            for _ in range(20):
-                await ref.call(Worker.work, 0, 4)
+            if work == "short calls":
+                for _ in range(20):
+                    await ref.call(Worker.work, 0, 4)
+            elif work == "a long call":
+                await ref.call(Worker.long, 80)
+            else:
+                await asyncio.sleep(80)  # as while it reads a stream
         assert await later == "b"
 
 
