@@ -6,6 +6,8 @@ from functools import partial
 import pytest
 
 from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline
+from clusterkit.gossip.members import PARENT_KEY
+from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.registry.pool_waits import SERVICE
@@ -251,6 +253,39 @@ async def test_an_unreadable_request_is_refused(sent):
     async with SimCluster(2) as sim:
         with pytest.raises(TypeError, match="cannot read"):
             await sim["a"].kernel.call(Address(sim["b"].id, SERVICE), *sent, {}, 5)
+
+
+# -- a child that computes on its event loop
+
+
+async def serve_as_child(sim, name):
+    sim[name].ring.own_metadata.put_all({PARENT_KEY: str(sim["a"].id), STALL_KEY: 300})
+    await serve(sim, name)
+    assert await pool_of(sim).call(Worker.work, 0) == name
+
+
+@pytest.mark.parametrize(("seconds", "is_answered"), [(4.4, True), (5.6, False)])
+async def test_a_call_has_its_timeout_from_when_a_silent_child_answers(seconds, is_answered):
+    async with SimCluster(5) as sim:
+        await serve_as_child(sim, "e")
+        sim.pause("e")
+        called = asyncio.gather(pool_of(sim).call(Worker.work, 1, seconds), return_exceptions=True)
+        await asyncio.sleep(14)  # as for one call of each of the other three nodes
+        sim.resume("e")
+        [outcome] = await called
+        assert outcome == "e" if is_answered else type(outcome) is CallTimeout
+
+
+@pytest.mark.parametrize(("callers", "limit", "expected"), [(1, 100, 5), (4, 100, 20), (4, 7, 7)])
+async def test_a_child_that_stays_silent_gets_one_timeout_for_each_calling_node(callers, limit, expected):
+    async with SimCluster(callers + 1) as sim:
+        await serve_as_child(sim, "b")
+        sim.pause("b")
+        began = now()
+        with deadline(limit), pytest.raises(CallTimeout):
+            await pool_of(sim).call(Worker.work, 1)
+        assert round(now() - began) == expected
+        sim.resume("b")
 
 
 # -- actors that cannot take a call
