@@ -1,11 +1,15 @@
 """Several nodes share a pool's actors, and some of these are stuck, old or gone. `test_pool_law.py` adds load."""
 
 import asyncio
+import threading
 from functools import partial
 
 import pytest
 
 from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline
+from clusterkit.actors.running import message_loop
+from clusterkit.gossip.members import PARENT_KEY
+from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.registry.pool_waits import SERVICE
@@ -253,6 +257,60 @@ async def test_an_unreadable_request_is_refused(sent):
             await sim["a"].kernel.call(Address(sim["b"].id, SERVICE), *sent, {}, 5)
 
 
+# -- a child that computes on its event loop
+
+
+async def serve_as_child(sim, name):
+    sim[name].ring.own_metadata.put_all({PARENT_KEY: str(sim["a"].id), STALL_KEY: 300})
+    await serve(sim, name)
+    assert await pool_of(sim).call(Worker.work, 0) == name
+
+
+@pytest.mark.parametrize(("seconds", "is_answered"), [(4.4, True), (5.6, False)])
+async def test_a_call_has_its_timeout_from_when_a_silent_child_answers(seconds, is_answered):
+    async with SimCluster(5) as sim:
+        await serve_as_child(sim, "e")
+        sim.pause("e")
+        called = asyncio.gather(pool_of(sim).call(Worker.work, 1, seconds), return_exceptions=True)
+        await asyncio.sleep(14)  # as for one call of each of the other three nodes
+        sim.resume("e")
+        [outcome] = await called
+        assert outcome == "e" if is_answered else type(outcome) is CallTimeout
+
+
+@pytest.mark.parametrize(("callers", "limit", "expected"), [(1, 100, 5), (4, 100, 20), (4, 7, 7)])
+async def test_a_child_that_stays_silent_gets_one_timeout_for_each_calling_node(callers, limit, expected):
+    async with SimCluster(callers + 1) as sim:
+        await serve_as_child(sim, "b")
+        sim.pause("b")
+        began = now()
+        with deadline(limit), pytest.raises(CallTimeout):
+            await pool_of(sim).call(Worker.work, 1)
+        assert round(now() - began) == expected
+        sim.resume("b")
+
+
+class WorkerWithTasks(Worker):
+    @call(concurrent=True)
+    async def ping(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize("kind", [Worker, WorkerWithTasks])
+@pytest.mark.parametrize(
+    ("is_child", "seconds", "pause"), [(True, 3, 0.03), (True, 100, 0.25), (True, 0.2, 0), (False, 3, 0)]
+)
+async def test_an_actor_in_a_child_pauses_after_a_long_turn(monkeypatch, kind, is_child, seconds, pause):
+    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
+    if is_child:
+        flag.set()
+    async with SimCluster(1) as sim:
+        await serve(sim, "a", kind=kind)
+        began = now()
+        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, seconds) for _ in range(3)))
+        assert now() - began == pytest.approx(3 * seconds + 2 * pause, abs=0.005)
+
+
 # -- actors that cannot take a call
 
 
@@ -317,7 +375,7 @@ async def test_blocks_that_wait_for_their_own_pool_fail_and_name_the_mistake(acc
     async def nested():
         async with pool.acquire():
             await asyncio.sleep(0)
-            await asyncio.gather(pool.call(Worker.work, 1))
+            await pool.call(Worker.work, 1)
 
     async with SimCluster(2) as sim:
         await serve(sim, "b")
@@ -335,13 +393,19 @@ async def test_a_block_that_calls_its_pool_ends_although_a_stuck_actor_is_free()
             assert await seconds_to_fail(pool_of(sim).call(Worker.work, 1), "a block of acquire") < 40
 
 
-async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works():
+@pytest.mark.parametrize("work", ["short calls", "a long call", "no call"])
+async def test_a_task_of_a_block_waits_for_the_pool_while_the_block_works(work):
     async with SimCluster(2) as sim:
         await serve(sim, "b")
         async with pool_of(sim).acquire() as ref:
             later = await soon(pool_of(sim).call(Worker.work, 1))
-            for _ in range(20):
-                await ref.call(Worker.work, 0, 4)
+            if work == "short calls":
+                for _ in range(20):
+                    await ref.call(Worker.work, 0, 4)
+            elif work == "a long call":
+                await ref.call(Worker.long, 80)
+            else:
+                await asyncio.sleep(80)  # as while it reads a stream
         assert await later == "b"
 
 
