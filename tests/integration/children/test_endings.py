@@ -102,10 +102,11 @@ async def test_a_kill_of_the_nursery_and_the_parent(tmp_path):
 
 
 QUIET_PROGRAM = """
-import asyncio, atexit, time
+import asyncio, atexit, gc, time
 from clusterkit import Node
 
 def finish():
+    gc.collect()
     time.sleep(0.3)
     print("finished")
 
