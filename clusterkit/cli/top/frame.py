@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from clusterkit.admin.children import under_parents
 from clusterkit.admin.replies import LinkRow, MemberRow, Ping, PoolRow
 from clusterkit.cli.ask.event_lines import as_json
 from clusterkit.cli.ask.follow import Event
@@ -70,7 +71,7 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
     if before is not None and before.ping["incarnation"] != after.ping["incarnation"]:
         before = None
     seconds = after.at - before.at if before is not None else 0.0
-    members = [addressed(member) for member in after.members]
+    members = [addressed(member) for member in under_parents(after.members)]
     links = _with_rates(before.links if before else (), after.links, "name", _LINK_RATES, seconds)
     actors = _with_rates(before.actors if before else (), after.actors, "serial", _ACTOR_RATES, seconds)
     return Frame(

@@ -1,6 +1,7 @@
 """Draw a frame of `clusterkit top` as stacked tables, truncated to the height of the screen."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from rich.console import Group, RenderableType
@@ -8,6 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from clusterkit.cli.ask.event_lines import as_line
+from clusterkit.cli.commands.ring import starred
 from clusterkit.cli.top.frame import Frame, Row, allot, lasting, short
 from clusterkit.core.text import one_line
 
@@ -20,7 +22,7 @@ Cells = Callable[[Row], tuple[Text, ...]]
 def draw(frame: Frame, height: int | None, note: str = "") -> Group:
     """Draw a frame in at most ``height`` lines, or in full if ``height`` is None. ``note`` is an error to show."""
     tables: list[tuple[Sequence[Any], tuple[str, ...], Cells]] = [
-        (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), _member),
+        (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), partial(_member, frame)),
         (frame.pools, ("POOL", "CALLER", "WAITING"), _pool),
         (frame.shown_actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),
         (frame.links, ("LINK", "ROLE", "STATE", "OUT/S", "IN/S", "QUEUE", "UNACKED"), _link),
@@ -76,9 +78,9 @@ def _queue(count: int | None, limit: int = 0) -> Text:
     return Text(short(count), "bold red" if almost_full else "yellow" if count else "")
 
 
-def _member(row: Row) -> tuple[Text, ...]:
+def _member(frame: Frame, row: Row) -> tuple[Text, ...]:
     return (
-        _text(f"{row['name']} *" if row["self"] else row["name"], "bold" if row["self"] else ""),
+        _text(starred(row, frame.members), "bold" if row["self"] else ""),
         _text(row["address"]),
         _state(row["state"]),
         Text("-" if row["share"] is None else f"{row['share']:.1%}"),

@@ -31,7 +31,10 @@ function troubles({ cluster, health }) {
   const rows = health.data?.rows ?? [];
   const failing = rows.filter((row) => row.state === "fail");
   // The members are read more often than the status, so a death is shown before the status knows of it.
-  const absent = cluster.data.members.filter((member) => member.state !== "alive");
+  // A suspect child is probably computing, which is no failure (rule 7 for children).
+  const absent = cluster.data.members.filter(
+    ({ state, parent }) => state !== "alive" && !(parent && state === "suspect"),
+  );
   if (absent.length) {
     const problems = absent.map(({ name: node, state, since, why }) => ({
       node,

@@ -13,6 +13,17 @@ import { ACTOR_STORE, holders, rolesOf } from "./stores.js";
 const RANKS = { fail: 0, warn: 1, ok: 2 };
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
+/** Return each member together with its children. A child whose parent is not listed is a family of its own. */
+function familiesOf(members) {
+  const families = new Map(members.filter((member) => !member.parent).map((member) => [member.name, [member]]));
+  const orphans = [];
+  for (const child of members.filter((member) => member.parent)) {
+    if (families.has(child.parent)) families.get(child.parent).push({ ...child, isNested: true });
+    else orphans.push([child]);
+  }
+  return [...families.values(), ...orphans];
+}
+
 /** List where a searched key is: in stores, as an actor, and on the hash ring itself. */
 function placesOf(found, key) {
   const places = found.places.map((place) => {
@@ -56,7 +67,7 @@ function ringCard(members, data, page) {
     "Hash ring",
     finder("Find a key", "search", {}, "key", key),
     members.length
-      ? ring(members, chosen?.roles.size ? chosen.roles : null, [`${up}/${members.length}`, "members up"])
+      ? ring(familiesOf(members).flat(), chosen?.roles.size ? chosen.roles : null, [`${up}/${members.length}`, "members up"])
       : empty("This node is not in a ring."),
     found
       ? searchResult(found, places, chosen, page)
@@ -67,8 +78,15 @@ function ringCard(members, data, page) {
 function membersCard(members, { figures }) {
   const figure = (member, field) => (member.state === "alive" ? figures.data?.[member.name]?.[field] : null);
   const address = ({ host, port }) => (host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`);
+  const who = (member) =>
+    h(
+      "div",
+      { class: member.isNested && "child" },
+      h("strong", name(member.name)),
+      h("small", address(member), member.parent && [", child of ", name(member.parent)]),
+    );
   const columns = [
-    ["Member", (member) => [h("strong", name(member.name)), h("small", address(member))]],
+    ["Member", who],
     [
       "State",
       (member) =>
@@ -80,7 +98,10 @@ function membersCard(members, { figures }) {
     ["CPU", (member) => percent(figure(member, "cpu")), "number wide"],
     ["Memory", (member) => bytes(figure(member, "memory") || null), "number wide"],
   ];
-  const worstFirst = [...members].sort((a, b) => RANKS[a.tone] - RANKS[b.tone]);
+  const rank = (family) => Math.min(...family.map((member) => RANKS[member.tone]));
+  const worstFirst = familiesOf(members)
+    .sort((a, b) => rank(a) - rank(b))
+    .flat();
   const alive = members.filter((member) => member.state === "alive");
   const reporting = alive.filter((member) => figures.data?.[member.name]).length;
   const isPartial = figures.data && reporting < alive.length;
