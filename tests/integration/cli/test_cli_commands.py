@@ -262,6 +262,14 @@ def test_actors_lists_the_actors_of_a_node(nodes: Nodes) -> None:
     assert any(line.split()[1:3] == ["clerk", "Clerk"] for line in lines)
 
 
+def test_actors_names_the_member_to_a_person_only(nodes: Nodes) -> None:
+    assert "the actors of alpha" in on_terminal(nodes[0], "actors").lines[-1]
+    assert "the actors of bravo" in on_terminal(nodes[0], "-d", "bravo", "actors").lines[-1]
+    assert "the actors of" not in on_terminal(nodes[0], "--output", "json", "actors").out
+    table = asked(nodes[0], "--output", "table", "actors")
+    assert (table.lines[-1].split()[1:], table.err) == (["actors"], "")
+
+
 def test_call_prints_the_reply_of_an_actor(nodes: Nodes) -> None:
     a = nodes[0]
     assert asked(a, "call", "charlie", "clerk", "name").data == "charlie"
