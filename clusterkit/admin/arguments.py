@@ -8,8 +8,6 @@ from typing import Any
 
 from clusterkit.errors import ConfigError
 
-Answer = dict[str, Any]
-
 MAX_NAMES = 1_024
 """The maximum number of nodes in one command."""
 _SHOWN = 60  # characters of an invalid value to show

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Mapping
 from math import isfinite
 from typing import Any, Final, NamedTuple
 
-from clusterkit.admin.arguments import Answer, show
+from clusterkit.admin.arguments import show
 from clusterkit.errors import ConfigError, MailboxFull, UsageError
 from clusterkit.runtime import entropy, now
 from clusterkit.store.backup.archive import Block, pack_block, unpack_block
@@ -37,7 +37,7 @@ class BackupCommands:
         self._stores = stores
         self._exports: dict[int, _Export] = {}  # exports that are waiting for their next request
 
-    async def export(self, export: Any) -> Answer:
+    async def export(self, export: Any) -> dict[str, Any]:
         """Return the next block of the export whose number is ``export``, together with that number.
 
         If ``export`` is None, start a new export and return its first block.
@@ -58,11 +58,8 @@ class BackupCommands:
             self._exports[export] = _Export(blocks, now())
         return {"export": export, "block": pack_block(block)}
 
-    async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> Answer:
-        """Raise an error if this cluster cannot import an archive, and otherwise return `Accepted` as a dict.
-
-        Raises an error if the cluster cannot.
-        """
+    async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> dict[str, Any]:
+        """Raise an error if this cluster cannot import an archive, and otherwise return `Accepted` as a dict."""
         if not (isinstance(stores, list) and all(isinstance(pair, list) and len(pair) == 2 for pair in stores)):
             raise ConfigError(f"stores is {show(stores)}: it must be a list of [name, replica count] pairs")
         if not isinstance(largest, int):
@@ -70,7 +67,7 @@ class BackupCommands:
         pairs = [(name, copies) for name, copies in stores]
         return (await self._stores.backup_target.check(pairs, largest, needs_locks=bool(needs_locks)))._asdict()
 
-    async def import_block(self, block: Any, created: Any, keep_existing: Any, locks: Any) -> Answer:
+    async def import_block(self, block: Any, created: Any, keep_existing: Any, locks: Any) -> dict[str, Any]:
         """Write one block of an archive to the stores, and return the result of the write as a dict."""
         if not (isinstance(created, float) and isfinite(created)):
             raise ConfigError(f"created is {show(created)}: it must be a Unix time")
@@ -81,7 +78,7 @@ class BackupCommands:
         target = self._stores.backup_target
         return (await target.write(rows, created, keep_existing=bool(keep_existing), locks=bool(locks)))._asdict()
 
-    async def import_finish(self, stores: Any) -> Answer:
+    async def import_finish(self, stores: Any) -> dict[str, None]:
         """Finish an import."""
         if not (isinstance(stores, list) and all(isinstance(name, str) for name in stores)):
             raise ConfigError(f"stores is {show(stores)}: it must be a list of names")

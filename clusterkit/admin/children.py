@@ -5,15 +5,14 @@ never a failure (rule 7 for children). Its parent replaces a child that hangs.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-if TYPE_CHECKING:
-    from clusterkit.admin.replies import MemberState
+from clusterkit.admin.replies.ring import MemberState
 
-M = TypeVar("M", bound="MemberState")
+M = TypeVar("M", bound=MemberState)
 
 
-def is_busy_child(member: "MemberState", *, is_silent: bool) -> bool:
+def is_busy_child(member: MemberState, *, is_silent: bool) -> bool:
     """Return whether a member is a child that seems to compute: it is suspect, or it is alive and has not answered."""
     return "parent" in member and (member["state"] == "suspect" or (member["state"] == "alive" and is_silent))
 
@@ -26,10 +25,14 @@ def under_parents(members: Sequence[M]) -> list[M]:
     ['c', 'b', 'd', 'a']
     """
     places = {member["name"]: place for place, member in enumerate(members) if "parent" not in member}
-    return sorted(members, key=lambda one: (places.get(one.get("parent", one["name"]), len(members)), "parent" in one))
+
+    def order(member: MemberState) -> tuple[int, bool]:
+        return places.get(member.get("parent", member["name"]), len(members)), "parent" in member
+
+    return sorted(members, key=order)
 
 
-def listed_name(member: "MemberState", members: Sequence["MemberState"]) -> str:
+def listed_name(member: MemberState, members: Sequence[MemberState]) -> str:
     """Return the name of a member for a table in the order of `under_parents`.
 
     A child has a dash before its name. If its parent is not among ``members``, the parent's name follows instead.

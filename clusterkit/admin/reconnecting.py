@@ -1,16 +1,32 @@
 """An admin client that outlives its connections, for the dashboard and for the commands that follow a node."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 from clusterkit.admin.client import AdminClient
+from clusterkit.config import Config
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.transport.racing import connect_first
+from clusterkit.transport.tls import TLS
 
-Candidate = Mapping[str, Any]
-"""The arguments of an `AdminClient` for one node."""
+
+class ClientOptions(TypedDict, total=False):
+    """The arguments of an `AdminClient` that have a default."""
+
+    tls: TLS | None
+    expect: str | None
+    config: Config
+
+
+class Candidate(ClientOptions):
+    """The arguments of an `AdminClient` for one node."""
+
+    host: str
+    port: int
+    cookie: Any
+    """A cookie, or the keys that `clusterkit.wire.proof.prepare_cookies` has made of cookies."""
 
 
 class _Dialled(NamedTuple):
@@ -26,7 +42,7 @@ class ReconnectingClient:
 
     def __init__(self) -> None:
         self.client: AdminClient | None = None
-        self.candidate: Candidate = {}
+        self.candidate: Candidate | None = None
         """The arguments of the last client that connected."""
         self.failures: list[tuple[str, OSError | ClusterError]] = []
         """The addresses at which the last `connect` has failed, with their errors."""

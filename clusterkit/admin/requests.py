@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, cast
 
-from clusterkit.admin.replies import PoolRow, RingView, RingViews
+from clusterkit.admin.replies.actors import PoolRow
+from clusterkit.admin.replies.ring import RingView, RingViews, ViewPair
 from clusterkit.admin.ring import member_named
 from clusterkit.admin.views import describe_node, describe_view
 from clusterkit.core.identity import NodeId
@@ -102,7 +103,7 @@ class Others:
             checked["views"] = fold(views, whole=whole)
         return checked
 
-    async def diff(self, name: str) -> dict[str, Any]:
+    async def diff(self, name: str) -> ViewPair:
         """Return the views of this node and of another member; raises `UnknownNode`, `CallError`."""
         there = await self.ask(member_named(self._ring, name), "view")
         return {"here": describe_view(self._kernel, self._ring), "there": there}

@@ -9,11 +9,12 @@
 ``every``, a schedule that is not saved yet is created.
 """
 
+from collections.abc import Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from clusterkit.admin.arguments import checked_count, checked_text, show
-from clusterkit.admin.replies import JobsReply
+from clusterkit.admin.replies.jobs import JobOptions, JobsReply, ScheduleRow
 from clusterkit.errors import ConfigError, UnknownSchedule, UsageError
 from clusterkit.jobs.model.cron_rules import misleading_step
 from clusterkit.values.payload import encode
@@ -26,7 +27,7 @@ SCHEDULE_COMMANDS = ("schedules", "schedule", "unschedule")
 _MAX_ROWS = 1_000
 
 
-async def answer_schedules(jobs: "JobQueue", command: str, options: dict[str, Any], room: int) -> JobsReply:
+async def answer_schedules(jobs: "JobQueue", command: str, options: JobOptions, room: int) -> JobsReply:
     """Answer one request. A list of schedules takes at most ``room`` bytes.
 
     Raises `ConfigError`, `UsageError`, `UnknownSchedule` and `NoQuorum`.
@@ -87,17 +88,18 @@ def _problem_with_arguments(jobs: "JobQueue", changes: dict[str, Any]) -> str | 
     return None
 
 
-async def _list(jobs: "JobQueue", options: dict[str, Any], room: int) -> JobsReply:
+async def _list(jobs: "JobQueue", options: JobOptions, room: int) -> JobsReply:
     limit = checked_count(options.get("limit", _MAX_ROWS), "limit", _MAX_ROWS)
     prefix, after = options.get("prefix") or "", options.get("after") or ""
     found, rows = await jobs.schedules(prefix, job=options.get("name"), after=after, limit=limit + 1), []
     for info in found[:limit]:
-        row = {field: value for field, value in _fields(info).items() if field not in ("args", "kwargs")}
+        row = _fields(info, omitted=("args", "kwargs"))
         if (room := room - len(encode(row))) < 0:
             break
         rows.append(row)
     return {"schedules": rows, "more": len(found) > len(rows)}
 
 
-def _fields(info: "ScheduleInfo") -> dict[str, Any]:
-    return asdict(info) | {"next_at": info.next_at and info.next_at.timestamp()}
+def _fields(info: "ScheduleInfo", omitted: Sequence[str] = ()) -> ScheduleRow:
+    fields = asdict(info) | {"next_at": info.next_at and info.next_at.timestamp()}
+    return cast("ScheduleRow", {field: value for field, value in fields.items() if field not in omitted})

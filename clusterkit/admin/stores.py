@@ -10,9 +10,9 @@ from dataclasses import asdict
 from typing import Any, Final, cast
 
 from clusterkit.admin import backups
-from clusterkit.admin.arguments import Answer, checked_text, checked_wait, show
+from clusterkit.admin.arguments import checked_text, checked_wait, show
 from clusterkit.admin.polling import MAX_WAIT, Items, PolledStreams, StreamItem
-from clusterkit.admin.replies import StoreItem, StorePage, WatchPage
+from clusterkit.admin.replies.stores import ReplicaReport, StoreItem, StoreNames, StorePage, WatchEvent, WatchPage
 from clusterkit.errors import ConfigError, TooManyWatches
 from clusterkit.keyed.state.storage import has_only_receipts
 from clusterkit.runtime import now
@@ -59,7 +59,7 @@ class StoreCommands:
         self._room = message_limit // 2
         self._watches = PolledStreams("watch", "watches", TooManyWatches, self._room)
 
-    async def run(self, command: str, name: str, options: Mapping[str, Any], timeout: float) -> Answer:
+    async def run(self, command: str, name: str, options: Mapping[str, Any], timeout: float) -> Mapping[str, Any]:
         """Run a command on a store. Raises `ConfigError` or the store's own error."""
         known = OPTIONS.get(checked_text(command, "command"))
         if known is None:
@@ -73,15 +73,16 @@ class StoreCommands:
             return await self._status(timeout * _COUNTING if command == "status" else 0.0)
         if command in ("create", "plan", "recover", "acknowledge"):
             return await self._operate(command, given, timeout)
-        if command in backups.OPTIONS:
-            return cast("Answer", await getattr(self._backups, command)(**given))
         if command == "names":
             return await self._names(timeout)
-        store = self._stores.find(name, options.get("copies"), timeout)
-        answer: Answer = await getattr(self, f"_{command}")(store, **given)
+        if command in backups.OPTIONS:
+            work = getattr(self._backups, command)(**given)
+        else:
+            work = getattr(self, f"_{command}")(self._stores.find(name, options.get("copies"), timeout), **given)
+        answer: Mapping[str, Any] = await work
         return answer
 
-    async def _status(self, seconds: float) -> Answer:
+    async def _status(self, seconds: float) -> ReplicaReport:
         """Return the state of the replicas. The keys of a database are counted for at most ``seconds``."""
         backend = self._stores.backend if self._stores.is_used else None
         if isinstance(backend, DatabaseBackend):
@@ -89,7 +90,7 @@ class StoreCommands:
         else:
             status, is_counted = await self._stores.status(), True
         losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
-        answer = {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
+        answer = cast("ReplicaReport", {"used": self._stores.is_used} | asdict(status) | {"losses": losses})
         if isinstance(backend, RingBackend) and status.may_fail is not None:
             answer["should_survive"] = backend.failures_to_survive()
         if isinstance(backend, RingBackend) and backend.has_left(status.waiting_for):
@@ -98,7 +99,7 @@ class StoreCommands:
             answer["failed"] = failed
         return answer if is_counted else answer | {"more_keys": True}
 
-    async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Answer:
+    async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Mapping[str, Any]:
         """Run a command that concerns the replicas of all stores."""
         if command == "create":
             backend = self._stores.backend
@@ -118,7 +119,7 @@ class StoreCommands:
         )
         return {}
 
-    async def _names(self, timeout: float) -> Answer:
+    async def _names(self, timeout: float) -> StoreNames:
         found = await self._stores.names(timeout=timeout) if self._stores.may_have_data else []
         return {"stores": [{"name": name, "copies": copies} for name, copies in found]}
 
@@ -133,10 +134,10 @@ class StoreCommands:
             "siblings": list(item.siblings),
         }
 
-    async def _put(self, store: Store, key: Any, value: Any, ttl: Any, version: Any) -> Answer:
+    async def _put(self, store: Store, key: Any, value: Any, ttl: Any, version: Any) -> dict[str, str]:
         return {"version": await store.put(key, value, ttl=ttl, version=version)}
 
-    async def _delete(self, store: Store, key: Any, version: Any) -> Answer:
+    async def _delete(self, store: Store, key: Any, version: Any) -> dict[str, None]:
         await store.delete(key, version=version)
         return {}
 
@@ -158,7 +159,7 @@ class StoreCommands:
     async def _watch(self, store: Store, prefix: Any, watch: Any, wait: Any) -> WatchPage:
         """Return the next events of the watch with this number. Start a new watch if the number is unknown."""
         wait = checked_wait(MAX_WAIT if wait is None else wait, "wait", MAX_WAIT)
-        events: list[Answer] = []
+        events: list[WatchEvent] = []
         if watch not in self._watches:
             events = [describe_event(Resynced())] if watch is not None else []
             watch = await self._watches.open(_events_of(store.watch(prefix or "")))
@@ -180,11 +181,11 @@ async def _events_of(changes: RingWatch) -> Items:
             yield StreamItem(event := describe_event(change), len(encode(event)), can_wait=not is_synced)
 
 
-def describe_event(event: StoreEvent) -> Answer:
+def describe_event(event: StoreEvent) -> WatchEvent:
     """Describe an event of a watch.
 
     >>> from clusterkit import KeyDeleted
     >>> describe_event(KeyDeleted("ada"))
     {'type': 'KeyDeleted', 'key': 'ada', 'expired': False}
     """
-    return {"type": type(event).__name__} | asdict(event)
+    return cast("WatchEvent", {"type": type(event).__name__} | asdict(event))

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from clusterkit.admin.overview import bound_of
-from clusterkit.admin.replies import PulseReport
+from clusterkit.admin.replies.status import PulseReport
 
 SPAN = 300.0
 """The seconds that the charts cover."""

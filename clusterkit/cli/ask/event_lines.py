@@ -10,7 +10,8 @@ from typing import Any
 
 import click
 
-from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED, Event
+from clusterkit.admin.replies.ring import Event
+from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import one_line
 

@@ -12,16 +12,18 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
+from clusterkit.admin.replies.ring import Event
+from clusterkit.admin.replies.stores import WatchEvent
+from clusterkit.admin.replies.topics import MessageRow
 from clusterkit.cli.ask.event_lines import as_json, as_line
 from clusterkit.cli.ask.follow import (
     CONNECTED,
     DISCONNECTED,
     MISSED,
-    Event,
     ReconnectingSession,
     closing,
     follow,
@@ -31,6 +33,8 @@ from clusterkit.cli.ask.output import to_json, wants_json
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.runtime import Tasks
+
+E = TypeVar("E", bound=Event | WatchEvent | MessageRow)
 
 _CONNECTION_EVENTS = (CONNECTED, DISCONNECTED, MISSED)
 """Events about the connection. They are not counted, and a filter moves them to stderr instead of hiding them."""
@@ -110,11 +114,11 @@ def run_stream(settings: Settings, read: Callable[[ReconnectingSession], Corouti
 
 
 def counting(
-    settings: Settings, shown: Callable[[Event], str], count: int | None, counted: Sequence[str]
-) -> Callable[[Event], None]:
+    settings: Settings, shown: Callable[[E], str], count: int | None, counted: Sequence[str]
+) -> Callable[[E], None]:
     """Return a function that prints an event, and raises `Enough` after ``count`` events of ``counted`` types."""
 
-    def show(event: Event) -> None:
+    def show(event: E) -> None:
         nonlocal count
         click.echo(to_json(event) if settings.speaks_json else shown(event))
         if count is not None and event["type"] in counted:

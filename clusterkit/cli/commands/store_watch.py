@@ -7,6 +7,7 @@ to stderr and the watch restarts with `Resynced`. The command exits as soon as t
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from clusterkit.admin.replies.stores import WatchEvent
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.follow import ReconnectingSession, reconnect
 from clusterkit.cli.ask.output import print_failure, short_json, wants_json
@@ -28,7 +29,7 @@ def watch_store(settings: Settings, store: str, options: Mapping[str, Any], coun
 
 
 async def _follow(
-    connection: ReconnectingSession, store: str, options: Mapping[str, Any], show: Callable[[Mapping[str, Any]], None]
+    connection: ReconnectingSession, store: str, options: Mapping[str, Any], show: Callable[[WatchEvent], None]
 ) -> None:
     """Show each event. A connection failure is fatal only for the first request."""
     asked = {**options, "wait": _WAIT}
@@ -47,7 +48,7 @@ async def _follow(
             show(event)
 
 
-def as_line(event: Mapping[str, Any]) -> str:
+def as_line(event: WatchEvent) -> str:
     """Format an event as a line.
 
     >>> as_line({"type": "KeyPut", "key": "ada", "value": {"pears": 2}, "version": "1"})

@@ -6,7 +6,7 @@ import signal
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import ClassVar, TypedDict
 
 from clusterkit.actors.gen_server import GenServer, NoReply
 from clusterkit.actors.handlers import call
@@ -19,6 +19,14 @@ SHOP = "shop"
 _TOPIC = "announcements"
 
 
+class CartReply(TypedDict):
+    """The items of a cart, and the node and the process that it runs in."""
+
+    items: dict[str, int]
+    node: str
+    pid: int
+
+
 class Cart(GenServer):
     """One customer's cart. It runs on whichever node owns the customer's key, and its fields are saved."""
 
@@ -26,13 +34,13 @@ class Cart(GenServer):
     held: ClassVar[int] = 0  # the calls that wait for this process to be killed
 
     @call
-    async def add(self, item: str) -> dict[str, Any]:
+    async def add(self, item: str) -> CartReply:
         """Add an item, and describe the cart."""
         self.items[item] = self.items.get(item, 0) + 1
         return await self.show()
 
     @call
-    async def add_slowly(self, item: str, victim: int) -> dict[str, Any]:
+    async def add_slowly(self, item: str, victim: int) -> CartReply:
         """Add an item. In the process with the id ``victim``, never finish."""
         cart = await self.add(item)
         if os.getpid() == victim:
@@ -41,7 +49,7 @@ class Cart(GenServer):
         return cart
 
     @call
-    async def show(self) -> dict[str, Any]:
+    async def show(self) -> CartReply:
         """Return the items, and the node and process that the cart runs in."""
         return {"items": dict(self.items), "node": self.node.id.name, "pid": os.getpid()}
 
@@ -65,18 +73,18 @@ class Shop(GenServer):
         return [owner.name if owner else None for owner in map(self._carts.owner, customers)]
 
     @call
-    async def add(self, customers: list[str], item: str, timeout: float) -> list[dict[str, Any]]:
+    async def add(self, customers: list[str], item: str, timeout: float) -> list[CartReply]:
         """Add ``item`` to each customer's cart, on whichever node the cart runs, and return the carts' replies."""
         carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
 
     @call
-    async def add_once(self, customer: str, item: str, victim: int, timeout: float) -> dict[str, Any]:
+    async def add_once(self, customer: str, item: str, victim: int, timeout: float) -> CartReply:
         """Add ``item`` to a cart with a call that is retried until it is answered, and return the reply."""
         return await self._carts.idempotent().with_(timeout=timeout)[customer].add_slowly(item, victim)
 
     @call
-    async def show(self, customers: list[str], timeout: float) -> list[dict[str, Any]]:
+    async def show(self, customers: list[str], timeout: float) -> list[CartReply]:
         """Describe each customer's cart, wherever it runs."""
         carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].show() for customer in customers))

@@ -11,7 +11,9 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
+from clusterkit.admin.replies.actors import CallReport
 from clusterkit.cli.ask.tables import counted
+from clusterkit.cli.demo.app import CartReply
 from clusterkit.cli.demo.cluster import REPLICAS, DemoCluster, together
 from clusterkit.cli.demo.process import Broken, NodeProcess
 from clusterkit.cli.demo.show import Show
@@ -223,7 +225,7 @@ class Play:
     async def _check_carts(self, via: NodeProcess, customers: Sequence[str]) -> None:
         self._compare(customers, await self._cluster.call(via, "show", customers, self._cluster.timeout))
 
-    def _compare(self, customers: Sequence[str], carts: Sequence[Mapping[str, Any]]) -> None:
+    def _compare(self, customers: Sequence[str], carts: Sequence[CartReply]) -> None:
         """Check that each cart has the expected items and replied from a running node, and record that node."""
         processes = {(node.name, node.pid) for node in self._cluster.running}
         for customer, cart in zip(customers, carts, strict=True):
@@ -251,7 +253,7 @@ class Play:
         return [node for node, ran in replies.items() if ran], file.read_text().split()
 
 
-def _check_node_down(reply: Mapping[str, Any], *, executed: str) -> None:
+def _check_node_down(reply: CallReport, *, executed: str) -> None:
     if (reply.get("error"), reply.get("executed")) != ("NodeDown", executed):
         raise Broken(f"a call to a dead node should raise NodeDown with executed={executed!r}, but returned {reply}")
 

@@ -1,9 +1,8 @@
 """``clusterkit demo --dashboard``: keep the demo's cluster running, and restart each process that the user kills."""
 
 import asyncio
-from collections.abc import Mapping
-from typing import Any
 
+from clusterkit.admin.reconnecting import Candidate
 from clusterkit.cli.demo.cluster import DemoCluster, together
 from clusterkit.cli.demo.process import NodeProcess
 from clusterkit.cli.run.dashboard import serving
@@ -19,7 +18,7 @@ _PERIOD = 10.0  # seconds for which the messages lost in a crash keep the verdic
 async def run_sandbox(cluster: DemoCluster, cookie: str) -> None:
     """Start the cluster and its dashboard, and keep both running until cancelled. Raises `Broken`."""
 
-    async def find() -> list[Mapping[str, Any]]:
+    async def find() -> list[Candidate]:
         return [{"host": node.host, "port": node.port, "cookie": cookie} for node in cluster.running]
 
     say(f"clusterkit demo: a shop on {len(cluster.nodes)} processes, under light load.")

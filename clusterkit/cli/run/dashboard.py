@@ -5,14 +5,14 @@ because browsers do not keep cookies apart by port.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from hmac import compare_digest
-from typing import Any
 
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from clusterkit.admin.reconnecting import Candidate
 from clusterkit.cli.ask.failure import ExitCode, Failure, starting
 from clusterkit.cli.ask.output import print_answer
 from clusterkit.cli.ask.request import Target, ask
@@ -44,7 +44,7 @@ def run_dashboard(settings: Settings, host: str, port: int, period: float, *, al
 
     status = StatusSettings(settings.target_options(), period)
 
-    async def candidates() -> list[Mapping[str, Any]]:
+    async def candidates() -> list[Candidate]:
         try:
             return [first if find is None else await find()]
         except Failure as failure:

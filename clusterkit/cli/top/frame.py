@@ -4,21 +4,33 @@ A rate is the difference between two counts divided by the time between them. It
 count, or if that count was higher because of a restart. A table that does not fit shows its total number of rows.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from clusterkit.admin.children import under_parents
-from clusterkit.admin.replies import LinkRow, MemberRow, Ping, PoolRow
+from clusterkit.admin.replies.actors import ActorRow, HostReport, PoolRow, SilentHost
+from clusterkit.admin.replies.ring import Event, LinkRow, MemberRow, Ping
 from clusterkit.cli.ask.event_lines import as_json
-from clusterkit.cli.ask.follow import Event
 from clusterkit.cli.ask.tables import span
-from clusterkit.cli.commands.ring import addressed
+from clusterkit.cli.commands.ring import AddressedMember, address_of
 
 SORTS = ("rate", "depth", "busy", "name")
 _MAX_KEY = 64  # characters
 _INTERNAL = "clusterkit."  # the names of a node's own actors begin with it
-Row = dict[str, Any]
+
+
+class LinkLine(LinkRow):
+    """A link with its messages per second."""
+
+    sent_rate: float | None
+    received_rate: float | None
+
+
+class ActorLine(ActorRow):
+    """An actor with its messages per second."""
+
+    rate: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,26 +41,26 @@ class Snapshot:
     ping: Ping
     members: Sequence[MemberRow] = ()
     links: Sequence[LinkRow] = ()
-    actors: Sequence[Mapping[str, Any]] = ()
+    actors: Sequence[ActorRow] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
     """The sorted rows of one frame, not yet truncated to the screen."""
 
-    node: Mapping[str, Any]
+    node: Ping
     sort: str
-    members: list[Row] = field(default_factory=list)
-    links: list[Row] = field(default_factory=list)
-    actors: list[Row] = field(default_factory=list)
+    members: list[AddressedMember] = field(default_factory=list)
+    links: list[LinkLine] = field(default_factory=list)
+    actors: list[ActorLine] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
-    keys: Sequence[Row] = ()
+    keys: Sequence[ActorLine] = ()
     """The busiest actors by key of the other members. Only the screen shows them."""
     pools: Sequence[PoolRow] = ()
     """The pools of all members in which calls wait. Only the screen shows them."""
 
     @property
-    def shown_actors(self) -> list[Row]:
+    def shown_actors(self) -> list[ActorLine]:
         """The program's actors, including `keys`, followed by the node's internal actors."""
         rows = [*self.actors, *self.keys]
         return sorted(rows, key=lambda row: ((row["name"] or "").startswith(_INTERNAL), _actor_order(row, self.sort)))
@@ -71,9 +83,9 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
     if before is not None and before.ping["incarnation"] != after.ping["incarnation"]:
         before = None
     seconds = after.at - before.at if before is not None else 0.0
-    members = [addressed(member) for member in under_parents(after.members)]
-    links = _with_rates(before.links if before else (), after.links, "name", _LINK_RATES, seconds)
-    actors = _with_rates(before.actors if before else (), after.actors, "serial", _ACTOR_RATES, seconds)
+    members: list[AddressedMember] = [{**row, "address": address_of(row)} for row in under_parents(after.members)]
+    links = _link_lines(before.links if before else (), after.links, seconds)
+    actors = _actor_lines(before.actors if before else (), after.actors, seconds)
     return Frame(
         node=after.ping,
         sort=sort,
@@ -84,8 +96,10 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
     )
 
 
-def key_rows(name: str, report: Mapping[str, Any]) -> list[Row]:
+def key_rows(name: str, report: HostReport | SilentHost) -> list[ActorLine]:
     """Turn one member's report about the class ``name`` into rows for the table of actors."""
+    if "error" in report:
+        return []
     return [
         {
             "name": f"{name}[{key['key'][:_MAX_KEY]!r}] on {report['member']}",
@@ -97,28 +111,30 @@ def key_rows(name: str, report: Mapping[str, Any]) -> list[Row]:
             "handler": key.get("handler"),  # an earlier release has neither this field nor the next
             "since": key.get("busy_for"),
             "suspended": False,
+            "serial": 0,  # this field and the next two are not shown for a key
+            "beside": 0,
+            "age": 0.0,
         }
-        for key in report.get("keys", ())
+        for key in report["keys"]
     ]
 
 
-_LINK_RATES = {"sent": "sent_rate", "received": "received_rate"}
-_ACTOR_RATES = {"handled": "rate"}
-
-
-def _with_rates(
-    before: Sequence[Mapping[str, Any]],
-    after: Sequence[Mapping[str, Any]],
-    key: str,
-    rates: Mapping[str, str],
-    seconds: float,
-) -> list[Row]:
-    earlier = {row[key]: row for row in before}
+def _link_lines(before: Sequence[LinkRow], after: Sequence[LinkRow], seconds: float) -> list[LinkLine]:
+    sent = {row["name"]: row["sent"] for row in before}
+    received = {row["name"]: row["received"] for row in before}
     return [
-        dict(row)
-        | {shown: rate(earlier.get(row[key], {}).get(count), row.get(count), seconds) for count, shown in rates.items()}
+        {
+            **row,
+            "sent_rate": rate(sent.get(row["name"]), row["sent"], seconds),
+            "received_rate": rate(received.get(row["name"]), row["received"], seconds),
+        }
         for row in after
     ]
+
+
+def _actor_lines(before: Sequence[ActorRow], after: Sequence[ActorRow], seconds: float) -> list[ActorLine]:
+    handled = {row["serial"]: row["handled"] for row in before}
+    return [{**row, "rate": rate(handled.get(row["serial"]), row["handled"], seconds)} for row in after]
 
 
 def rate(before: float | None, after: float | None, seconds: float) -> float | None:
@@ -132,7 +148,7 @@ def rate(before: float | None, after: float | None, seconds: float) -> float | N
     return (after - before) / seconds
 
 
-def _link_order(row: Row, sort: str) -> tuple[float, bool, str]:
+def _link_order(row: LinkLine, sort: str) -> tuple[float, bool, str]:
     rest = row["role"] == "client", row["name"]
     match sort:
         case "rate":
@@ -142,7 +158,7 @@ def _link_order(row: Row, sort: str) -> tuple[float, bool, str]:
     return 0, *rest
 
 
-def _actor_order(row: Row, sort: str) -> tuple[float, float, str]:
+def _actor_order(row: ActorLine, sort: str) -> tuple[float, float, str]:
     name = row["name"] or "~"
     match sort:
         case "rate":

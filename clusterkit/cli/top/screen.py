@@ -8,15 +8,17 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from clusterkit.admin.replies.actors import PoolRow
+from clusterkit.admin.replies.ring import Event
 from clusterkit.cli.ask.event_lines import as_line
-from clusterkit.cli.commands.ring import starred
-from clusterkit.cli.top.frame import Frame, Row, allot, lasting, short
+from clusterkit.cli.commands.ring import AddressedMember, starred
+from clusterkit.cli.top.frame import ActorLine, Frame, LinkLine, allot, lasting, short
 from clusterkit.core.text import one_line
 
 _STATES = {"alive": "green", "suspect": "yellow", "down": "bold red", "left": "dim"}
 _ALMOST_FULL = 0.85  # the depth of a mailbox is highlighted above this fill level
 _RIGHT = {"SHARE", "RTT", "SINCE", "QUEUE", "OUT/S", "IN/S", "UNACKED", "MSG/S", "DEPTH", "FOR", "WAITING"}
-Cells = Callable[[Row], tuple[Text, ...]]
+Cells = Callable[[Any], tuple[Text, ...]]
 
 
 def draw(frame: Frame, height: int | None, note: str = "") -> Group:
@@ -26,7 +28,7 @@ def draw(frame: Frame, height: int | None, note: str = "") -> Group:
         (frame.pools, ("POOL", "CALLER", "WAITING"), _pool),
         (frame.shown_actors, ("ACTOR", "CLASS", "MSG/S", "DEPTH", "HANDLER", "FOR"), _actor),
         (frame.links, ("LINK", "ROLE", "STATE", "OUT/S", "IN/S", "QUEUE", "UNACKED"), _link),
-        ([dict(event) for event in frame.events], ("EVENT",), _event),
+        (frame.events, ("EVENT",), _event),
     ]
     tables = [table for table in tables if table[0]]
     wanted = [len(rows) for rows, *_ in tables]
@@ -37,7 +39,7 @@ def draw(frame: Frame, height: int | None, note: str = "") -> Group:
     return Group(*parts)
 
 
-def _table(rows: Sequence[Row], titles: tuple[str, ...], cells: Cells, limit: int) -> Table:
+def _table(rows: Sequence[Any], titles: tuple[str, ...], cells: Cells, limit: int) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="bold cyan", pad_edge=False)
     first = titles[0] if limit >= len(rows) else f"{titles[0]} ({limit} of {len(rows)})"
     for title in (first, *titles[1:]):
@@ -78,7 +80,7 @@ def _queue(count: int | None, limit: int = 0) -> Text:
     return Text(short(count), "bold red" if almost_full else "yellow" if count else "")
 
 
-def _member(frame: Frame, row: Row) -> tuple[Text, ...]:
+def _member(frame: Frame, row: AddressedMember) -> tuple[Text, ...]:
     return (
         _text(starred(row, frame.members), "bold" if row["self"] else ""),
         _text(row["address"]),
@@ -90,17 +92,17 @@ def _member(frame: Frame, row: Row) -> tuple[Text, ...]:
     )
 
 
-def _link(row: Row) -> tuple[Text, ...]:
+def _link(row: LinkLine) -> tuple[Text, ...]:
     state = _text("open", "green") if row["open"] else _text("down" if row["down"] else "broken", "red")
     rates = (Text(short(row[name])) for name in ("sent_rate", "received_rate"))
     return _text(row["name"]), _text(row["role"]), state, *rates, _queue(row["queued"]), Text(short(row["unacked"]))
 
 
-def _pool(row: Row) -> tuple[Text, ...]:
+def _pool(row: PoolRow) -> tuple[Text, ...]:
     return _text(row["resource"]), _text(row["member"]), _queue(row["waiting"])
 
 
-def _actor(row: Row) -> tuple[Text, ...]:
+def _actor(row: ActorLine) -> tuple[Text, ...]:
     handler = "suspended" if row["suspended"] else row["handler"] or "-"
     return (
         _text(row["name"] or f"#{row['serial']}"),
@@ -112,5 +114,5 @@ def _actor(row: Row) -> tuple[Text, ...]:
     )
 
 
-def _event(row: Row) -> tuple[Text, ...]:
+def _event(row: Event) -> tuple[Text, ...]:
     return (Text.from_ansi(as_line(row)),)

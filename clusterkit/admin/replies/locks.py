@@ -1,0 +1,15 @@
+"""The reply about locks."""
+
+from typing import Literal, NotRequired, TypedDict
+
+from clusterkit.locks.record import LockInfo
+
+
+class LockList(TypedDict):
+    """The reply to ``locks``: see `clusterkit.admin.server.describe_locks`."""
+
+    locks: list[LockInfo]
+    more: bool
+    freed: int | None
+    was: NotRequired[Literal["held", "done", "free"] | None]
+    admitted: bool | None
