@@ -1,10 +1,14 @@
 """The commands show children under their parent, and the silence of a child is only a warning."""
 
+from unittest.mock import Mock
+
 import click
 import pytest
 from rich.console import Console
 
 from clusterkit.admin.status import health
+from clusterkit.admin.status.problems import Thresholds
+from clusterkit.admin.status.rows import BlockedLoops
 from clusterkit.cli.commands import check
 from clusterkit.cli.commands.ring import addressed, show_members
 from clusterkit.cli.commands.status import show_status
@@ -109,3 +113,13 @@ def test_check_leaves_out_only_busy_children(state, more, agrees):
     result = check.judge([view], {"b": "no answer"}, "a", [member("a"), member("b", state=state, **more)])
     assert (result["agree"], result.get("busy")) == (agrees, ["b"] if agrees else None)
     assert ("[warn]" in check.show_check(result)) is agrees
+
+
+@pytest.mark.parametrize(("parent", "is_harmless"), [("shop-1", True), ("", False)])
+async def test_a_blocked_loop_only_warns_in_a_child(parent, is_harmless):
+    node = Mock()
+    node.ring.member.return_value.parent = parent
+    row = BlockedLoops(node)
+    event, on_lag = node.kernel.telemetry.attach.call_args.args
+    on_lag(event, {"seconds": 200.0}, {"task": None, "handler": "predict", "server": "model", "cause": "blocked"})
+    assert [problem.harmless for problem in row.problems(0.0, Thresholds())] == [is_harmless]
