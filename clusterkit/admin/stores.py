@@ -68,6 +68,7 @@ class StoreCommands:
             raise ConfigError(f"options is {show(options)}: it must be a map")
         if unknown := options.keys() - {*known, "copies"}:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
+
         given = {option: options.get(option) for option in known}
         if command in ("status", "health"):
             return await self._status(timeout * _COUNTING if command == "status" else 0.0)

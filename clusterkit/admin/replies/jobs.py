@@ -70,7 +70,7 @@ class JobRow(TypedDict):
 
 
 class JobDetails(JobRow):
-    """A job with its large fields. A field that does not fit into the reply is replaced with a text."""
+    """A job with its large fields. A field that does not fit into the reply is replaced with a string."""
 
     args: Any
     kwargs: Any

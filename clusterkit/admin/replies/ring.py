@@ -180,7 +180,7 @@ class Event(EventDetails):
 
 
 class EventPage(TypedDict):
-    """The reply to ``events``: the ``cursor`` for the next poll, and the number of ``missed`` events (-1 if unknown)."""
+    """The reply to ``events``: the next ``cursor``, and the number of ``missed`` events (-1 if unknown)."""
 
     cursor: int
     missed: int
