@@ -12,10 +12,11 @@ Rules:
 - A silent member is also probed through the members that have answered, because only its link may be broken.
 - Like an accusation, being unheard applies to one (incarnation, inc). So it ends with a refutation or a restart.
 - The time for which this node's own event loop stalls does not count, because the whole machine may have stood still.
+- Children take no part. They count towards no quorum (rule 2 for children), and are no helpers (rule 5 for children).
 """
 
-from collections.abc import Callable
-from itertools import cycle, islice
+from collections.abc import Callable, Container, Iterator
+from itertools import cycle, filterfalse, islice
 from math import inf
 
 from clusterkit.config import Timers
@@ -35,12 +36,18 @@ class Sweep:
     """
 
     def __init__(
-        self, members: Rotation, beliefs: ClaimSource, timers: Timers, stall_of: Callable[[str], float]
+        self,
+        members: Rotation,
+        beliefs: ClaimSource,
+        timers: Timers,
+        stall_of: Callable[[str], float],
+        children: Container[str] = (),
     ) -> None:
         self.next_deadline = inf  # when to call `run`
         self.silent: dict[str, float] = {}  # since when each member owes a sign of life
 
         self._members = members
+        self._children = children
         self._beliefs = beliefs
         self._stall_of = stall_of
 
@@ -103,7 +110,7 @@ class Sweep:
         if self._is_wanted and now >= self._next_sweep:
             self._is_wanted = False
             self._next_sweep = now + timeout / _SWEEPS
-            targets = [name for name in self._members if self._rank(name) < Rank.DOWN]
+            targets = [name for name in self._swept() if self._rank(name) < Rank.DOWN]
             self.silent = dict.fromkeys(targets, now) | self.silent
             effects += [SendProbe(name, _NO_PROBE) for name in targets]
 
@@ -113,9 +120,12 @@ class Sweep:
         self.next_deadline = min(dues)
         return effects
 
+    def _swept(self) -> Iterator[str]:
+        return filterfalse(self._children.__contains__, self._members)
+
     def _ask_helpers(self) -> list[Effect]:
         """Ask one helper about each silent member. The helpers take turns, so that they share the work."""
-        helpers = [name for name in self._members if name not in self.silent and self._rank(name) is Rank.ALIVE]
+        helpers = [name for name in self._swept() if name not in self.silent and self._rank(name) is Rank.ALIVE]
         self._turn += 1
         turns = islice(cycle(helpers), self._turn % max(1, len(helpers)), None)
         return [RequestProbe(helper, name, _NO_PROBE) for name, helper in zip(self._doubtful(), turns, strict=False)]
