@@ -1,0 +1,24 @@
+"""A group's child leaves clients and new nodes to its parent (rule 6 for children)."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from clusterkit.core.identity import NodeId
+from clusterkit.gossip.groups.workers import Workers
+from clusterkit.gossip.members import PARENT_KEY
+
+ME, PARENT = "chat-2@10.0.0.1:7024", "chat-1@10.0.0.1:7023"
+
+
+@pytest.mark.parametrize(("meta", "address", "takes_port"), [({}, ME, True), ({PARENT_KEY: PARENT}, PARENT, False)])
+async def test_a_child_announces_its_parent_and_leaves_the_seed_port_free(meta, address, takes_port):
+    place, kernel, ring = Mock(earlier={}, seed_port=7022), Mock(id=NodeId.parse(ME)), Mock()
+    ring.own_metadata.meta = meta
+    listen_also = kernel.links.acceptor.listen_also = AsyncMock()
+    workers = Workers(place, Mock(is_networked=True, port_offset=0), kernel, ring)
+    await workers._announce()
+    await workers._look()
+    await workers.aclose()
+    place.announce.assert_called_once_with(address)
+    assert listen_also.called == takes_port
