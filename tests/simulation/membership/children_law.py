@@ -44,10 +44,10 @@ class Plan:
     computations: tuple[float, ...]  # the seconds that one may take
 
 
-def draw(seed, largest):
-    """Return a plan for a ring of up to ``largest`` members, with up to eight on a machine."""
+def draw(seed):
+    """Return a plan for a ring of up to 32 members, with up to eight on a machine."""
     chance = random.Random(seed)
-    size = largest if chance.random() < 0.2 else chance.randint(4, 10)  # large rings take long
+    size = 32 if chance.random() < 0.15 else chance.randint(4, 10)  # large rings take long
     parents = "abcde"[: min(chance.choice([1, 2, 3, 3, 4, 5]), max(1, size - 1))]
     children, room = dict.fromkeys(parents, 0), max(1, size - len(parents))
     for parent in chance.sample(parents, len(parents)):
@@ -396,7 +396,9 @@ class Story:
             missing = [key for key, value in self.written.items() if stored.get(key) != value]
             self.expect("lost", not missing, f"the store lacked the keys {missing}")
 
-        journals = {key: await self.demand(node, f"read {key}", node.actors(Journal)[key].read(), PROMPT) for key in KEYS}
+        journals = {
+            key: await self.demand(node, f"read {key}", node.actors(Journal)[key].read(), PROMPT) for key in KEYS
+        }
         if None not in journals.values():
             for violation in self.ledger.violations(journals):
                 self.expect("lost", False, violation)
