@@ -147,7 +147,7 @@ class Evidence:
         return is_new and self._dialer().table.is_seed and self._count_machines() == 1
 
     def _count_machines(self) -> int:
-        # On loopback each port counts as a machine, but that of a child must not (rule 2 for children).
+        # On loopback each port counts as a machine, but a child's port must not (rule 2 for children).
         running = self._membership()
         nodes = [node for node in self._live_nodes() if running and not running.members[node.name].parent]
         return count_machines(nodes, is_group=self._group() is not None)
