@@ -49,7 +49,7 @@ async def test_a_child_creates_no_store_while_its_parent_waits_for_its_seeds():
         await sim.start("a", seeds=["b", "c"])
         await sim.start_children("a", 2)
         with pytest.raises(NoQuorum):
-            await sim["a.1"].store("names").with_(timeout=30).put("ada", 1)
+            await sim["a.1"].store("names").with_(timeout=10).put("ada", 1)
 
 
 async def test_a_new_member_does_not_wait_for_links_to_computing_children():

@@ -41,6 +41,10 @@ def know_the_parent_only_by_name(view, member):
     return bool(member.parent) and (parent is None or parent.is_out)
 
 
+def hurry_the_parent(watcher, name, stall_of=detection.Detection._stall_of):
+    return stall_of(watcher, name) if name in watcher._children else 0.0
+
+
 def ask_children_too(witnesses, limit, but):
     alive = list(witnesses.alive(but))
     return witnesses._rng.sample(alive, min(limit, len(alive)))
@@ -56,21 +60,25 @@ def hold_replicas(presence, member, read=StorePresence._read_peer, **options):
 
 
 BUGS = {  # each with the rule that it breaks, a seed that shows it, and the replacements
-    "a child outlives its parent": ("orphan", 0, [(MemberView, "_is_orphan", lambda *_: False)]),
-    "a restart goes unnoticed": ("orphan", 0, [(MemberView, "_is_orphan", know_the_parent_only_by_name)]),
-    "a child may be silent for only a minute": ("patience", 0, [(detection, "_FOREVER", 60)]),
-    "a child judges its parent": ("parent", 0, [(MemberView, "_is_own_parent", lambda *_: False)]),
-    "children count for a quorum": ("majority", 0, [(GossipRing, "quorum", count_the_children_too)]),
-    "children count for removals": ("removal", 0, [(Upkeep, "_has_majority_without", remove_with_the_children)]),
-    "children help with probes": ("health", 0, [(Witnesses, "sample", ask_children_too)]),
-    "the store waits for children": ("progress", 0, [(StorePresence, "_read_peer", hold_replicas)]),
+    "a child outlives its parent": ("orphan", 7, [(MemberView, "_is_orphan", lambda *_: False)]),
+    "a restart goes unnoticed": ("orphan", 62, [(MemberView, "_is_orphan", know_the_parent_only_by_name)]),
+    "a child may be silent for only a minute": ("patience", 140, [(detection, "_FOREVER", 60)]),
+    "a child judges its parent": (
+        "parent",
+        1,
+        [(detection.Detection, "_stall_of", hurry_the_parent), (MemberView, "_is_own_parent", lambda *_: False)],
+    ),
+    "children count for a quorum": ("majority", 118, [(GossipRing, "quorum", count_the_children_too)]),
+    "children count for removals": ("removal", 10, [(Upkeep, "_has_majority_without", remove_with_the_children)]),
+    "children help with probes": ("health", 53, [(Witnesses, "sample", ask_children_too)]),
+    "the store waits for children": ("progress", 84, [(StorePresence, "_read_peer", hold_replicas)]),
     "children hold replicas": (
         "lost",
-        0,
+        136,
         [(Node, "_prepare", take_replicas), (StorePresence, "_read_peer", hold_replicas)],
     ),
 }
-QUICK = {1, 2}
+QUICK = {seed for _, seed, _ in BUGS.values()}
 
 
 @pytest.mark.law
