@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
-from clusterkit import ClusterError, Config, MemberDown, MemberRemoved
+from clusterkit import CallTimeout, ClusterError, Config, MemberDown, MemberRemoved
 from clusterkit.runtime import now
 from tests.simulation.membership.families import Families, is_child, parent_of
 from tests.support.journals import Journal, Ledger, hold_journals
@@ -377,8 +377,13 @@ class Story:
                     await self.demand(node, f"call {key} on {owner.name}", self.append(journals, key), 4 + PROMPT)
 
     async def append(self, journals, key):
-        if not await self.ledger.append(journals, key):
-            raise self.ledger.errors[-1]
+        if await self.ledger.append(journals, key):
+            return
+
+        # A computing child keeps a key that it was running, even if the key has a new owner.
+        error = self.ledger.errors[-1]
+        if not (isinstance(error, CallTimeout) and error.node is not None and error.node.name in self.busy):
+            raise error
 
     async def demand(self, node, what, work, seconds):
         began = now()
