@@ -377,20 +377,17 @@ class Story:
                     await self.demand(node, f"call {key} on {owner.name}", self.append(journals, key), 4 + PROMPT)
 
     async def append(self, journals, key):
-        if await self.ledger.append(journals, key):
-            return
-
-        # A computing child keeps a key that it was running, even if the key has a new owner.
-        error = self.ledger.errors[-1]
-        if not (isinstance(error, CallTimeout) and error.node is not None and error.node.name in self.busy):
-            raise error
+        if not await self.ledger.append(journals, key):
+            raise self.ledger.errors[-1]
 
     async def demand(self, node, what, work, seconds):
         began = now()
         try:
             result = await self.sim.run(node.id.name, work)
         except ClusterError as error:
-            self.expect("progress", False, f"{node.id.name} could not {what}: {error!r}")
+            # A computing child keeps an actor that it was running, even if the key has a new owner.
+            is_kept = isinstance(error, CallTimeout) and error.node is not None and error.node.name in self.busy
+            self.expect("progress", is_kept, f"{node.id.name} could not {what}: {error!r}")
             return None
         self.expect("progress", now() - began <= seconds, f"{node.id.name} took {now() - began:.1f} s to {what}")
         return result

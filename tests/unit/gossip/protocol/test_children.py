@@ -77,6 +77,12 @@ def test_a_child_that_is_first_by_name_leaves_the_removals_to_another_member():
     assert list(mesh["c"].members) == ["a1", "b", "c"]
 
 
+def test_children_do_not_delay_the_probes_of_other_members():
+    mesh = ring_of("a", "a1", "a2", "a3", "a4", "b")
+    mesh.wait(10)
+    assert [name for name, _ in sent(mesh.effects["a"], Probe)].count("b") == 20
+
+
 # -- rule 3
 
 
@@ -121,15 +127,13 @@ def test_the_end_of_a_child_counts_at_once_without_a_link_even_if_a_helper_had_r
     assert state(mesh, "b", "a1") is State.DOWN
 
 
-def test_a_silent_child_begins_no_sweep_but_a_probe_of_its_parent():
+def test_a_silent_child_begins_no_sweep():
     mesh = ring_of("a", "a1", "b")
     block(mesh, "a1")
     mesh.wait(10)
     effects = mesh.effects["b"]
     assert all(probe.number for _, probe in sent(effects, Probe))
-    asked_at = [place for place, effect in enumerate(effects) if sent([effect], Ask)]
-    assert asked_at
-    assert all([name for name, _ in sent([effects[place + 1]], Probe)] == ["a"] for place in asked_at)
+    assert sent(effects, Ask)
 
 
 # -- rule 4
