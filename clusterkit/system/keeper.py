@@ -14,7 +14,7 @@ standard output. The command starts after one more byte, and never if the input 
 worker's log.
 
 There is one keeper for each worker, so it runs as ``python -S keeper.py`` and imports as little as possible.
-The scheduler's agent starts it, and `clusterkit.processes.nursery` uses `adopt_orphans` and `arm` for the processes of jobs.
+The scheduler's agent starts it, and `clusterkit.processes.nursery` uses `adopt_orphans` and `arm` for its children.
 """
 
 # ruff: noqa: PTH123, SIM105 - pathlib and contextlib would add to the memory of every keeper

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Config, NodeDown, NoQuorum, connect
+from clusterkit.client.handover import should_stay
 from clusterkit.locks.voter_names import VoterNames
 from clusterkit.runtime import now
 from clusterkit.testing.sim_cluster import COOKIE
@@ -110,3 +111,23 @@ async def test_a_client_learns_of_no_child_and_leaves_one_for_its_parent():
             assert len(await client.members()) == 3
             await asyncio.sleep(6)
             assert client.member.name == "a"
+
+
+async def test_children_are_no_majority_for_which_a_client_stays_with_a_member_that_is_cut_off():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=4, b=0, c=0)
+        async with sim["b"].topic("news").subscribe():
+            await sim["a"].topic("news").publish("before")
+            sim.partition(["a", *sim.children("a")], ["b", "c"])
+            sim["a"].topic("news").publish_nowait("held")
+            await asyncio.sleep(0.1)
+            assert not await should_stay(sim["a"])
+
+            # With a majority of the other members, the client would gain nothing by moving.
+            sim.heal()
+            await sim.settle()
+            sim.partition(["a", "c", *sim.children("a")], ["b"])
+            sim["a"].topic("news").publish_nowait("held")
+            await asyncio.sleep(0.1)
+            assert await should_stay(sim["a"])
+            sim.heal()

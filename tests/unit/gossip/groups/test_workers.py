@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from clusterkit.core.identity import NodeId
+from clusterkit.gossip.groups.group import Group
 from clusterkit.gossip.groups.workers import Workers
 from clusterkit.gossip.members import PARENT_KEY
 
@@ -22,3 +23,11 @@ async def test_a_child_announces_its_parent_and_leaves_the_seed_port_free(meta, 
     await workers.aclose()
     place.announce.assert_called_once_with(address)
     assert listen_also.called == takes_port
+
+
+@pytest.mark.parametrize(("is_child", "port"), [(False, 7022), (True, 7023)])
+async def test_a_new_child_does_not_listen_on_a_free_seed_port(is_child, port):
+    group = Group("chat", ["10.0.0.2"], listen="10.0.0.1:7022")
+    group._place = Mock(seed_port=7022)
+    listen = AsyncMock(side_effect=lambda _host, port: port)
+    assert await group.listen("10.0.0.1", listen, is_child=is_child) == port
