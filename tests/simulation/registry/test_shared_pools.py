@@ -311,6 +311,16 @@ async def test_an_actor_in_a_child_pauses_after_a_long_turn(monkeypatch, kind, i
         assert now() - began == pytest.approx(3 * seconds + 2 * pause, abs=0.005)
 
 
+async def test_an_actor_in_a_child_pauses_in_a_backlog_of_short_turns(monkeypatch):
+    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
+    flag.set()
+    async with SimCluster(1) as sim:
+        await serve(sim, "a")
+        began = now()
+        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, 0.1) for _ in range(31)))
+        assert now() - began == pytest.approx(3.1 + 10 * 0.003, abs=0.005)
+
+
 # -- actors that cannot take a call
 
 
