@@ -131,3 +131,18 @@ async def test_children_are_no_majority_for_which_a_client_stays_with_a_member_t
             await asyncio.sleep(0.1)
             assert await should_stay(sim["a"])
             sim.heal()
+
+
+async def test_publish_does_not_wait_for_a_computing_child_whose_subscribers_are_unknown():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=1)
+        async with sim["a.1"].topic("news").subscribe() as news:
+            sim.pause("a.1")
+            await sim.start("b", seeds=["a"])
+            await asyncio.sleep(10)
+            async with asyncio.timeout(1):
+                assert (await sim["b"].topic("news").publish("hello")).missed == ("a.1",)
+
+            sim.resume("a.1")
+            async with asyncio.timeout(20):
+                assert (await anext(news)).value == "hello"
