@@ -69,7 +69,7 @@ async def one_node() -> AsyncIterator[Send]:
 @asynccontextmanager
 async def executor() -> AsyncIterator[Send]:
     with ProcessPoolExecutor(WORKERS, multiprocessing.get_context("spawn")) as pool:
-        yield partial(asyncio.get_running_loop().run_in_executor, pool, compute)
+        yield lambda steps: asyncio.get_running_loop().run_in_executor(pool, compute, steps)
 
 
 @asynccontextmanager
