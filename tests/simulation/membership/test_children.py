@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from clusterkit import Config, NodeDown, NoQuorum, connect
+from clusterkit import Config, NodeDown, NoQuorum, State, connect
 from clusterkit.client.handover import should_stay
+from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.locks.voter_names import VoterNames
 from clusterkit.runtime import now
 from clusterkit.testing.sim_cluster import COOKIE
@@ -146,3 +147,32 @@ async def test_publish_does_not_wait_for_a_computing_child_whose_subscribers_are
             sim.resume("a.1")
             async with asyncio.timeout(20):
                 assert (await anext(news)).value == "hello"
+
+
+async def test_publish_waits_for_a_suspect_child_whose_subscriber_is_known():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=1)
+        async with sim["a.1"].topic("news").subscribe():
+            await sim["a"].topic("news").publish("before")
+            sim.pause("a.1")
+            await asyncio.sleep(10)
+            assert sim["a"].ring.member("a.1").state is State.SUSPECT
+
+            asyncio.get_running_loop().call_later(1, sim.resume, "a.1")
+            assert (await sim["a"].topic("news").publish("hello")).reached == ("a.1",)
+
+
+async def test_publish_waits_for_a_suspect_member_that_is_no_child_and_whose_subscribers_are_unknown():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=0)
+        sim["a"].ring.own_metadata.put(STALL_KEY, 60)
+        await sim.start("c", seeds=["a"])
+        async with sim["a"].topic("news").subscribe():
+            await sim.settle()
+            sim.pause("a")
+            await sim.start("b", seeds=["c"])
+            await asyncio.sleep(10)
+            assert sim["b"].ring.member("a").state is State.SUSPECT
+
+            asyncio.get_running_loop().call_later(1, sim.resume, "a")
+            assert (await sim["b"].topic("news").publish("hello", timeout=30)).reached == ("a",)

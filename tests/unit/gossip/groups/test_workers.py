@@ -1,9 +1,11 @@
 """A group's child leaves clients and new nodes to its parent (rule 6 for children)."""
 
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from clusterkit import ListenError, Node
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.groups.group import Group
 from clusterkit.gossip.groups.workers import Workers
@@ -31,3 +33,14 @@ async def test_a_new_child_does_not_listen_on_a_free_seed_port(is_child, port):
     group._place = Mock(seed_port=7022)
     listen = AsyncMock(side_effect=lambda _host, port: port)
     assert await group.listen("10.0.0.1", listen, is_child=is_child) == port
+
+
+@pytest.mark.parametrize("meta", [None, {PARENT_KEY: PARENT}])
+async def test_a_node_tells_its_group_whether_it_is_a_child(meta, tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    monkeypatch.setattr(Group, "listen", listen := AsyncMock(side_effect=ListenError("no port")))
+    node = Node("chat")
+    node._use(replace(node._settings, as_child=meta), ())
+    with pytest.raises(ListenError, match="no port"):
+        await node.open()
+    assert listen.call_args.kwargs == {"is_child": meta is not None}
