@@ -321,6 +321,26 @@ async def test_an_actor_in_a_child_pauses_in_a_backlog_of_short_turns(monkeypatc
         assert now() - began == pytest.approx(3.1 + 10 * 0.003, abs=0.005)
 
 
+class ContinuingWorker(Worker):
+    @call
+    async def long(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        self.continue_with(seconds)
+
+    async def handle_continue(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+
+async def test_a_handler_and_its_continuation_both_count_for_the_pause_in_a_child(monkeypatch):
+    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
+    flag.set()
+    async with SimCluster(1) as sim:
+        await serve(sim, "a", kind=ContinuingWorker)
+        began = now()
+        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, 2) for _ in range(3)))
+        assert now() - began == pytest.approx(5 * 2 + 2 * 0.04, abs=0.005)
+
+
 # -- actors that cannot take a call
 
 
