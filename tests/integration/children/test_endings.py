@@ -126,3 +126,35 @@ def test_a_child_runs_its_exit_functions_in_a_program_without_log_handlers(tmp_p
     (tmp_path / "quiet.py").write_text(QUIET_PROGRAM)
     code, output = run(tmp_path, "quiet.py")
     assert (code, "finished" in output, "killed" in output) == (0, True, False), output
+
+
+EXECUTOR_PROGRAM = """
+import asyncio, atexit, concurrent.futures, threading
+from clusterkit import Node
+
+async def serve(node):
+    global executor
+    atexit.register(print, "finished")
+    threading.Thread(target=threading.Event().wait).start()
+    executor = concurrent.futures.{executor}(1)
+    await asyncio.wrap_future(executor.submit(abs, 1))
+    {further_work}
+
+async def main():
+    async with Node("shop") as node:
+        await node.start_processes(serve, 1)
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize(
+    ("executor", "further_work"),
+    [("ProcessPoolExecutor", ""), ("ThreadPoolExecutor", "executor.submit(threading.Event().wait)")],
+    ids=["an idle process pool", "a busy thread pool"],
+)
+def test_a_child_ends_by_itself_with_an_open_executor_and_a_running_thread(tmp_path, executor, further_work):
+    (tmp_path / "open.py").write_text(EXECUTOR_PROGRAM.format(executor=executor, further_work=further_work))
+    code, output = run(tmp_path, "open.py")
+    assert (code, "finished" in output, "killed" in output) == (0, True, False), output
