@@ -132,13 +132,14 @@ EXECUTOR_PROGRAM = """
 import asyncio, atexit, concurrent.futures, threading
 from clusterkit import Node
 
+threads = concurrent.futures.ThreadPoolExecutor(2)
+
 async def serve(node):
-    global executor
-    atexit.register(print, "finished")
-    threading.Thread(target=threading.Event().wait).start()
-    executor = concurrent.futures.{executor}(1)
-    await asyncio.wrap_future(executor.submit(abs, 1))
-    {further_work}
+    global processes
+    processes = concurrent.futures.ProcessPoolExecutor(1)
+    await asyncio.wrap_future(processes.submit(abs, 1))
+    threads.submit(threading.Event().wait)
+    atexit.register(lambda: threads.submit(print, "finished").result())
 
 async def main():
     async with Node("shop") as node:
@@ -149,12 +150,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize(
-    ("executor", "further_work"),
-    [("ProcessPoolExecutor", ""), ("ThreadPoolExecutor", "executor.submit(threading.Event().wait)")],
-    ids=["an idle process pool", "a busy thread pool"],
-)
-def test_a_child_ends_by_itself_with_an_open_executor_and_a_running_thread(tmp_path, executor, further_work):
-    (tmp_path / "open.py").write_text(EXECUTOR_PROGRAM.format(executor=executor, further_work=further_work))
-    code, output = run(tmp_path, "open.py")
+def test_a_child_ends_by_itself_with_an_open_process_pool_and_a_busy_thread(tmp_path):
+    (tmp_path / "executors.py").write_text(EXECUTOR_PROGRAM)
+    code, output = run(tmp_path, "executors.py")
     assert (code, "finished" in output, "killed" in output) == (0, True, False), output
