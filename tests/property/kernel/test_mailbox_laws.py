@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from clusterkit.core.identity import NodeId
@@ -188,6 +188,7 @@ SCRIPTS = st.lists(st.tuples(ACTS, st.integers(0, 50)), max_size=120)
 
 
 @given(limit=st.integers(1, 12), overflow=POLICIES, acts=SCRIPTS)
+@example(limit=1, overflow="block", acts=[("cast", 0), ("signal", 0), ("ask", 0), ("ask", 0)])
 @settings(max_examples=150)
 def test_a_mailbox_is_a_bounded_list_from_which_callers_may_withdraw(
     limit: int, overflow: Overflow, acts: list[tuple[str, int]]

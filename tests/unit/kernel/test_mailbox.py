@@ -347,6 +347,16 @@ async def test_new_sender_does_not_overtake_blocked_senders() -> None:
     assert box.taken() == ["b"]
 
 
+async def test_a_queued_signal_keeps_no_remote_sender_waiting_for_its_step() -> None:
+    box, told = Box(1, overflow="block"), []
+    box.put("a")
+    box.inbox.put_signal(Request(SIGNAL, "timer", (), None, HERE))
+    for node in "bc":
+        box.inbox.admission.add_step(node, lambda node=node: told.append(node))
+    assert box.taken() == ["a", "timer"]
+    assert told == ["b", "c"]
+
+
 async def test_a_sender_waits_to_its_deadline_and_leaves_nothing_behind() -> None:
     box = Box(1, overflow="block")
     box.put("a")
