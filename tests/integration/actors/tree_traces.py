@@ -8,7 +8,8 @@ differences from docs/evaluation/comparison.md are allowed:
 - An error in ``terminate`` does not change the reason, so the oracle raises none.
 
 The comparison also ends at a race: two events that are due in the same millisecond, a crash and a kill of one child,
-or an exit that reaches a sibling in the millisecond of its own stop. `broken_rules` applies to whole traces.
+an exit that reaches a sibling in the millisecond of its own stop, or two exits that OTP's scheduler runs in another
+order than they were sent. `broken_rules` applies to whole traces.
 """
 
 from collections import Counter
@@ -69,4 +70,9 @@ def _ends(steps, theirs, ours, downs, late):
     }
     for time, operations in steps:
         if any(kind == "exit" and (time, name) in killed for kind, name, _ in operations[1:]):
+            yield time
+        sent = list(dict.fromkeys(name for kind, name, _ in operations if kind == "exit"))
+        ended = [event.who.partition(".")[0] for event in theirs if (event.time, event.what) == (time, "terminate")]
+        places = [sent.index(name) for name in dict.fromkeys(ended) if name in sent]
+        if places != sorted(places):
             yield time

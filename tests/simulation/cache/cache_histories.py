@@ -291,7 +291,11 @@ def double_loads(evidence: Cached) -> Iterator[str]:
         by_key[load.life, load.key].append(load)
     for (life, key), loads in by_key.items():
         for one, other in pairwise(sorted(loads, key=lambda load: load.began)):
-            if other.began < one.ended and not may_have_come(evidence, life, key, one.began - SEARCH, other.began):
+            if other.began >= one.ended:
+                continue
+            # A load may have queued for a slot, but only as long as a caller waited for it.
+            callers = [got.began for got in evidence.gets if got.key == key and got.began <= one.began <= got.ended]
+            if not may_have_come(evidence, life, key, min([one.began - SEARCH, *callers]), other.began):
                 times = f"at {one.began:.3f} till {one.ended:.3f} and at {other.began:.3f}"
                 yield f"loaded twice simultaneously: {key} on {life} {times}"
 

@@ -8,7 +8,8 @@ The rules, by the names under which `Story.broken` lists them:
 - ``pace``: no verdict comes before a whole suspicion, a node that hears nobody reaches its verdicts one at a time, and
   the others mark that node down within 8 s.
 - ``events``: `quorum()` is always what it was at the last `MemberSuspect`, `MemberDown` or `MemberUp`.
-- ``verdict``: no member marks a member of its own side down, during the split or after it.
+- ``verdict``: no member marks a member of its own side down, during the split or after it, unless its
+  connection over a broken link has just timed out.
 - ``removal``: only a majority removes members, and only those of other sides.
 - ``kept``: no member of a majority loses its quorum, whatever the packet loss, short stalls, or one broken link.
 - ``idle``: an idle member sends two probes and two answers in a second, and nothing else.
@@ -18,6 +19,7 @@ import asyncio
 import random
 from dataclasses import dataclass
 from itertools import permutations
+from math import inf
 
 from clusterkit import Config, MemberDown, MemberRemoved, MemberSuspect, MemberUp
 from clusterkit.runtime import now
@@ -112,6 +114,7 @@ class Story:
         self.split_at = None  # of the first split
         self.verdicts = {name: set() for name in plan.names}  # of each member, since then
         self.has_healed = False
+        self.last_connected = {}  # when each end of the broken link last had its connection
 
     def expect(self, rule, holds, text):
         if not holds:
@@ -257,7 +260,8 @@ class Story:
         def on_down(event):
             other = event.member.name
             is_apart = self.split_at is not None and other not in side
-            self.expect("verdict", is_apart, f"{name} marked {other} down")
+            has_just_lost = {name, other} == set(self.plan.broken_link) and self.has_just_lost_connection(name, other)
+            self.expect("verdict", is_apart or has_just_lost, f"{name} marked {other} down")
             if is_apart:
                 self.expect("pace", now() - self.split_at > 2.5, f"{name} marked {other} down")
                 self.verdicts[name].add(other)
@@ -271,11 +275,21 @@ class Story:
         for kind in (MemberSuspect, MemberDown, MemberUp, MemberRemoved):
             ring.on(kind, lambda _: self.last_read.update({name: ring.quorum()}))
 
+    def is_connected(self, name, other):
+        return any(link.open and link.peer.name == other for link in self.sim[name].kernel.links)
+
+    def has_just_lost_connection(self, name, other):
+        """Until a helper has reached the other member again, a lost connection may mean that its process has ended."""
+        return not self.is_connected(name, other) and now() - self.last_connected.get(name, -inf) < 1
+
     async def check_for(self, seconds, check):
         end = now() + seconds
         while now() < end:
             await asyncio.sleep(min(STEP, end - now()) + 1e-6)
             check()
+            for name, other in permutations(self.plan.broken_link, 2):
+                if self.is_connected(name, other):
+                    self.last_connected[name] = now()
             for name in self.watched:
                 is_told = self.last_read[name] == self.sim[name].ring.quorum()
                 self.expect("events", is_told, f"quorum() of {name} had changed without an event")

@@ -78,7 +78,7 @@ def test_the_rules_hold_through_a_split(seed, caplog):
 @pytest.mark.law
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", [1, 4, *map(long, range(5, 25))])
+@pytest.mark.parametrize("seed", [1, 4, *map(long, [*range(5, 25), 538707489])])
 def test_the_rules_hold_with_up_to_64_members(seed):
     assert broken_rules(seed, largest=64) == {}
 

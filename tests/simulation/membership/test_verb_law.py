@@ -57,7 +57,7 @@ def run(seed, folder):
 
 
 @pytest.mark.law
-@pytest.mark.parametrize("seed", with_long(range(1_000), set(range(1_000)) - QUICK))
+@pytest.mark.parametrize("seed", with_long([*range(1_000), 538707594], set(range(1_000)) - QUICK))
 def test_the_verbs_do_what_the_guide_says(seed, tmp_path, caplog):
     run(seed, tmp_path)
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []

@@ -194,6 +194,7 @@ class Program:
         addresses = sorted(map(self.address, names))
         callers = await self.callers(name, by)
         await asyncio.gather(*(self.call(caller, "insert", *addresses, weight=weight) for caller in callers))
+        await self.outlast_repeated(names, [weight])
         for inserted in names:
             self.model.insert(inserted, weight)
 
@@ -226,7 +227,16 @@ class Program:
     async def update(self, name, by):
         weights = {caller: self.chance.randint(2, 9) for caller in await self.callers(name, by)}
         await asyncio.gather(*(self.call(caller, "update", name, weight=weights[caller]) for caller in weights))
+        await self.outlast_repeated([name], weights.values())
         self.model.update(name, *weights.values())
+
+    async def outlast_repeated(self, names, weights):
+        """Let the clock advance if a member was given a weight that it had already.
+
+        The next caller would then seem to have heard of that change. Its own is concurrent, and wins only if later.
+        """
+        if any(self.model.lists[HOME].get(name, set()).intersection(weights) for name in names):
+            await asyncio.sleep(0.002)
 
     async def leave(self, name, by):
         await self.call(name, "leave")

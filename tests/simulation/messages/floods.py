@@ -128,6 +128,8 @@ class Flood:
             sink = sink.with_(timeout=60)
         elif plan.must_not_raise and max(plan.sizes) > 10:  # nobody gets in while the mailbox is beyond its bytes
             excess = len(self.nodes) * plan.scale.outbox_size / max(plan.sizes) * len(plan.sizes)
+            if plan.homes[sender] != "a" and plan.limit * max(plan.sizes) >= plan.scale.mailbox_size:
+                excess += plan.homes.count("a") * plan.count  # copied local casts can keep it at its bytes
             sink = sink.with_(timeout=5 + min(excess, plan.count * len(plan.homes)) * plan.handler)
         try:
             await sink.cast("take", sender, number, bytes(plan.sizes[number % len(plan.sizes)]))
