@@ -71,8 +71,8 @@ def _ends(steps, theirs, ours, downs, late):
     for time, operations in steps:
         if any(kind == "exit" and (time, name) in killed for kind, name, _ in operations[1:]):
             yield time
-        sent = list(dict.fromkeys(name for kind, name, _ in operations if kind == "exit"))
-        ended = [event.who.partition(".")[0] for event in theirs if (event.time, event.what) == (time, "terminate")]
-        places = [sent.index(name) for name in dict.fromkeys(ended) if name in sent]
+        sent = [(name, reason) for kind, name, reason in operations if kind == "exit"]
+        ended = [(e.who.partition(".")[0], e.detail) for e in theirs if (e.time, e.what) == (time, "terminate")]
+        places = [sent.index(end) for end in ended if end in sent]
         if places != sorted(places):
             yield time

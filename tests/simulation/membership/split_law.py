@@ -9,7 +9,7 @@ The rules, by the names under which `Story.broken` lists them:
   the others mark that node down within 8 s.
 - ``events``: `quorum()` is always what it was at the last `MemberSuspect`, `MemberDown` or `MemberUp`.
 - ``verdict``: no member marks a member of its own side down, during the split or after it, unless its
-  connection over a broken link has just timed out.
+  connection over a broken link times out just as the split heals.
 - ``removal``: only a majority removes members, and only those of other sides.
 - ``kept``: no member of a majority loses its quorum, whatever the packet loss, short stalls, or one broken link.
 - ``idle``: an idle member sends two probes and two answers in a second, and nothing else.
@@ -261,7 +261,7 @@ class Story:
             other = event.member.name
             is_apart = self.split_at is not None and other not in side
             has_just_lost = {name, other} == set(self.plan.broken_link) and self.has_just_lost_connection(name, other)
-            self.expect("verdict", is_apart or has_just_lost, f"{name} marked {other} down")
+            self.expect("verdict", is_apart or (self.has_healed and has_just_lost), f"{name} marked {other} down")
             if is_apart:
                 self.expect("pace", now() - self.split_at > 2.5, f"{name} marked {other} down")
                 self.verdicts[name].add(other)
