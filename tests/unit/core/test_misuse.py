@@ -11,7 +11,7 @@ class Session:
     __enter__ = AsyncOnly("open_session()")
 
 
-@suggests_keywords(settings=["zone"])
+@suggests_keywords(settings=["zone"], of_node=["database"])
 def start(name, *, seeds=(), cookie=None):
     return name, seeds, cookie
 
@@ -42,6 +42,7 @@ def test_known_keywords_and_the_signature_are_unchanged():
         ("seed", ". Did you mean 'seeds'?"),
         ("zones", ". Write config=Config(zone=...)"),
         ("cookie_file", ". Write cookie=Path(...)"),
+        ("database", ". It is an argument of the node: write Node(database=...)"),
         ("xyzzy", ""),
     ],
 )

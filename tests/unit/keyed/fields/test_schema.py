@@ -189,3 +189,14 @@ class Tally(BaseModel):
 def test_a_model_or_an_array_from_init_counts_as_chosen_unless_it_is_blank(value: Any, is_chosen: bool) -> None:
     schema = schema_of({"__init__": lambda self: setattr(self, "thing", copy(value))}, thing=type(value))
     assert schema.chooses_values is is_chosen
+
+
+def test_a_constructor_that_reads_the_key_is_pointed_to_init() -> None:
+    with pytest.raises(AttributeError, match="read it in `init`"):
+        schema_of({"__init__": lambda self: self.key})
+
+
+@pytest.mark.parametrize("read", [lambda self: self.name, lambda _: object().key], ids=["another name", "not its own"])
+def test_another_missing_attribute_in_a_constructor_keeps_its_error(read) -> None:
+    with pytest.raises(AttributeError, match=r"object has no attribute '\w+'$"):
+        schema_of({"__init__": read})
