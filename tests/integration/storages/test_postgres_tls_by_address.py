@@ -19,6 +19,7 @@ from clusterkit.core.redaction import Hidden
 from clusterkit.store.sql.postgres.connections import _open, _open_at
 from clusterkit.store.sql.postgres.names import Detour
 from clusterkit.store.sql.url import parse_url
+from tests.support.nodes import eventually
 from tests.support.postgres import PASSWORD, run_postgres
 
 pytestmark = pytest.mark.slow
@@ -210,8 +211,12 @@ async def test_prefer_does_not_repeat_a_refused_login_without_the_name(server, f
     monkeypatch.setattr(asyncpg, "connect", lambda *dsn, **options: logins.append(options) or connect(*dsn, **options))
     restart_as(server, files, "right")
     dsn = Hidden(parse_url(f"postgresql://app:wrong@localhost:{server.port}/postgres").dsns[0])
+    descriptors = set(Path("/dev/fd").iterdir())
     assert await outcome(_open_at(dsn, DETOUR)) is None
     assert [options["ssl"].name for options in logins] == ["localhost"]
+
+    # The driver raises before the server has answered the shutdown of TLS, so the socket closes a little later.
+    await eventually(lambda: set(Path("/dev/fd").iterdir()) <= descriptors)
 
 
 @pytest.mark.parametrize("answer", [b"E", b"S", b""], ids=["an error", "a broken handshake", "a closed connection"])
