@@ -9,7 +9,7 @@ from clusterkit import Node, StoreError
 from clusterkit.store.sql.dialect import Unavailable
 from clusterkit.store.sql.postgres.connections import Connections
 from clusterkit.store.sql.url import parse_url
-from tests.support.nodes import QUICK
+from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import database_name
 
 pytestmark = pytest.mark.slow
@@ -63,5 +63,9 @@ async def test_pgoptions_gives_a_warning_and_the_tables_stay(postgres, monkeypat
 async def test_a_database_that_accepts_no_connections_is_only_unavailable(postgres):
     url = postgres.new_database()
     postgres.sql(f"ALTER DATABASE {database_name(url)} ALLOW_CONNECTIONS false")
+    descriptors = set(Path("/dev/fd").iterdir())
     with pytest.raises(Unavailable, match="accepting connections"):
         await uses_tls(url)
+
+    # The driver raises before the server has answered the shutdown of TLS, so the socket closes a little later.
+    await eventually(lambda: set(Path("/dev/fd").iterdir()) <= descriptors)
