@@ -89,6 +89,8 @@ def test_the_rules_hold_for_parents_and_children(seed, broken_rules, caplog):
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
+@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_breaks_its_rule(bug, broken_rules, plants):
     rule, seed, replacements = BUGS[bug]

@@ -83,6 +83,8 @@ def test_the_rules_hold_with_up_to_64_members(seed):
     assert broken_rules(seed, largest=64) == {}
 
 
+@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_breaks_its_rule(bug, plants):
     rule, seed, *replacement = BUGS[bug]
