@@ -16,7 +16,7 @@ from clusterkit.store.replication.presence import StorePresence
 from clusterkit.testing import simulate
 from tests.simulation.membership.children_law import Story, draw
 from tests.support.idle import no_write_is_accepted
-from tests.support.marks import with_long
+from tests.support.marks import with_essential
 
 
 @pytest.fixture
@@ -78,12 +78,13 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
         [(Node, "_prepare", take_replicas), (StorePresence, "_read_peer", hold_replicas)],
     ),
 }
-QUICK = {seed for _, seed, _ in BUGS.values()}
+ESSENTIAL = {seed for _, seed, _ in BUGS.values()}
+QUICK = set(sorted(ESSENTIAL)[:2])
 
 
 @pytest.mark.law
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", with_long(range(200), set(range(200)) - QUICK))
+@pytest.mark.parametrize("seed", with_essential(range(200), QUICK, ESSENTIAL))
 def test_the_rules_hold_for_parents_and_children(seed, broken_rules, caplog):
     assert broken_rules(seed) == {}
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []

@@ -15,7 +15,7 @@ from clusterkit.gossip.ring import GossipRing
 from clusterkit.store.ring import RingBackend
 from clusterkit.testing import simulate
 from tests.simulation.membership.split_law import Story, draw
-from tests.support.marks import long, with_long
+from tests.support.marks import long, with_essential
 
 
 def broken_rules(seed, largest=16):
@@ -65,11 +65,12 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     "a sweep asks no helpers": ("kept", 77, Sweep, "_ask_helpers", lambda _: []),
     "a healthy node sweeps too": ("idle", 7, detector, "_SLOW", 1),
 }
-QUICK = {0, 6, *(seed for _, seed, *_ in BUGS.values())}
+QUICK = {0, 6}
+ESSENTIAL = {seed for _, seed, *_ in BUGS.values()} - QUICK
 
 
 @pytest.mark.law
-@pytest.mark.parametrize("seed", with_long(range(500), set(range(500)) - QUICK))
+@pytest.mark.parametrize("seed", with_essential(range(500), QUICK, ESSENTIAL))
 def test_the_rules_hold_through_a_split(seed, caplog):
     assert broken_rules(seed) == {}
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
