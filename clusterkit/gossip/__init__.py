@@ -10,23 +10,3 @@ A join takes these steps:
 3. A member answers with a `HelloAck`, which carries the state of the ring, and tells the other members.
 4. `Membership` merges that state and emits `Accepted`, which lets `join` return. It also dials the other members.
 """
-
-from typing import TYPE_CHECKING
-
-from clusterkit.importing.exports import lazy_exports
-
-if TYPE_CHECKING:
-    from clusterkit.gossip.members import Lagged as Lagged
-    from clusterkit.gossip.members import Member as Member
-    from clusterkit.gossip.members import MemberDown as MemberDown
-    from clusterkit.gossip.members import MemberJoined as MemberJoined
-    from clusterkit.gossip.members import MemberLeft as MemberLeft
-    from clusterkit.gossip.members import MemberRemoved as MemberRemoved
-    from clusterkit.gossip.members import MemberSuspect as MemberSuspect
-    from clusterkit.gossip.members import MemberUp as MemberUp
-    from clusterkit.gossip.members import MemberUpdated as MemberUpdated
-    from clusterkit.gossip.members import RingChanged as RingChanged
-    from clusterkit.gossip.members import State as State
-    from clusterkit.gossip.ring import GossipRing as GossipRing
-else:
-    __getattr__, __dir__ = lazy_exports(__name__)

@@ -52,7 +52,7 @@ from clusterkit import (
     sync,
 )
 from clusterkit.contrib.celery import AsyncResult, Task, shared_task
-from clusterkit.jobs.forked.processes import ProcessDied
+from clusterkit.errors import ProcessDied
 from clusterkit.portal import PortalItem
 from clusterkit.testing import isolated
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import click
 import pytest
 
+from clusterkit import Fence
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.main import cli
-from clusterkit.locks import Fence
 from clusterkit.sync.shared import SharedNode
 from tests.certificates import Authority
 from tests.conftest import COOKIE

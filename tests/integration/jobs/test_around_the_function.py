@@ -12,8 +12,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import ConfigError, FailJob, Node, RetryJob, current_job, hooks, job
-from clusterkit.locks import Fence
+from clusterkit import ConfigError, FailJob, Fence, Node, RetryJob, current_job, hooks, job
 from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.web import lifespan
 from tests.conftest import eventually

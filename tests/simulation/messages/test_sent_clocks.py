@@ -7,8 +7,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from clusterkit import GenServer, UnsupportedPayload, VectorClock, call, message
-from clusterkit.clocks import DottedVersionVectorSet, HybridClock
+from clusterkit import DottedVersionVectorSet, GenServer, HybridClock, UnsupportedPayload, VectorClock, call, message
 from clusterkit.testing import SimCluster
 from clusterkit.values.payload import PayloadError, decode, encode
 from tests.support.carts import actor_ring, key_owned_by

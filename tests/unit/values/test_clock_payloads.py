@@ -4,8 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from clusterkit import ConfigError, message
-from clusterkit.clocks import DottedVersionVectorSet, HybridClock, VectorClock
+from clusterkit import ConfigError, DottedVersionVectorSet, HybridClock, VectorClock, message
 from clusterkit.values.payload import PayloadError, decode, encode
 
 

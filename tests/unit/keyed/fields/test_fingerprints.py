@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from clusterkit.clocks import VectorClock
+from clusterkit import VectorClock
 from clusterkit.keyed.fields.fingerprints import Fingerprinter
 
 

@@ -10,8 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import SecretStr
 
-from clusterkit import UnsupportedPayload
-from clusterkit.clocks import VectorClock
+from clusterkit import UnsupportedPayload, VectorClock
 from clusterkit.keyed.fields.saved_values import FieldPacker, is_same
 from clusterkit.keyed.model.snapshot import unpack_snapshot
 from clusterkit.values.checksums import text_of_hint

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from clusterkit.clocks import VectorClock
+from clusterkit import VectorClock
 from clusterkit.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
 from clusterkit.store.protocol.history import MAX_BRANCHES, trimmed
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
