@@ -1,3 +1,3 @@
 """The version of this code. The build reads it too."""
 
-__version__ = "0.12.0"
+__version__ = "0.13.0.dev0"
