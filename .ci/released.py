@@ -1,13 +1,18 @@
-"""Runs the previous release's tests, documentation and examples against today's package.
+"""Checks today's package against the previous release, which released.toml names.
 
-    python .ci/released.py [interface] [tests] [programs]
+    python .ci/released.py [names] [programs] [stored] [ring]
 
-released.toml names the release and the tests, and gives the reason for each exclusion.
+names     Each name, parameter, command and option that the release's manual shows still exists.
+programs  The programs in that manual, and the release's examples, work with today's package.
+stored    The stored samples of all formats open.
+ring      Members of that release and of today's code work in one ring, through an upgrade and a rollback.
+
+Without an argument, it runs all four. A name or a program may go on purpose, if released.toml lists it with its line of
+the changelog.
 """
 
 import json
 import os
-import re
 import runpy
 import shutil
 import subprocess
@@ -16,99 +21,110 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from changed_tests import changed_tests
-from interface import Interface, find_breaks
+from gone_names import find_gone
+from moved_imports import follow_moves
 
 ROOT = Path(__file__).parents[1]
 PLAN = tomllib.loads((ROOT / ".ci/released.toml").read_text(encoding="utf-8"))
+CHANGELOG = "docs/contributing/changelog.md"
 
 
-def unpack(folder: Path) -> None:
-    """Extract the release, or exit if this clone does not have it."""
+def run_pytest(folder: Path, *arguments: str, **variables: str) -> int:
+    """Run the selected tests of a tree on all cores, and return pytest's exit status."""
+    cores = str(runpy.run_path(str(ROOT / "tests/support/cores.py"))["usable_cores"]())
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", cores, *arguments]
+    return subprocess.run(command, cwd=folder, env=os.environ | variables, check=False).returncode  # noqa: S603
+
+
+def unannounced(gone: dict[str, str]) -> list[str]:
+    """Return a problem for each entry whose line is not among the changes since the release. Line breaks may differ."""
+    changelog = (ROOT / CHANGELOG).read_text(encoding="utf-8")
+    changes = " ".join(changelog.partition(f"\n## {PLAN['version']} ")[0].split())
+    return [
+        f"{name}: {CHANGELOG} does not have this line above the entry of {PLAN['version']}: {line!r}"
+        for name, line in gone.items()
+        if not line.strip() or " ".join(line.split()) not in changes
+    ]
+
+
+def check_names() -> list[str]:
+    """Compare the package with documented.json, the list of what the release's manual shows."""
+    documented = json.loads((ROOT / ".ci/documented.json").read_text(encoding="utf-8"))
+    gone, listed = find_gone(documented), PLAN["gone"]["names"]
+    problems = [f"gone: {name}" for name in gone if name not in listed]
+    problems += [f"listed in released.toml, but not gone: {name}" for name in listed if name not in gone]
+    return problems + unannounced(listed)
+
+
+def unpack_with_todays_package(folder: Path) -> None:
+    """Extract the release and replace its package, or exit if this clone does not have the release."""
     commit = PLAN["commit"]
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)  # noqa: S603, S607
     if archive.returncode:
-        sys.exit(
-            f"this step needs the commit {commit} of the previous release: in a shallow clone, run git fetch --unshallow"
-        )
+        sys.exit(f"this check needs the commit {commit}: in a shallow clone, run git fetch --unshallow")
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)  # noqa: S607
 
+    shutil.rmtree(folder / "clusterkit")
+    shutil.copytree(ROOT / "clusterkit", folder / "clusterkit")
+    (folder / ".git").symlink_to(ROOT / ".git")  # the test of the installation commands clones the repository
 
-def describe(folder: Path) -> Interface:
-    """Return the interface of the package in a folder."""
-    command = [sys.executable, str(ROOT / ".ci/interface.py")]
-    described: Interface = json.loads(subprocess.check_output(command, cwd=folder))  # noqa: S603
-    return described
-
-
-def check_interface(release: Path) -> bool:
-    """Print each difference that is not excused. Return whether there is none."""
-    breaks = [f"{name} {change}" for name, change in find_breaks(describe(release), describe(ROOT))]
-    problems = [change for change in breaks if change not in PLAN["changed"]]
-    problems += [f"excused, but not true: {change}" for change in PLAN["changed"] if change not in breaks]
-    print("\n".join(problems) or f"the interface of {PLAN['commit']} is intact")
-    return not problems
+    # Only the tests are adapted. The pages and the examples stay exactly as users have them.
+    for file in (folder / "tests").rglob("*.py"):
+        file.write_text(follow_moves(file.read_text(encoding="utf-8")), encoding="utf-8")
 
 
-def rewrite_imports(text: str, moved: dict[str, str]) -> str:
-    """Return the source of a test with the present names of the modules that have moved."""
+def check_programs() -> list[str]:
+    """Run the release's tests of its manual. A program that is listed as gone must really fail."""
+    listed = PLAN["gone"]["programs"]
+    if problems := unannounced(listed):
+        return problems
 
-    def rewrite(found: re.Match[str]) -> str:
-        package, imports = found[1], []
-        for name, _, alias in (item.partition(" as ") for item in found[2].split(", ")):
-            parent, _, module = moved.get(f"{package}.{name}", f"{package}.{name}").rpartition(".")
-            imports.append(f"from {parent} import {module} as {alias or name}")
-        has_moved = any(f"{package}.{name}" in moved for name in re.split("[, ]", found[2]))
-        return "; ".join(imports) if has_moved else found[0]
-
-    if moved:
-        text = re.sub(rf"\b({'|'.join(map(re.escape, moved))})\b", lambda found: moved[found[0]], text)
-    return re.sub(r"from (clusterkit[\w.]*) import ([\w, ]*\w)", rewrite, text)
-
-
-def adapt(release: Path) -> None:
-    """Change the lines of the release's tests that reach for a private name which is gone, or fail by chance."""
-    for file in (release / "tests").rglob("*.py"):
-        file.write_text(rewrite_imports(file.read_text(encoding="utf-8"), PLAN["moved"]), encoding="utf-8")
-    for name, replacements in PLAN["replaced"].items():
-        text = (release / name).read_text(encoding="utf-8")
-        for old, new in replacements.items():
-            if old not in text:
-                sys.exit(f"{name} does not contain {old!r}")
-            text = text.replace(old, new)
-        (release / name).write_text(text, encoding="utf-8")
-
-
-def run_tests(release: Path, parts: list[str]) -> bool:
-    """Run the release's tests and programs, as far as they are named. Return whether they pass."""
-    changed = changed_tests(release, ROOT) if "tests" in parts else []
-    tests = [test for test in changed if test.startswith(tuple(PLAN["tests"]))]
-    print(f"{len(tests)} tests or files of the release have changed", *tests, sep="\n  ", flush=True)
-    tests += PLAN["programs"] if "programs" in parts else []
-    cores = str(runpy.run_path(str(ROOT / "tests/support/cores.py"))["usable_cores"]())
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-n", cores, "-m", "not long", *tests]
-    command += [f"--deselect={test}" for test in PLAN["excluded"]]
-    shutil.copy(ROOT / "tests/support/resuming.py", release / "tests/support")
-    command += ["-p", "tests.support.resuming"]
-    environment = os.environ | {"PYTHONPATH": str(release)}
-    if "CLUSTERKIT_TEST_RECORD" in environment:  # these tests have the same names as today's
-        environment["CLUSTERKIT_TEST_RECORD"] += f"-{PLAN['commit']}"
-    return not tests or not subprocess.run(command, cwd=release, env=environment, check=False).returncode  # noqa: S603
-
-
-def main(parts: list[str]) -> bool:
-    """Run the named parts, and return whether all of them pass."""
     with tempfile.TemporaryDirectory() as name:
-        unpack(release := Path(name).resolve())
-        is_intact = "interface" not in parts or check_interface(release)
-        if parts == ["interface"]:
-            return is_intact
-        shutil.rmtree(release / "clusterkit")
-        shutil.copytree(ROOT / "clusterkit", release / "clusterkit")
-        (release / ".git").symlink_to(ROOT / ".git")  # its tests take still earlier releases from git
-        adapt(release)
-        return run_tests(release, parts) and is_intact
+        unpack_with_todays_package(release := Path(name).resolve())
+        variables = {"PYTHONPATH": str(release)}
+        if record := os.environ.get("CLUSTERKIT_TEST_RECORD"):  # these tests have the same names as today's
+            variables["CLUSTERKIT_TEST_RECORD"] = f"{record}-{PLAN['commit']}"
+
+        left_out = [f"--deselect={test}" for test in (*PLAN["not_programs"], *listed)]
+        if run_pytest(release, "-m", "not long", *PLAN["programs"], *left_out, **variables):
+            problems.append(f"a program in the manual of {PLAN['version']} has failed")
+
+        variables["CLUSTERKIT_TEST_RECORD"] = ""  # the following failures are expected
+        for test in listed:
+            if run_pytest(release, "-m", "not long", "--tb=line", test, **variables) != 1:  # 1 means "tests failed"
+                problems.append(f"listed in released.toml, but does not fail: {test}")
+    return problems
+
+
+def check_stored() -> list[str]:
+    """Run the tests with the mark ``stored``."""
+    if run_pytest(ROOT, "-m", "stored and not long"):
+        return ["a test of a stored sample has failed"]
+    return []
+
+
+def check_ring() -> list[str]:
+    """Run the tests of the mixed ring."""
+    if run_pytest(ROOT, "-m", "not long", "--dist=load", "tests/integration/node/test_mixed_ring.py"):
+        return [f"a test of the ring with {PLAN['version']} has failed"]
+    return []
+
+
+CHECKS = {"names": check_names, "programs": check_programs, "stored": check_stored, "ring": check_ring}
+
+
+def main(names: list[str]) -> int:
+    """Run the named checks, also after a failure, and return the exit status."""
+    if not set(names) <= CHECKS.keys():
+        print(__doc__, file=sys.stderr)
+        return 2
+    has_failed = False
+    for name in names:
+        problems = CHECKS[name]()
+        print(*problems, f"{name}: {'failed' if problems else 'passed'}", sep="\n", flush=True)
+        has_failed |= bool(problems)
+    return int(has_failed)
 
 
 if __name__ == "__main__":
-    sys.exit(not main(sys.argv[1:] or ["interface", "tests", "programs"]))
+    sys.exit(main(sys.argv[1:] or list(CHECKS)))
