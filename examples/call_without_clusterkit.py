@@ -7,8 +7,6 @@ The client checks MACs and tags, but does not resume sessions. The member has no
 node that it joined through. A full member would also listen, dial the others, probe them and merge states.
 """
 
-# ruff: noqa: TID251 - this file uses nothing from clusterkit, not even its clock
-
 import hashlib
 import hmac
 import os

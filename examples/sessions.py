@@ -7,7 +7,7 @@ $ curl -b cookies http://127.0.0.1:8000
 """
 
 from datetime import timedelta
-from secrets import token_urlsafe  # noqa: TID251 - session ids must be unguessable
+from secrets import token_urlsafe  # session ids must be unguessable
 from typing import Any
 
 from starlette.applications import Starlette

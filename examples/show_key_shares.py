@@ -14,7 +14,7 @@ import importlib.util
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from clusterkit.hashring.ring import HashRing
+from clusterkit import HashRing
 
 BAR = 44
 

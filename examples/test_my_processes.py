@@ -1,12 +1,12 @@
 """How to test your own cluster on real processes: kill -9, and a proxy that resets connections."""
 
 import asyncio
+import secrets
 
 import pytest
 
 from clusterkit import CallError, GenServer, Node, call
-from clusterkit.testing import ChaosProxy, LocalCluster, Plan, ProcessCluster
-from clusterkit.testing.local_cluster import COOKIE
+from clusterkit.testing import ChaosProxy, Plan, ProcessCluster
 
 APP = "examples.test_my_processes:app"  # each process imports it
 
@@ -40,11 +40,13 @@ async def greeter_answers(node: Node) -> str:
 
 
 async def test_a_node_behind_a_bad_network() -> None:
-    plan = Plan(single_bytes=(100, 200), delay=(0.0, 0.01))
+    plan, cookie = Plan(single_bytes=(100, 200), delay=(0.0, 0.01)), secrets.token_hex(32)
     async with (
-        LocalCluster(1, app=app) as cluster,
-        ChaosProxy("127.0.0.1", cluster["a"].id.port, seed=7, plan=plan) as proxy,
-        Node("outside@127.0.0.1:0", cookie=COOKIE) as node,
+        Node("a@127.0.0.1:0", cookie=cookie) as seed,
+        ChaosProxy("127.0.0.1", seed.id.port, seed=7, plan=plan) as proxy,
+        Node("outside@127.0.0.1:0", cookie=cookie) as node,
     ):
+        await app(seed)
+        await seed.ring.join("local")
         await node.ring.join("local", [f"127.0.0.1:{proxy.port}"], timeout=60)
         assert await node.ref(Greeter, "greeter", on="a").call(Greeter.greet, "world") == "hello, world"

@@ -10,7 +10,7 @@ SLOW = 0.2  # seconds that a query takes
 
 def load(student: str) -> int:
     """Query one score. This is a plain function, so it runs in a thread and may block."""
-    time.sleep(SLOW)  # noqa: TID251 - this is what makes it slow
+    time.sleep(SLOW)  # this is what makes it slow
     with closing(sqlite3.connect(os.environ["SCORES_DATABASE"])) as database, database:
         database.execute("PRAGMA synchronous = OFF")  # the query log need not wait for the disk
         database.execute("INSERT INTO asked VALUES (?)", [student])

@@ -6,6 +6,7 @@ python -m examples.cache_a_database.run
 import asyncio
 import json
 import os
+import secrets
 import sqlite3
 import sys
 import tempfile
@@ -17,8 +18,6 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import urlopen
-
-from clusterkit.cli.ask.cookie import new_cookie
 
 ROOT = Path(__file__).parents[2]
 LOADER = "scores=examples.cache_a_database.database:load"
@@ -120,7 +119,7 @@ async def show(api: Api, servers: list[Server], database: Database) -> None:
 
 
 async def main() -> None:
-    os.environ["CLUSTERKIT_COOKIE"] = await new_cookie()  # the child processes inherit these variables
+    os.environ["CLUSTERKIT_COOKIE"] = secrets.token_hex(32)  # the child processes inherit these variables
     with tempfile.TemporaryDirectory() as folder:
         os.environ["SCORES_DATABASE"] = str(Path(folder, "scores.db"))
         database = Database(Path(folder, "scores.db"))

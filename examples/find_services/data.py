@@ -3,12 +3,12 @@
 CLUSTERKIT_COOKIE=... python -m examples.find_services.data
 """
 
+import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 
 from clusterkit import call
-from clusterkit.runtime import in_thread
 from examples.find_services.role import Role, main
 
 
@@ -21,12 +21,12 @@ class DataService(Role):
     @call
     async def load(self, player: str) -> int:
         """Return a player's best score, or 0 for a new player."""
-        return await in_thread(lambda: self.read(player))
+        return await asyncio.to_thread(self.read, player)
 
     @call
     async def save(self, player: str, score: int) -> int:
         """Store a score if it is the player's best, and return the best score. Repeating the call is harmless."""
-        return await in_thread(lambda: self.write(player, score))
+        return await asyncio.to_thread(self.write, player, score)
 
     def read(self, player: str) -> int:
         with closing(self.open()) as db:

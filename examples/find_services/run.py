@@ -6,6 +6,8 @@ python -m examples.find_services.run [gate1 data manager ...]
 import argparse
 import asyncio
 import os
+import random
+import secrets
 import signal
 import sys
 import tempfile
@@ -14,7 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from clusterkit import CallError, Node, NoOffer
-from clusterkit.runtime import entropy, rng
 from examples.find_services.gate import GateServer
 from examples.find_services.manager import GateManager
 from examples.find_services.role import Role, meet
@@ -126,8 +127,8 @@ async def until(holds: Callable[[], Awaitable[bool]]) -> None:
 
 async def story(order: list[str], folder: Path) -> None:
     """Start all nodes in the given or a random order, kill each one once, and stop."""
-    order = order or rng("order").sample(list(NODES), len(NODES))
-    os.environ.setdefault("CLUSTERKIT_COOKIE", entropy(32).hex())  # the processes inherit it
+    order = order or random.sample(list(NODES), len(NODES))
+    os.environ.setdefault("CLUSTERKIT_COOKIE", secrets.token_hex(32))  # the processes inherit it
     async with Node("player@127.0.0.1:0") as node:
         game = Game(node, folder)
         try:

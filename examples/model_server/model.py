@@ -17,7 +17,7 @@ class Model(GenServer):
 
     async def init(self) -> None:
         # This loads the weights. It uses a thread, because a node whose event loop is blocked for long counts as dead.
-        await asyncio.to_thread(time.sleep, 0.2)  # noqa: TID251
+        await asyncio.to_thread(time.sleep, 0.2)
         self.offer = await self.node.services.register("model", RESOURCE)  # from now on, pools send it calls
 
     @call

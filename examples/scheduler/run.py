@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import json
 import os
+import secrets
 import signal
 import sys
 import tempfile
@@ -19,8 +20,6 @@ from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
-
-from clusterkit.cli.ask.cookie import new_cookie
 
 ROOT = Path(__file__).parents[2]
 TASKS = "examples/scheduler/tasks.toml"
@@ -166,7 +165,7 @@ async def play(hosts: Hosts) -> None:
 
 
 async def main(*, once: bool) -> None:
-    os.environ["CLUSTERKIT_COOKIE"] = await new_cookie()  # for the Portals, which are nodes
+    os.environ["CLUSTERKIT_COOKIE"] = secrets.token_hex(32)  # for the Portals, which are nodes
     with tempfile.TemporaryDirectory(prefix="clusterkit-scheduler-") as folder:
         hosts = Hosts(Path(folder))
         try:

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from secrets import token_urlsafe  # noqa: TID251
+from secrets import token_urlsafe
 from typing import Annotated, Any, Literal, get_args
 
 from fastapi import Cookie, Depends, FastAPI, HTTPException, Request, Response
