@@ -26,7 +26,7 @@ def test_docs_contents_lists_every_page() -> None:
 def test_the_reference_has_everything_that_is_exported() -> None:
     named = set(re.findall(r"^::: clusterkit\.[\w.]+\.(\w+)$", "".join(reference().values()), re.MULTILINE))
     named |= set(re.findall(r'"heading": "(\w+)"', "".join(reference().values())))
-    current = set(clusterkit.__all__) - {"Client"}  # the former name of AdminClient
+    current = set(clusterkit.__all__)
     assert "__version__" not in current  # `import *` would replace the version of a program
     assert named >= {*current, "cache_app", "lifespan", "SimCluster", "ChannelLayer", "TaskBackend"}
 
@@ -51,7 +51,7 @@ def test_the_api_page_is_up_to_date() -> None:
 def test_each_name_of_the_api_page_has_a_sentence_and_its_source() -> None:
     rows = re.findall(r"^\| \[`([\w.]+)`\]\((\S+)\).*? \| (.+) \|$", make_api_page.text(), re.MULTILINE)
     listed = {(name, (make_api_page.PAGE.parent / link).resolve(), sentence) for name, link, sentence in rows}
-    assert {name for name, _, _ in listed} >= set(clusterkit.__all__) - {"Client"}
+    assert {name for name, _, _ in listed} >= set(clusterkit.__all__)
     assert all(file.is_file() and sentence.endswith(".") for _, file, sentence in listed)
     for value in (clusterkit.Node, clusterkit.job, clusterkit.Store, clusterkit.CallTimeout):
         sentence = make_api_page.first_sentence(value.__doc__ or "")

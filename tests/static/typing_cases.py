@@ -52,7 +52,6 @@ from clusterkit import (
     sync,
 )
 from clusterkit.contrib.celery import AsyncResult, Task, shared_task
-from clusterkit.errors import ProcessDied
 from clusterkit.portal import PortalItem
 from clusterkit.testing import isolated
 
@@ -534,7 +533,3 @@ def blocking_child_processes(node: sync.Node) -> None:
     node.start_processes(async_setup, 2)
     node.start_processes(partial(needs_gpu, gpu=0), 1)
     node.start_processes(blocking_setup, 2)  # type: ignore[arg-type]  # pyright: ignore  # a child's node is async
-
-
-def an_error_keeps_its_former_import_path() -> None:
-    raise ProcessDied("gone")
