@@ -3,7 +3,7 @@
 On POSIX, SQLite's own locks belong to the process, which loses them when it closes *any* descriptor of the file, for
 example after a backup job in the same process has copied it. A second process could then open the file, and writes would
 be lost. We therefore take a lock that belongs to one descriptor, and tell SQLite to take none of its own. This lock
-conflicts with SQLite's locks, so it also keeps out earlier releases and other programs.
+conflicts with SQLite's locks, so it also keeps out other programs.
 
 ======================  ==========================================================================
 Linux                   an open file description lock (``F_OFD_SETLK`` in fcntl(2))

@@ -43,7 +43,7 @@ _FILE, _HOLDER, _BEGUN = "clusterkit.sqlite", "clusterkit.pid", "clusterkit.begu
 _COLUMNS = ("name", "boot", "ring", "ring_boot", "state", "digest")
 _READ = f"SELECT {', '.join(_COLUMNS)} FROM node"  # noqa: S608 - constants
 _WRITE = "INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?)"
-_OPENED = (  # added later; earlier releases ignore this table
+_OPENED = (  # a stored file of this format may lack the table
     "CREATE TABLE IF NOT EXISTS opened (file TEXT PRIMARY KEY, times INTEGER NOT NULL, digest BLOB NOT NULL)"
 )
 _LEFT = "CREATE TABLE IF NOT EXISTS left_ring (ring TEXT PRIMARY KEY)"  # likewise

@@ -1,6 +1,6 @@
 """Tells from the code of a plain function, without calling it, whether it starts asyncio tasks.
 
-This is the one guess that `once` makes, and only for calls without ``thread=``, which earlier releases did not have.
+This is the one guess that `once` makes, and only for calls without ``thread=``.
 
 The search follows the names in the code to the program's other plain functions and methods. It skips async functions,
 whose bodies do not run when they are called, and installed libraries, which often have a branch for asyncio that a

@@ -7,8 +7,7 @@ A *label* identifies a node's process in a database, so that others on its machi
 ``<name>/<number>``. From its lowest bit, the number has the node's incarnation (64 bits), the process id (32), the
 `clusterkit.store.sql.records.Record.system` to which that id belongs (64), and one bit that is always set.
 
-Earlier releases read the number in a worker's label as an incarnation, and declare the worker dead if they know a
-higher incarnation under that name. The top bit makes the number higher than any incarnation.
+The top bit makes the number higher than any incarnation, which tells a label from a plain ``<name>/<incarnation>``.
 """
 
 from collections.abc import Callable
@@ -23,8 +22,8 @@ from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads, wall_time
 from clusterkit.store.protocol.operations import OK, KeyOperation
-from clusterkit.store.sql.database import Database, key_range
-from clusterkit.store.sql.dialect import USED_REGISTERS
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.dialect import USED_REGISTERS, key_range
 from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER, register_state
 from clusterkit.store.sql.records import Record
 from clusterkit.store.sql.url import SqliteUrl

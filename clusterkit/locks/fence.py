@@ -101,7 +101,7 @@ class Fence:
         with ExitStack() as stack:
             with KIND.explained(file.path):
                 stack.enter_context(self._writers.held(WRITE_TIMEOUT))
-                file.db.execute("BEGIN IMMEDIATE")  # earlier releases know only this lock
+                file.db.execute("BEGIN IMMEDIATE")  # on Windows, this is the only lock between processes
                 stack.callback(_roll_back, file)
                 _compare_stored(file, name, token)
             yield

@@ -9,8 +9,7 @@ sweep runs one proposal for a batch of registers, and needs every voter instead 
    (`clusterkit.locks.voting.Floor`).
 
 A name takes about 200 bytes on each voter, and a sweep begins once 500 names are free.
-A sweep may stop at any point, and several may run concurrently. While a voter is down, or runs a release without
-sweeps, nothing is deleted.
+A sweep may stop at any point, and several may run concurrently. While a voter is down, nothing is deleted.
 
 Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), section 3.1.
 """

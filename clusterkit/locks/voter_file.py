@@ -6,11 +6,11 @@ Rules:
 - The file has an id, and records the ids of all voters' files. The others therefore recognise a voter that has lost its
   file; see `clusterkit.locks.voter`.
 - The file numbers the commits that others rely on, and keeps the other voters' marks (`clusterkit.locks.voter_marks`).
-  Earlier releases ignore those two tables. Votes under such a release are not numbered, which never makes a file look
-  older than a mark.
+  A stored file may lack those two tables, or have votes that were not numbered. That never makes a file look older
+  than a mark.
 
-Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row, because an earlier
-release would ignore the row and give out fencing tokens again.
+Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row. A reader that ignored
+the row would give out fencing tokens again.
 
 All functions block. Any thread may call them, one at a time.
 """

@@ -70,7 +70,7 @@ async def _ask_about(store: Store, kind: str, request: Any, version: str | None)
     answer = await store._ask_about(kind, request.key, version, request.once)  # noqa: SLF001 - not for programs
     if not answer.version:
         text = "the write may have happened, and the store does not remember it: read the key"
-        memory = inf if answer.ttl is None else answer.ttl  # early releases do not say
+        memory = inf if answer.ttl is None else answer.ttl  # a database names no limit
         return proto.ErrorResponse(id=request.id, reason=UNKNOWN_WRITE, text=text, maybe_done=True, memory=memory)
     if kind == "put":
         return proto.PutResponse(id=request.id, version=answer.version)

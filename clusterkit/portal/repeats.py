@@ -1,7 +1,7 @@
 """How a client repeats a write through a Portal, by the rules of `clusterkit.store.client.repeats`.
 
 Before it repeats a write, the client asks whether the write was applied. That query is the write's own message, with
-the step ``ASK``. A Portal of release 0.9 ignores the step, and simply writes.
+the step ``ASK``.
 """
 
 import asyncio
@@ -72,7 +72,7 @@ def renew_claim(request: Any, answer: Any) -> bool:
     if _reason(answer) != "conflict" or answer.HasField("item") or expects_value(request.version):
         return False
     former, request.version = request.version, answer.missing_version
-    return bool(request.version != former)  # a Portal of release 0.9 does not pass the version on
+    return bool(request.version != former)  # the same version would only conflict again
 
 
 def _reason(answer: Any) -> str:

@@ -1,8 +1,8 @@
 """The rules of `Store.increment`. Pure.
 
 An increment is an update (`clusterkit.store.updates`): a read, and a write that is conditional on the version. So it
-needs nothing from a leader or a database that earlier releases lack, and concurrent increments on one node share a
-write. A back end that has a true attribute ``can_add`` gets increments as an `Addition` instead, which needs no read.
+needs no operation of its own in a leader or a database, and concurrent increments on one node share a write. A back end
+that has a true attribute ``can_add`` gets increments as an `Addition` instead, which needs no read.
 """
 
 from collections.abc import Sequence
@@ -92,7 +92,6 @@ class Receipt(NamedTuple):
 
     def to_bytes(self) -> bytes:
         """Pack the receipt."""
-        # The receipt of an addition has its own prefix, so that earlier releases refuse it.
         prefix = _ADDITION_RECEIPT if self.version is None else _RECEIPT
         return prefix + pack(list(self), 2 * len(self.packed or b"") + 8_192)
 

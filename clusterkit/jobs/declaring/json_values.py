@@ -2,7 +2,7 @@
 
 JSON cannot write a UUID or a dataclass, but values from programs are never converted. A value that is sent to a job is
 marked by a flag. Packed arguments are marked by beginning with the longest header that msgpack has for a list or a map.
-Our packer never uses that header for so few items, and every release can read it.
+Our packer never uses that header for so few items, and any reader of msgpack accepts it.
 """
 
 from typing import Any

@@ -35,7 +35,6 @@ from clusterkit.jobs.model.transitions import expiring
 LATE = 60.0  # seconds after which an occurrence counts as missed for missed="skip", and a cursor as ahead
 MAX_COUNTED = 200  # occurrences that one step passes; each costs a tenth of a millisecond
 _GRACE = 10.0  # seconds for which a member with a faster clock may be late
-_FAR_FUTURE = 2.0**37  # a Unix time that no cursor reaches
 _HOURS = 24
 _ALIASES = {
     "@hourly": "0 * * * *",
@@ -155,7 +154,7 @@ def declared_schedules(workers: Mapping[str, WorkerRecord]) -> dict[str, Declare
 class Marks(NamedTuple):
     """The ``job`` field of a `ScheduleRecord`: the job's name, and after tabs any times that concern a wrong clock.
 
-    Whoever advances the schedule normally writes only the name. Release 0.3.0 never writes the times, and that is safe.
+    Whoever advances the schedule normally writes only the name. A write that drops the times is safe.
     """
 
     job: str
@@ -304,28 +303,26 @@ def is_leftover(run: JobRecord, declared: Declaration, workers: Iterable[WorkerR
 
 
 def propose(name: str, declared: Declaration, occurrence: float, token: str) -> JobRecord:
-    """Return the record of a proposed job for one ``occurrence`` of a schedule.
-
-    Release 0.3.0 would drop the newer options of any proposal that it completes. But that release ignores a proposal if
-    the proposal seems to lie beyond the schedule's cursor, and the schedule does not name the proposal's token. So a
-    proposal with needs is ``enqueued`` in the far future and has its real time in ``due``, and `approval` adds a ``+``
-    to its token.
-    """
+    """Return the record of a proposed job for one ``occurrence`` of a schedule."""
     rule, packed = rule_of(declared.expression), (declared.args, declared.kwargs)
     record = JobRecord(declared.job, PROPOSED, *packed, declared.priority, occurrence, schedule=name, token=token)
     record = record._replace(needs=rule.needs)
     if rule.expires:
         record = expiring(record, occurrence + rule.expires)
-    return record._replace(enqueued=_FAR_FUTURE, due=occurrence) if record.needs else record
+    return record
 
 
 def approval(proposal: JobRecord) -> str:
-    """Return the ``last_token`` that a schedule stores to confirm a proposal."""
+    """Return the ``last_token`` that a schedule stores to confirm a proposal.
+
+    A stored proposal may be ``enqueued`` in the far future, and have the time of its occurrence in ``due``. The token
+    that confirms such a proposal ends with a ``+``.
+    """
     return proposal.token + "+" * bool(proposal.due)
 
 
 def approved(proposal: JobRecord) -> JobRecord:
-    """Return the waiting job that a proposal becomes. It was ``enqueued`` at its occurrence."""
+    """Return the waiting job that a proposal becomes. It is ``enqueued`` at its occurrence; see `approval`."""
     return proposal._replace(state=WAITING, token="", enqueued=proposal.due or proposal.enqueued, due=0.0)
 
 

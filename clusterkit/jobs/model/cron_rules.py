@@ -1,11 +1,10 @@
-"""The text in which a schedule stores its timing and its newer options. Pure.
+"""The text in which a schedule stores its timing and its further options. Pure.
 
-The timing is a cron expression, or an interval such as ``@every 1h30m``. Options that release 0.3.0 lacks follow it as
-notes: ``0 3 * * * (saved, paused, expires 60.0, +queue=mail)``. To that release, an interval or a note makes the
-expression invalid. So 0.3.0 lists such a schedule, but neither advances nor forgets it. A note of a later release has
-the same effect here.
+The timing is a cron expression, or an interval such as ``@every 1h30m``. Options that have no field in the record
+follow it as notes: ``0 3 * * * (saved, paused, expires 60.0, +queue=mail)``. An unknown note, such as one of a later
+release, makes the expression invalid. A member lists such a schedule, but neither advances nor forgets it.
 
-The record of a schedule cannot gain fields instead, because 0.3.0 would refuse the whole lease that lists the schedule.
+The record of a schedule cannot gain fields instead, because a reader would refuse the whole lease that lists it.
 """
 
 import re

@@ -1,8 +1,7 @@
 """Finds the Django task in a job, so that every view of the job can name it. Pure.
 
 All tasks of a queue share the job ``django:<alias>:<queue>``, whose arguments are the task's path, two JSON strings and
-a time. The path is read from these arguments, so it is known for the jobs of every release, and to members without
-Django.
+a time. The path is read from these arguments, so it needs no field of its own, and members without Django know it too.
 """
 
 from typing import Any

@@ -226,7 +226,7 @@ def _waiting_for(record: JobRecord, waits: list[tuple[str, str]]) -> str | None:
     phrases = {"wait": "a value for {!r}", "sleep": "the end of the sleep {!r}"}
     if waits:
         return " or ".join(dict.fromkeys(phrases.get(kind, "its children").format(name) for kind, name in waits))
-    if record.waits_for and not record.waits_at:  # an earlier release has suspended it
+    if record.waits_for and not record.waits_at:  # a stored job may wait for children without `waits_at`
         return "its children"
     return "a worker that its arguments fit" if record.avoid else None
 

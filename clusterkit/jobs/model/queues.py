@@ -1,8 +1,8 @@
 """Queues: classes of jobs that workers can be given. Pure.
 
 A job's queue is a word among its needs, as in ``+queue=mail``. So each queue has its own line in the index and at the
-dispatcher, and workers of earlier releases leave such a job alone. A job without such a word, as from a producer that
-has only its name, is in the queue that the code of each worker declares for it.
+dispatcher. A job without such a word, as from a producer that has only its name, is in the queue that the code of each
+worker declares for it.
 
 For each job name a worker has a *selection*: the queues from which it takes, or None for all. `UNSTATED` in a selection
 stands for the jobs without a word.

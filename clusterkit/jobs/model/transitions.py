@@ -263,7 +263,7 @@ def is_overdue(record: JobRecord, now: float) -> bool:
 
 
 def expire(record: JobRecord, now: float) -> JobRecord:
-    """Drop a waiting job. It is stored as cancelled, so that every release knows that it has ended."""
+    """Drop a waiting job. No stored state means expired, so it is stored as cancelled, with the need `MISSED`."""
     ended = cancel(record._replace(error="JobExpired: it did not start in time", traceback=""), now)
     assert ended is not None
     return require(ended, MISSED)

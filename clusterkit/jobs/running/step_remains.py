@@ -70,7 +70,7 @@ class StoredHeaders(Remains, Mapping[str, Any]):
 def pack_remains(value: Any, error: BaseException) -> list[Any]:
     """Return the stored form of ``value``, which is an argument or attribute of the exception ``error``.
 
-    The result is a list. Its optional fourth element holds HTTP headers, and release 0.4.0 ignores that element.
+    The result is a list. Its optional fourth element holds HTTP headers.
     """
     numbers = {}
     with suppress(Exception):

@@ -31,7 +31,7 @@ class SentValue(NamedTuple):
     at: float
     value: bytes
     is_json: bool = False
-    """Whether it is from the command line, and so is converted to the expected type. Release 0.4.0 ignores this."""
+    """Whether it is from the command line, and so is converted to the expected type."""
 
 
 def address_of(name: str, slot: int) -> str:

@@ -45,7 +45,7 @@ class NewestFirst:
         before, limit, has_more = await self._place_of(after), _FIRST_SORT, True
         while has_more:
             answer = await self._ask_index("newest", self._name, self._states, [*before])
-            if not isinstance(answer, dict):
+            if answer is None:
                 places = await self._sort(before, limit)
                 has_more, limit = len(places) == limit, _LATER_SORTS
             elif answer["places"] is None:

@@ -1,8 +1,7 @@
 """The records of schedules: how far each schedule has come, and the definitions of the saved schedules.
 
-Every schedule has a `ScheduleRecord`. A saved schedule also has its definition, a `Declaration`, under a prefix that
-release 0.3.0 does not read. So members of that release cannot lose the definition. A change writes the definition
-first. If the caller dies then, a dispatcher updates the record.
+Every schedule has a `ScheduleRecord`. A saved schedule also has its definition, a `Declaration`, under a prefix of
+its own. A change writes the definition first. If the caller dies then, a dispatcher updates the record.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,8 @@
 """The index of jobs by the time at which they were enqueued, for listing the newest first.
 
-The index of the queue cannot gain a column, because earlier releases write it too. So the index by time has its own
-tables and its own position in the change log. That keeps it right, whichever release has changed a job. It is filled
-only when there are many jobs, so other programs do not pay for its upkeep. It is in use once its summary has a value.
+This index has its own tables and its own position in the change log, apart from the index of the queue. That keeps it
+right, whichever process has changed a job. It is filled only when there are many jobs, so other programs do not pay for
+its upkeep. It is in use once its summary has a value.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ Query = Callable[..., Awaitable[Sequence[Sequence[Any]]]]
 
 
 class Newest(TypedDict):
-    """A page of the newest jobs. It is a map, because an earlier release answers the same query with a list."""
+    """A page of the newest jobs."""
 
     places: list[Sequence[Any]] | None
     """The fields of each `TimePlace`, newest first. None while the index is being built: ask again."""

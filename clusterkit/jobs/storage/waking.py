@@ -26,7 +26,7 @@ from clusterkit.runtime import in_batches, rng, wall_time
 
 _VALUE: Final = "="  # begins the word of a value: its address, a colon, and its type if a sender can check that
 _SHAPE: Final = "#"  # begins the hash of a shape
-_STORED, _LINGERING, _ALL = "@", "!", "*"  # earlier releases write the last for more than 20 groups
+_STORED, _LINGERING, _ALL = "@", "!", "*"  # the last stands for all groups, and may be a stored record's word
 CHECKED_TYPES: Final = {kind.__name__: kind for kind in (bool, int, float, str, bytes)}
 _HASH_LENGTH = 12
 _MAX_WORDS = 20  # in a record

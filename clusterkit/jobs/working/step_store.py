@@ -5,7 +5,7 @@ between the two. `clusterkit.jobs.storage.family` has the keys.
 
 Rules:
 
-- A job is kept from earlier workers before it gets a step that they cannot read.
+- A job gets the need `HISTORY` before it gets a step in format 2.
 - A superseded attempt may still be running. The first stored result of a step wins, and so does the first stored end of
   a wait. Only the current attempt replaces a failure.
 """

@@ -1,8 +1,7 @@
 """Saves a field that has no annotation in its class by the types of its values. This module is pure.
 
-Whatever can be sent without an annotation is packed as it is, so that every release reads it. Any other value gets
-the tag that it would have if it were annotated with its own class. A tag selects among the classes that are already
-imported. Release 0.3.0 refuses to save such tags, and raises `StateUnreadable` for them.
+Whatever can be sent without an annotation is packed as it is. Any other value gets the tag that it would have if it
+were annotated with its own class. A tag selects among the classes that are already imported.
 """
 
 import sys

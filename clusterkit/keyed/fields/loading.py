@@ -125,7 +125,7 @@ class FieldLoader:
                 values[name] = tree
                 continue
             if name not in shape and not _is_model_extra(cls, name, saved):
-                if not isinstance(getattr(cls, name, None), cached_property):  # earlier releases saved these
+                if not isinstance(getattr(cls, name, None), cached_property):  # a stored one is dropped
                     extras[name] = tree
                 continue
             is_changed = saved is not None and saved.get(name) != shape.get(name)

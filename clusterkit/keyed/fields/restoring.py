@@ -9,10 +9,10 @@ These rules apply to the fields of the actor, and to the fields of the dataclass
   read what it has saved. A class that has moved to another module is no change.
 - If the actor has a ``migrate`` method, it is called for unknown fields and for values that do not fit.
 
-A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``,
-because earlier releases loaded it too. The checksum of its definitions is then not saved, so that it is checked again.
-Release 0.3.0 recorded nothing about the keys of a `TypedDict`, so its states are checked once. If ``migrate`` raises
-for such a state, it is loaded with a warning.
+A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``, so
+that stored states with such values stay usable. The checksum of its definitions is then not saved, so that it is
+checked again. A stored state may record nothing about the keys of a `TypedDict`; then it is checked once. If
+``migrate`` raises for such a state, it is loaded with a warning.
 """
 
 from collections.abc import Callable, Mapping
@@ -135,7 +135,7 @@ class StateRestorer:
     def _former_modules(self, types: Mapping[str, int], unknown: UnknownFields) -> set[str]:
         """Return the modules in which the types may have been when the state was saved.
 
-        Earlier releases have not recorded the modules, so every prefix of a saved tag counts as one.
+        A stored state may not record its modules, so every prefix of a saved tag counts as one.
         """
         modules = {key.removeprefix(_MODULE) for key in (*types, *self._types) if key.startswith(_MODULE)}
         for tag in unknown.shapes:

@@ -11,7 +11,7 @@ Rules:
 - A notice is deleted only after its replacement has been written, and only in the version that was read before the
   snapshot. While the snapshot that it announces may still be on its way, it stays (`Notice.is_pending`).
 
-Releases up to 0.4.0 write snapshots without notices. `Coverage` records where the missing notices have been added.
+A stored snapshot may lack its notice all the same. `Coverage` records where the missing notices have been added.
 
 Format 1 has ``[1, key, base, written]`` under ``at/<time in 12 digits>/<digest of the key>``, and
 ``[1, era, round, places, fired, cursor]`` under ``coverage``. These are the fields of `Notice` and `Coverage`.
@@ -110,7 +110,7 @@ def plan_notices(
 ) -> NoticePlan:
     """Plan the notices for a write that replaces the ``former`` alarms with ``alarms``.
 
-    ``recorded`` is the former snapshot's entry `RECORDED`. It is None if an earlier release has saved that snapshot.
+    ``recorded`` is the former snapshot's entry `RECORDED`. It is None if that snapshot was saved without a notice.
     """
     before, after = notice_time(former), notice_time(alarms)
     if before is not None and after is not None and recorded is not None and after >= before:

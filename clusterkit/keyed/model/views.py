@@ -4,9 +4,8 @@ A *view* is a digest of the holders that a member knows. Members with the same v
 entries have one view, the holders *agree*, and each is the only process that changes its keys. Members that cannot
 reach each other have different views, whatever their names and rings.
 
-The register has a *generation*, which changes with its entries, and whose first bytes are the *era*. This release keeps
-the era, also while there are no entries, whereas an earlier release replaces the whole generation when it joins. So the
-same era proves that no earlier release has joined since.
+The register has a *generation*, which changes with its entries, and whose first bytes are the *era*. Holders keep the
+era, also while there are no entries. A coverage of notices holds only for its era (`clusterkit.keyed.alarms.check`).
 
 Format 1 is ``[1, generation, barrier, entries]`` in msgpack. `clusterkit.keyed.state.cache_lease` has the timing.
 """
@@ -23,7 +22,7 @@ from clusterkit.errors import StoreError
 UNSETTLED = ""
 """The view of a holder that still runs keys which it no longer owns. It agrees with no view."""
 _FORMAT = 1
-_ERA = 12  # bytes, which is the whole generation of an earlier release
+_ERA = 12  # bytes; previous_release: era of views
 
 
 def view_of(holders: Iterable[tuple[NodeId, int]]) -> str:
@@ -67,7 +66,7 @@ class Views(NamedTuple):
 
     @property
     def era(self) -> bytes:
-        """The prefix of the generation that changes whenever a holder of an earlier release changes the entries."""
+        """The prefix of the generation that `changed` keeps. It differs only if the register was written anew."""
         return self.generation[:_ERA]
 
     @property

@@ -20,7 +20,7 @@ _KILL_AGAIN = 0.5  # seconds; by then, a worker that was starting when the lease
 
 
 class SavedWorker(TypedDict):
-    """A worker's process in the agent's file. An agent of an earlier release accepts no other fields here."""
+    """A worker's process in the agent's file. An agent that reads the file accepts no other fields here."""
 
     task: str
     pid: int
@@ -31,7 +31,7 @@ class SavedWorker(TypedDict):
 
 
 class SavedState(TypedDict, total=False):
-    """The content of the agent's file, ``workers.json``. An agent of an earlier release writes no ``keepers``."""
+    """The content of the agent's file, ``workers.json``. A stored file may have no ``keepers``."""
 
     boot: str
     agent: str

@@ -63,8 +63,7 @@ def stopped_for_restart(workers: Mapping[str, Worker], hosts: Mapping[str, Agent
     ['resize-2']
     """
     reported = {worker for host in hosts.values() for worker in host.workers}
-    able = {name for name, host in hosts.items() if host.can_spread}
-    leaving = {name for name, worker in workers.items() if worker.spread and worker.host in able}
+    leaving = {name for name, worker in workers.items() if worker.spread and worker.host in hosts}
     return [name for name, worker in workers.items() if worker.restart and name not in reported and name not in leaving]
 
 

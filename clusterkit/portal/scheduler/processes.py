@@ -15,7 +15,7 @@ Rules:
 - A worker is in the file before its command starts.
 - A process is identified by its pid and its start time, so a reused pid is never signalled.
 - Each worker has a `keeper` as its parent, and counts as running until the keeper exits, which it does after the whole
-  process tree. A worker that an earlier release started has no keeper, and only its process group is signalled.
+  process tree. If the file names no keeper for a worker, only the worker's process group is signalled.
 
 All methods block for a few milliseconds.
 """

@@ -8,9 +8,9 @@ that was noted for the first reading is older than the order.
 Only those records are deleted, each on condition that it still has the noted version. That is harmless to repeat,
 however late, so several Transfers need no agreement, and nothing is stored. Without a proof, the key is left as it is.
 
-So an order needs a Transfer that has read the key at most `MAX_GAP` seconds earlier. Transfers of 0.10.0 or earlier do
-not count. Any change of a record that was not noted spares its worker: its creation, its acceptance by an agent, a move
-or a restart. The Transfer warns about an order that it ignores, and about the spared workers that it knows of.
+So an order needs a Transfer that has read the key at most `MAX_GAP` seconds earlier. Any change of a record that was
+not noted spares its worker: its creation, its acceptance by an agent, a move or a restart. The Transfer warns about an
+order that it ignores, and about the spared workers that it knows of.
 """
 
 from collections.abc import Mapping

@@ -5,9 +5,8 @@ because stamps only grow and each leader starts with all committed changes. The 
 quorum, was merged or was restored from a backup. Its terms and stamps may then be lower than those that the reader has
 seen, so its leader looks like a deposed leader. Only a page, which a quorum confirms, tells the two cases apart.
 
-A request lists only the partitions that the reader believes the member to lead, and says so with `PARTIAL`. The member
-names any other partition that it leads, and the reader asks again. Members of earlier releases report such a partition
-from its beginning instead, and the reader treats that in the same way.
+A request lists only the partitions that the reader believes the member to lead, and the member names any other
+partition that it leads. The reader then asks again.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -18,8 +17,8 @@ from clusterkit.store.client.pages import KeyUpdate, Position, update_of, update
 from clusterkit.store.protocol.entries import NO_TERM, Term
 from clusterkit.store.protocol.replica import Replica
 
-PARTIAL = -1
-"""A marker that a request lists like a partition. It says that the reader may know partitions that are not listed."""
+PARTIAL = -1  # previous_release: partial marker
+"""A marker that every request lists like a partition. It says that the reader may know partitions not listed."""
 IGNORED = (1 << 63) - 1
 """The stamp that a reader sends for a partition whose changes it does not want. No change has a later stamp."""
 _FIELDS = 8
@@ -76,7 +75,7 @@ class NewsBuilder:
             return
 
         # The reader does not know that this member leads the partition. Name it, so that the reader asks again.
-        if part not in self.stamps and PARTIAL in self.stamps:
+        if part not in self.stamps:
             self.news[part] = StoreNews(part, since, Position(term, settled), None)
             self.is_urgent = True
             return

@@ -140,7 +140,7 @@ class MemberPage(NamedTuple):
 
     holder: str
     known: Sequence[int]
-    """The partitions of which the member has a replica. Only release 0.1 reads this."""
+    """Always empty. It only keeps the later fields in their places (previous_release: page field known)."""
     read: Sequence[Any]
     """The partitions that the member leads, each followed by the three fields of its term and its last stamp."""
     fields: Sequence[Any]

@@ -65,7 +65,7 @@ def new_loss(cause: str, at: float, partitions: int, members: tuple[str, ...]) -
 
 
 def loss_key(cause: str, subject: str) -> str:
-    """Return the key of a loss. The cause is in the key, because earlier releases read exactly three fields."""
+    """Return the key of a loss. The cause is in the key, because the stored value has exactly three fields."""
     return LOSS + (subject if cause == NO_QUORUM else f"{cause} {subject}")
 
 

@@ -18,7 +18,7 @@ from clusterkit.store.protocol.replica import Replica
 MARK = "\0"
 """The prefix of the keys of marks. All other keys begin with the name of a store, which cannot have this character."""
 TICKETS = "clusterkit.turns\0ticket/"
-"""The prefix of the keys of `clusterkit.store.protocol.tickets` in a ring. Exports of release 0.9 skip this store."""
+"""The prefix of the keys of `clusterkit.store.protocol.tickets` in a ring. Exports skip this store."""
 _MAX_NAME = 256  # bytes
 _MAX_TOKEN = 2**63 - 1
 

@@ -3,9 +3,9 @@
 A *branch* is a chain of terms in which each began with a quorum of the one before. A partition has a single branch unless it
 had to continue without a quorum, or two rings created it separately.
 
-For each branch the clock has the last stamp under the branch's name, which is all that release 0.1 reads. It also has that stamp
-under a key that names its term. The term matters: a deposed leader may have uncommitted changes with high stamps, and still
-lack the committed changes of the next term.
+For each branch the clock has the last stamp under the branch's name. It also has that stamp under a key that names its
+term. The term matters: a deposed leader may have uncommitted changes with high stamps, and still lack the committed
+changes of the next term. A stored clock may lack the keys with terms; then only the stamps are compared.
 """
 
 from collections.abc import Iterable

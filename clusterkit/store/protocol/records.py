@@ -154,8 +154,8 @@ def pack_status(status: ReplicaStatus) -> list[Any]:
 def unpack_status(fields: Sequence[Any]) -> ReplicaStatus:
     """Read the output of `pack_status`.
 
-    A member of release 0.1 that wins an election while all members are leaving writes an empty replica set, which can
-    never have a quorum. That member is taken as the only voter.
+    A stored status may have an empty replica set, from an election that was won while all members were leaving. Such a
+    set can never have a quorum, so the term's leader is taken as the only voter.
 
     >>> status = ReplicaStatus(Term(2, "a/1", "b"), LogPosition(Term(1, "c/1", "b"), 7), (("a/1", "c/1"),), VectorClock({"d": 3}))
     >>> unpack_status(pack_status(status)) == status
@@ -169,8 +169,8 @@ def unpack_status(fields: Sequence[Any]) -> ReplicaStatus:
 def unpack_saved_status(fields: Sequence[Any]) -> ReplicaStatus:
     """Read a status from a member's own file.
 
-    A partition that release 0.1 created with an empty replica set never committed anything, so its tombstone counts as a
-    new replica. If the election continued an earlier branch, the tombstone stays: it shows that data may be lost.
+    A partition that was created with an empty replica set never committed anything, so its tombstone counts as a new
+    replica. If the election continued an earlier branch, the tombstone stays: it shows that data may be lost.
     """
     status, (*_, sets, _) = unpack_status(fields), fields
     never_began = not all(sets) and not status.has_data and set(status.clock) <= {status.term.branch}

@@ -10,8 +10,7 @@ All copies of a write have one id. Before it repeats a write, a sender asks abou
 - A stale fencing token needs no record, because it stays stale. A write that expects the version of a value needs no
   ticket, because versions never return.
 
-A query never lowers a ticket, so it may arrive late or come from a member that only relays the write. Release 0.9
-ignores tickets, and recognizes the id as it always has.
+A query never lowers a ticket, so it may arrive late or come from a member that only relays the write.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""Requests and replies as the plain values of a call. Members of release 0.1 use the same ones. Pure."""
+"""Requests and replies as the plain values of a call. Pure."""
 
 from collections.abc import Mapping, Sequence
 from itertools import chain

@@ -124,7 +124,7 @@ Rows: TypeAlias = tuple[str, Sequence[Sequence[Any]]]
 class LineageTables:
     """The tables that hold the file's own runs and the marks of other replicas; see `clusterkit.store.protocol.lineage`.
 
-    They are an addition to format 2 that earlier releases ignore. Commits that such a release makes count towards the last run.
+    A file of format 2 may lack them. Commits that were made without a run of their own count towards the last run.
 
     Creating this object reads the tables, and begins a run after ``commits``. ``stamp`` is the latest stamp in the
     file. The methods return statements, which the file executes with its next commit.

@@ -82,7 +82,7 @@ class PostgresUrl:
     """The schema of the tables; empty if the search path decides."""
     connect_timeout: float | None = None
     former: "PostgresUrl | None" = None
-    """Where releases up to 0.3 connected, if that differs. They ignored PGDATABASE, PGSERVICE and a service's dbname."""
+    """Where the URL leads without PGDATABASE, PGSERVICE and a service's dbname, if that differs. Data may lie there."""
     warnings: tuple[str, ...] = field(default=(), compare=False)
     """Warnings about settings that libpq would take from the environment, and that this URL does not."""
 
@@ -171,7 +171,7 @@ def _parse_sqlite(rest: str) -> SqliteUrl:
 def _parse_postgres(
     rest: str, environ: Mapping[str, str], *, is_sqlalchemy: bool, is_former: bool = False
 ) -> PostgresUrl:
-    """Parse what follows ``://``. With ``is_former``, find the database as releases up to 0.3 did."""
+    """Parse what follows ``://``. With ``is_former``, find the database of `PostgresUrl.former`."""
     head, *query = _QUERY.split(rest, maxsplit=1)
     login, _, place = head.rpartition("@")  # so a password may contain @, / and # without escapes
     user, _, password = map(unquote, login.partition(":"))

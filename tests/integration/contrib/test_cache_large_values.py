@@ -99,7 +99,7 @@ async def test_a_small_value_that_replaces_a_large_one_frees_its_pieces(cache):
     assert (cache.get("page"), stored_keys(cache)) == ("small", 1)
 
 
-async def test_a_value_that_an_earlier_release_left_incomplete_can_be_added_again(cache):
+async def test_an_incomplete_value_with_a_short_manifest_can_be_added_again(cache):
     cache._run(lambda store: store.put(cache._key("page", None), [7, 20]))
     assert cache.get_or_set("page", "new") == cache.get("page") == "new"
 

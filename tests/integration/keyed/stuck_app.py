@@ -1,4 +1,4 @@
-"""A cart that can get stuck. Earlier releases can import this module too."""
+"""A cart that can get stuck."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Processes that take the lock "index". The writer runs on release 0.4 too."""
+"""Processes that take the lock "index"."""
 
 import asyncio
 

@@ -62,7 +62,7 @@ async def test_a_backup_of_sqlite_restores_after_a_crash(make_storage, commands)
     shell("rm -f shop.db-wal shop.db-shm && mv backup.db shop.db", storage.folder)
     await check_restored(storage)
     with closing(sqlite3.connect(storage.folder / "shop.db")) as db:
-        assert db.execute("PRAGMA application_id").fetchall() != [(0,)]  # earlier releases need it
+        assert db.execute("PRAGMA application_id").fetchall() != [(0,)]  # the header marks the file as ours
 
 
 async def test_a_backup_that_replaces_a_file_in_use_is_not_damaged(make_storage):

@@ -112,7 +112,7 @@ def test_an_offer_from_a_row_is_in_the_same_line_and_place_as_its_record():
         assert ready_since(row) == record.ready_at
 
 
-def test_a_row_that_an_earlier_release_makes_ready_is_where_that_release_expects_it():
+def test_a_stored_row_that_was_made_ready_without_its_kept_place_is_ordered_by_its_due_time():
     record = JobRecord("f", enqueued=1.0, due=50.0, kept_place=1.0, generation="g")
     row = row_of("a/", "1", record, 2.0)._replace(state="waiting", due=0.0)
     assert row.ready == ready_since(row) == 50.0

@@ -123,7 +123,7 @@ class Life(RuleBasedStateMachine):
         assert (transitions.ttl_of(record) is not None) == may_expire
 
     @invariant()
-    def is_stored_whole_and_hidden_from_releases_that_would_misread_it(self):
+    def is_stored_whole_with_its_format_and_needs(self):
         record, value = self.record, unpack(pack(dump(self.record)))
         assert load(JobRecord, "job/1/", value) == record
         if record.state != DONE and (record.parent or record.generation):

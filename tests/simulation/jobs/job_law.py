@@ -1,4 +1,4 @@
-"""Runs generated jobs through faults and compares them with their straight runs, also on earlier releases."""
+"""Runs generated jobs through faults and compares them with their straight runs."""
 
 import asyncio
 from contextlib import suppress
@@ -54,7 +54,7 @@ async def problems_of(programs, faults, chance):
                 return await sim.run("a", sim["a"].jobs.handle(job_id).send(name, value, id=sent_id))
 
     async def send_unless_ended(*message):
-        with suppress(errors.JobEnded):  # not imported, since release 0.3.0 lacks it
+        with suppress(errors.JobEnded):
             await send(*message)
 
     async def result(handle):

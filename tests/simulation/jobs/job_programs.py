@@ -21,8 +21,8 @@ class DeclinedError(Exception):
         self.label = label
 
 
-def generate(chance, *, is_basic=False):
-    """Return a program. One that ``is_basic`` is short and has no values or timeouts, which release 0.3.0 lacks."""
+def generate(chance):
+    """Return a program."""
     names = (f"n{number}" for number in count())
 
     def short():
@@ -32,7 +32,7 @@ def generate(chance, *, is_basic=False):
         return "step", next(names), short(), chance.random() < failures
 
     def wait(seconds):
-        return chance.choice(["sleep", "call"] if is_basic else ["sleep", "call", "ask"]), next(names), seconds, None
+        return chance.choice(["sleep", "call", "ask"]), next(names), seconds, None
 
     def leaf():
         name, is_late = next(names), chance.random() < 0.4
@@ -48,7 +48,7 @@ def generate(chance, *, is_basic=False):
                 ("map", name, [short() for _ in range(chance.randint(0, 3))]),
                 (chance.choice(["call", "ask"]), name, seconds, timeout),
                 ("values", name, chance.randint(2, 3)),
-            ][: -2 if is_basic else None]
+            ]
         )
 
     def race():
@@ -67,7 +67,7 @@ def generate(chance, *, is_basic=False):
     def block(depth):
         return [statement(depth) for _ in range(chance.randint(1, 2))]
 
-    return [("try", block(2), block(0)) for _ in range(1 if is_basic else 3)] + [wait(0.1)]
+    return [("try", block(2), block(0)) for _ in range(3)] + [wait(0.1)]
 
 
 class World:

@@ -134,8 +134,8 @@ async def test_a_long_expression_is_refused_unless_it_is_stored_already(monkeypa
     long = "1," * 3_000 + "1 * * * * *"
     async with SimCluster(1) as sim:
         jobs = sim["a"].jobs
-        with monkeypatch.context() as earlier_release:
-            earlier_release.setattr(declarations, "_MAX_EXPRESSION", 10_000)
+        with monkeypatch.context() as without_limit:
+            without_limit.setattr(declarations, "_MAX_EXPRESSION", 10_000)
             await jobs.save_schedule("old", note, long)
         with pytest.raises(ConfigError, match="4,096"):
             await jobs.save_schedule("new", note, long)

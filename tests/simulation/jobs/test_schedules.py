@@ -264,7 +264,7 @@ async def test_a_dispatcher_completes_a_change_that_was_cut_off():
         store = sim["a"].jobs._table.store
         await store.put(SAVED + "s", dump(Declaration("note", "@every 5s (saved)", args=b"\x90")))
         await asyncio.sleep(7)
-        await store.delete(CRON + "s")  # as `remove_schedule` of 0.3.0 does
+        await store.delete(CRON + "s")  # only the record is lost, and the definition stays
         await asyncio.sleep(7)
         await store.delete(SAVED + "s")
         await asyncio.sleep(7)

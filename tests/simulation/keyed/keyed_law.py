@@ -1,4 +1,4 @@
-"""Generates and runs the programs of `tests.simulation.keyed.test_keyed_law`, also on earlier releases."""
+"""Generates and runs the programs of `tests.simulation.keyed.test_keyed_law`."""
 
 import asyncio
 from collections import Counter
@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from clusterkit import CallError, ClusterError, GenServer, alarm, call
 from clusterkit.testing import SimCluster, simulate
 from tests.support.carts import actor_ring
-from tests.support.state_values import Field, actor_class, describe, generate_basic_fields, generate_fields
+from tests.support.state_values import Field, actor_class, describe, generate_fields
 
 KEY = "ada"
 SCENES = 5
@@ -201,17 +201,6 @@ def generate_program(rng: Random) -> Program:
     return Program(fields, save, scenes)
 
 
-def generate_basic_program(rng: Random) -> Program:
-    """Return a short program for release 0.3.0, which lacks ``save_state``, some types, and the undoing of alarms."""
-    fields, scenes = generate_basic_fields(rng), []
-    for number in range(3):
-        change = Change(f"scene {number}", rng.randrange(len(fields)), rng.getrandbits(32))
-        assigning = Scene(lambda actor, change=change: insist(actor.assign, change), 0.0, 0.0, 0.02)
-        other = rng.choice([task_scene, partial(alarm_scene, failures=[0]), ticking_scene])(rng, change, 0.0)
-        scenes.append(other if number == 1 else assigning)
-    return Program(fields, "before", scenes)
-
-
 async def interrupt(sim: SimCluster, owner: str, scene: Scene, rng: Random) -> None:
     how = rng.choice(["kill", "kill", "move", "nothing"])
     if how == "kill" and scene.kill_from < scene.until:
@@ -241,7 +230,7 @@ async def run(program: Program, rng: Random | None) -> list[dict[str, str]]:
             seen.append(await insist(actors[KEY].observe) | {"outside": str(sorted(outside.items()))})
             if owner not in [node.id.name for node in sim.running]:
                 await sim.start(owner)
-                await sim.settle()  # this also runs on releases that lack `strict`
+                await sim.settle()
                 while not (await sim["z"].store.status()).can_stop:
                     await asyncio.sleep(0.5)
         for node in sim.running:
@@ -249,11 +238,9 @@ async def run(program: Program, rng: Random | None) -> list[dict[str, str]]:
     return seen
 
 
-def compare_runs(
-    seed: int, log: Callable[[], str], *, is_basic: bool = False
-) -> tuple[list[dict[str, str]], list[str]]:
+def compare_runs(seed: int, log: Callable[[], str]) -> tuple[list[dict[str, str]], list[str]]:
     """Return what the caller has seen in the straight run, and how the interrupted run differs."""
-    program = (generate_basic_program if is_basic else generate_program)(rng := Random(seed))
+    program = generate_program(rng := Random(seed))
     straight = simulate(partial(run, program, None), seed=seed)
     named = {field.name for field in program.fields if field.may_be_lost and f".{field.name}" in log()}
     interrupted = simulate(partial(run, program, rng), seed=seed)

@@ -94,8 +94,8 @@ class Freezing(Way):
             raise error
 
 
-class EarlierTransfer(Transfer):
-    """Ignores the key, as release 0.10.0 does."""
+class DeafTransfer(Transfer):
+    """Ignores the key, so it creates and lists workers without being a witness of any order."""
 
     async def _take_stop_orders(self):
         pass
@@ -117,7 +117,7 @@ async def world(rng):
 async def play(seed):
     """Create workers under a few ids and give orders, while Transfers start, die, freeze and are cut off."""
     rng = Random(seed)
-    async with world(rng) as (hosts, keys, new_way), EarlierTransfer(keys) as earlier:
+    async with world(rng) as (hosts, keys, new_way), DeafTransfer(keys) as earlier:
         ways, transfers = [new_way() for _ in range(3)], {}
         await asyncio.sleep(1.0)
 
@@ -170,7 +170,7 @@ def test_only_a_transfer_that_saw_the_order_arrive_finishes_it_for_a_dead_one(ha
     async def main():
         async with world(Random(1)) as (_, keys, new_way):
             way = new_way()
-            async with (Transfer if has_witness else EarlierTransfer)(way):
+            async with (Transfer if has_witness else DeafTransfer)(way):
                 async with Transfer(new_way()) as dying:
                     await asyncio.sleep(1.0)
                     await dying.create("work", 100)
@@ -192,7 +192,7 @@ def test_only_a_transfer_that_saw_the_order_arrive_finishes_it_for_a_dead_one(ha
 
 def test_a_frozen_transfer_spares_the_new_workers_with_the_same_ids(caplog):
     async def main():
-        async with world(Random(1)) as (_, keys, new_way), EarlierTransfer(keys) as earlier:
+        async with world(Random(1)) as (_, keys, new_way), DeafTransfer(keys) as earlier:
             way = new_way()
             async with Transfer(way):
                 await asyncio.sleep(1.0)
@@ -275,5 +275,5 @@ def test_an_order_that_replaces_the_one_being_carried_out_is_not_lost():
 
 @pytest.mark.slow
 def test_the_law_fails_if_nothing_gets_done(plants):
-    plants.setattr(Transfer, "_take_stop_orders", EarlierTransfer._take_stop_orders)
+    plants.setattr(Transfer, "_take_stop_orders", DeafTransfer._take_stop_orders)
     plants.find("is not obeyed", lambda seed: failed_assertion(simulate, play, seed), [0])

@@ -7,11 +7,10 @@ import pytest
 
 from clusterkit.runtime import rng
 from clusterkit.store.protocol.leadership import Leadership
-from clusterkit.store.replication.presence import StorePresence
 from clusterkit.testing import SimCluster
-from tests.simulation.store.store_operator import NAMES, Operator
+from tests.simulation.store.store_operator import Operator
 
-MODES = ("five", "drawn", "mixed releases")
+MODES = ("five", "drawn")
 
 
 def vary_copies(sim: SimCluster, copies_for) -> None:
@@ -28,8 +27,7 @@ def vary_copies(sim: SimCluster, copies_for) -> None:
 class CopiesOperator(Operator):
     """Grows the ring to five or six members, and then performs three operations.
 
-    In the mode "five", all processes ask for five copies. With "drawn", each draws its number when it starts. With "mixed
-    releases", it is drawn too, and two members neither publish nor follow the setting, like those of release 0.7.
+    In the mode "five", all processes ask for five copies. With "drawn", each draws its number when it starts.
     """
 
     def __init__(self, mode: str, has_sick_disks: bool = False) -> None:
@@ -41,12 +39,11 @@ class CopiesOperator(Operator):
         super().__init__("disk" if has_sick_disks else kind, actions, has_sick_disks=has_sick_disks)
         self.resized: Counter[str] = Counter()
         """How often a set of more than three replicas has "grown" and "shrunk"."""
-        self._numbers_of_copies = {"five": (5,), "drawn": (3, 3, 3, 4, 5, 7), "mixed releases": (3, 5, 5, 5)}[mode]
-        self._ignoring = set(chance.sample(NAMES, 2)) if mode == "mixed releases" else set()
+        self._numbers_of_copies = {"five": (5,), "drawn": (3, 3, 3, 4, 5, 7)}[mode]
         vary_copies(self.sim, self._copies_for)
 
     def _copies_for(self, name: str) -> int:
-        copies = 3 if name in self._ignoring else self._draws.choice(self._numbers_of_copies)
+        copies = self._draws.choice(self._numbers_of_copies)
         self.note(name, "asks for", copies, "copies")
         return copies
 
@@ -61,11 +58,7 @@ class CopiesOperator(Operator):
         await self.start(*names)
 
     async def play(self) -> Operator:
-        read_peer, reconfigure = StorePresence._read_peer, Leadership.reconfigure
-
-        def read(presence, member, **options):
-            peer = read_peer(presence, member, **options)
-            return peer._replace(copies=3) if presence._kernel.id.name in self._ignoring else peer
+        reconfigure = Leadership.reconfigure
 
         def counted(leadership, leader, sets, clock):
             new, old = len(sets[0]), len(sets[-1])
@@ -74,7 +67,6 @@ class CopiesOperator(Operator):
             reconfigure(leadership, leader, sets, clock)
 
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(StorePresence, "_read_peer", read)
             patched.setattr(Leadership, "reconfigure", counted)
             return await super().play()
 

@@ -44,7 +44,7 @@ async def recover(node):
 async def test_a_ring_is_restored_from_directories_copied_one_member_at_a_time(
     tmp_path, monkeypatch, names, restored, has_marks
 ):
-    if not has_marks:  # as in the directories of earlier releases
+    if not has_marks:  # a stored directory may lack them
         monkeypatch.setattr(IdentityCheck, "_partners", lambda _: {})
     async with machines_in(tmp_path) as ring:
         await ring.form(names)

@@ -191,7 +191,7 @@ def test_another_number_of_copies_is_refused_while_the_store_has_data():
 def test_a_store_with_data_under_two_numbers_keeps_both():
     async def scenario(cluster):
         earlier = cluster["a"].store("s", copies=2)
-        earlier._check.has_passed = True  # as earlier releases allowed
+        earlier._check.has_passed = True  # skips the check that would refuse it
         await earlier.put("k", "two")
         assert [await cluster["b"].store("s", copies=copies).get("k") for copies in (2, 3)] == ["two", 0]
 

@@ -93,7 +93,7 @@ async def test_a_leader_that_was_cut_off_does_not_begin_a_watch_with_its_old_val
             await sim.run("a", first_events(store, key))
 
 
-async def test_members_of_an_earlier_release_confirm_their_own_pages(monkeypatch):
+async def test_members_confirm_their_own_pages_if_the_first_try_fails(monkeypatch):
     monkeypatch.delitem(Views.__handlers__, "page_with_promises")
     async with SimCluster("abc", config=CONFIG) as sim:
         store = sim["a"].store("carts")

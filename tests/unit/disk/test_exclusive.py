@@ -44,7 +44,7 @@ def test_a_state_directory_stays_locked_after_its_process_has_copied_it(tmp_path
 
 
 def test_a_file_that_only_sqlite_has_locked_is_in_use(tmp_path):
-    """Earlier releases hold a file in this way."""
+    """Other programs hold a file in this way."""
     StateFile.open(tmp_path, "a").close()
     earlier = sqlite3.connect(tmp_path / "clusterkit.sqlite", isolation_level=None)
     earlier.execute("BEGIN EXCLUSIVE")

@@ -1,4 +1,4 @@
-"""A job's parameters cost as much as their types are large, and keep the fingerprints of earlier releases."""
+"""A job's parameters cost as much as their types are large, and keep the fingerprints that records have stored."""
 
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
@@ -110,19 +110,19 @@ Size.__module__, Folder.__module__, Folder.__annotations__["children"] = "shop",
         (TypeAliasType("Sizes", set[Size]), "a3384033"),
     ],
 )
-def test_a_fingerprint_is_that_of_0_3_0(hint: Any, expected: str) -> None:
+def test_a_fingerprint_is_the_stored_one(hint: Any, expected: str) -> None:
     assert taking(hint).fingerprint == expected
 
 
 @pytest.mark.parametrize(("depth", "expected"), [(1, "3705e79b"), (4, "b1e986ad"), (11, "cbe247cb")])
-def test_a_deep_type_with_quotes_has_the_fingerprint_of_0_3_0(depth: int, expected: str) -> None:
+def test_a_deep_type_with_quotes_keeps_its_stored_fingerprint(depth: int, expected: str) -> None:
     def level(name: str, inner: Any) -> Any:
         return type(name, (), {"__module__": "shop", "__annotations__": dict(both(inner))})
 
     assert taking(diamond(level, depth, list[Literal["it's", '"\\\n']])).fingerprint == expected
 
 
-def test_an_unresolved_annotation_in_a_class_has_the_fingerprint_of_0_3_0() -> None:
+def test_an_unresolved_annotation_in_a_class_keeps_its_stored_fingerprint() -> None:
     assert taking(type("Late", (), {"__module__": "shop", "__annotations__": {"at": "Gone"}})).fingerprint == "06bf7fb9"
 
 

@@ -1,4 +1,4 @@
-"""Samples of the small records that release 0.4.0 stores next to the data."""
+"""Samples of the small records that are stored next to the data."""
 
 from clusterkit.store.replication.file_changes import is_continued, note_leave
 from clusterkit.store.sql.records import Record
@@ -9,10 +9,11 @@ MEMBER = (
 )
 
 
-def test_the_record_of_a_member_says_whether_it_follows_copies_of_its_database():
-    record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d", follows_copies=True)
-    assert (Record.unpack(MEMBER), record.pack()) == (record, MEMBER)
-    assert Record.unpack(MEMBER.replace(b',"follows_copies":true', b"")).follows_copies is False
+def test_the_stored_record_of_a_member_is_read_with_or_without_follows_copies():
+    record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d")
+    assert Record.unpack(MEMBER) == Record.unpack(MEMBER.replace(b',"follows_copies":true', b"")) == record
+    assert Record.unpack(record.pack()) == record
+    assert b'"follows_copies":true' in record.pack()
 
 
 def test_the_note_of_a_leave_names_the_replica(tmp_path):

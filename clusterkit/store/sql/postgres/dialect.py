@@ -94,9 +94,9 @@ class PostgresDialect:
         return await self._connections.use(lambda connection: self._tables.find_use(connection.raw))
 
     async def _check_former(self, former: Self) -> None:
-        """Raise `ConfigError` if the ring has no data here yet, and an earlier release has left data in ``former``.
+        """Raise `ConfigError` if the ring has no data here yet, but has data in ``former``.
 
-        ``former`` is the database to which releases up to 0.3 connected with the same settings.
+        ``former`` is the other database in which these settings may have left data: see `PostgresUrl.former`.
         """
         try:
             here = await self._find_use()

@@ -1,9 +1,9 @@
 """The functions through which PostgreSQL commits, and the statements that call them.
 
 Commits take turns under an advisory lock, which ``ANALYZE``, ``VACUUM`` and ``REINDEX CONCURRENTLY`` do not conflict
-with. Members of every release call the function ``clusterkit_commit``, so replacing it changes their lock too. Its
-former versions locked ``clusterkit_meta`` exclusively. A weak lock on that table keeps the former and the current
-version apart while the function is being replaced.
+with. All members call the function ``clusterkit_commit``, so replacing it changes their lock too. A database may still
+have an outdated version of it, which locks ``clusterkit_meta`` exclusively. A weak lock on that table keeps the
+outdated and the current version apart while the function is being replaced.
 """
 
 # The statements are made of constants. Keys and values are always parameters.

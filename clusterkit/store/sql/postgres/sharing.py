@@ -29,7 +29,7 @@ the attempt's id before it writes again, and leaders skip the plans with recorde
 table is empty, and nodes repeat their writes, whose request ids show which were applied.
 
 For 20 ms after it has found the lock free, a node calls the functions directly, which is cheaper. A leader calls the
-same functions as earlier releases do, under the same lock, so their members can run alongside it.
+same functions under the same lock, so such nodes can run alongside it.
 """
 
 from clusterkit.store.sql.postgres.functions import SETTINGS, WRITE_LOCK

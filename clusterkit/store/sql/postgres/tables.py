@@ -289,7 +289,7 @@ class Tables:
                 self._may_add.discard(part)
 
     async def _update_functions(self, raw: Any, meta: Any) -> None:
-        """Replace the functions of an earlier release, which a restore may also bring back.
+        """Replace outdated functions, which a restore may also bring back.
 
         If that is not allowed, the node continues with the old functions, which are slower but correct.
         """
@@ -314,8 +314,7 @@ class Tables:
     async def _update_sharing(self, raw: Any, meta: Any) -> None:
         """Create the routines that let commits share a disk sync, if the routines are missing.
 
-        The tables of earlier releases and some backups lack the routines. Everything works without them, only more
-        slowly.
+        An existing schema or a restored backup may lack the routines. Everything works without them, only more slowly.
         """
         self.has_standby = meta["has_standby"]
         self.can_share = self.can_add and meta["can_share"]
@@ -335,8 +334,8 @@ class Tables:
     async def _may_borrow(self, raw: Any) -> bool:
         """Return whether this node may use the tables of a later schema of the search path.
 
-        A client always may. A member may if the tables are empty, or have a row of its ring. Earlier releases left only
-        the rows of locks.
+        A client always may. A member may if the tables are empty, or have a row of its ring. The only such rows may be
+        those of its locks.
         """
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
             return True

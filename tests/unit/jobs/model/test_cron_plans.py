@@ -99,13 +99,19 @@ def test_the_marks_of_a_wrong_clock_are_stored_after_the_job():
     assert not cron.is_stranded(retry, stored._replace(job="f"), 700.0)
 
 
-def test_a_proposal_with_newer_options_is_one_that_earlier_releases_pass_over():
+def test_an_approved_proposal_waits_from_its_occurrence():
     plain = cron.propose("s", MINUTELY, 60.0, "t")
     assert (cron.approval(plain), plain.enqueued) == ("t", 60.0)
     assert cron.approved(plain) == JobRecord("f", enqueued=60.0, schedule="s")
-    newer = cron.propose("s", Declaration("f", "@daily (expires 5.0)"), 60.0, "t")
-    assert (cron.approval(newer), newer.token, newer.enqueued > 1e11) == ("t+", "t", True)
-    assert cron.approved(newer) == JobRecord("f", enqueued=60.0, schedule="s", expires=65.0, needs="+deadline")
+    expiring = cron.propose("s", Declaration("f", "@daily (expires 5.0)"), 60.0, "t")
+    assert (cron.approval(expiring), expiring.enqueued) == ("t", 60.0)
+    assert cron.approved(expiring) == JobRecord("f", enqueued=60.0, schedule="s", expires=65.0, needs="+deadline")
+
+
+def test_a_stored_proposal_may_be_dated_in_the_far_future():
+    proposal = cron.propose("s", Declaration("f", "@daily (expires 5.0)"), 60.0, "t")
+    stored = proposal._replace(enqueued=2.0**37, due=60.0)
+    assert (cron.approval(stored), cron.approved(stored)) == ("t+", cron.approved(proposal))
 
 
 def test_the_newest_declaration_is_described_before_a_saved_one():

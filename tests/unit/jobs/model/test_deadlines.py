@@ -26,7 +26,7 @@ def test_a_job_that_may_have_run_has_no_deadline(record):
     assert (record.state, t.is_overdue(record, 99.0)) == ("waiting", False)
 
 
-def test_earlier_releases_cannot_run_such_a_job_and_see_an_expired_one_as_cancelled():
+def test_a_deadline_is_a_need_and_an_expired_job_is_stored_as_cancelled():
     assert dump(JOB)[:3] == [1, "f\t+deadline", "waiting"]
     assert dump(EXPIRED)[:3] == [1, "f\t+deadline +missed", "cancelled"]
     assert (load(JobRecord, "", dump(EXPIRED)), t.ttl_of(EXPIRED)) == (EXPIRED, JOB.keep)

@@ -36,7 +36,7 @@ def test_a_worker_gets_the_jobs_whose_needs_it_meets(features, expected):
     assert "".join(offer.id for offer in offers) == expected
 
 
-def test_a_row_is_the_one_that_a_release_without_needs_would_write():
+def test_a_row_of_the_index_has_the_stored_name_with_its_needs():
     row = row_of("j/", "1", NEEDY, 5.0)
     assert row == row_of("j/", "1", NEEDY._replace(name=dump(NEEDY)[1], needs=""), 5.0)
     outline = offer_in(row, None).record

@@ -10,7 +10,7 @@ JOB = [1, "f", "done", b"\x91\x01", b"", 2, 10.0, 11.0, "s", 3, 1.0, 600.0, 60.0
 JOB += [1.0, 2.0, "half", "E", "trace", b"\xc0"]
 SCHEDULE = [1, "0 3 * * *", "UTC", "f", 10.0, "f@1", "cd"]
 WORKER = [1, {"f": "ab"}, {"s": [1, "f", "0 3 * * *", "UTC", "all", True, b"\x90", b"", 2, 9.0]}]
-# Stored jobs with extras: one that earlier releases run, one that they leave alone, and one whose result they read.
+# Stored jobs with extras: one in format 1, one in format 2, and one that is done.
 FIELDS = [
     "f",
     "waiting",

@@ -18,8 +18,8 @@ from tests.unit.keyed.releases import KINDS, Release, record
 each_kind = pytest.mark.parametrize("kind", KINDS)
 
 
-def of_earlier_release(**fields: Any) -> bytes:
-    """Return a snapshot without the details that later releases add."""
+def saved_without_types(**fields: Any) -> bytes:
+    """Return a snapshot that has no checksums of types, and no other details."""
     return msgpack.packb([1, 1, bytes(FieldPacker().pack(fields)), {}, {}])
 
 
@@ -129,12 +129,12 @@ def test_extras_stay_extras_and_cached_properties_are_not_saved() -> None:
     assert release.actor.priced.total == 3
     stored = release.save(line=Line(colour="red"))
     assert (b"total" in stored, Release(stored, line=Line, priced=Priced).actor.line.colour) == (False, "red")
-    earlier = of_earlier_release(priced=Tagged(f"{__name__}.{Priced.__qualname__}", {"total": 3}, []))
+    earlier = saved_without_types(priced=Tagged(f"{__name__}.{Priced.__qualname__}", {"total": 3}, []))
     assert b"total" not in Release(earlier, priced=Priced).save()
 
 
 def test_types_are_not_checked_in_a_state_that_does_not_record_them() -> None:
-    stored = of_earlier_release(line=Tagged("shop.Line", {"note": None}))
+    stored = saved_without_types(line=Tagged("shop.Line", {"note": None}))
     assert Release(stored, line=record("dataclass", note=(str, ""))).actor.line.note is None
 
 
@@ -162,7 +162,7 @@ def test_a_message_inside_a_dataclass_is_built() -> None:
 
 def test_a_new_field_gets_its_default_in_a_state_that_does_not_record_types() -> None:
     line = record("dataclass", sku=(str, ""), count=(int, 4))
-    assert Release(of_earlier_release(line=Tagged("shop.Line", {"sku": "fig"})), line=line).actor.line == line(
+    assert Release(saved_without_types(line=Tagged("shop.Line", {"sku": "fig"})), line=line).actor.line == line(
         sku="fig"
     )
 

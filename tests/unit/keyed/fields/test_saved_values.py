@@ -43,7 +43,7 @@ def test_another_zone_for_the_same_moment_is_a_change() -> None:
     first, second = (unpack_snapshot(release.save(at=at)).fields for at in TIMES[-2:])
     assert first == second
     assert not is_same(first, second)
-    assert decode_plain(second) == {"at": TIMES[-2]}, "earlier releases read the moment"
+    assert decode_plain(second) == {"at": TIMES[-2]}, "the payload itself has the moment"
 
 
 def test_a_zone_that_this_machine_lacks_is_named() -> None:

@@ -63,7 +63,7 @@ def test_names_are_in_the_order_of_time_and_fit_any_key():
         pytest.param(at(50), 40, at(45), NoticePlan(45, {40, 50}, 45), id="brought forward"),
         pytest.param(at(50), 50, at(10, 50), NoticePlan(10, set(), 10), id="an earlier one is added"),
         pytest.param(at(50), 40, at(), NoticePlan(None, {40, 50}, None), id="cancelled"),
-        pytest.param(at(50), None, at(90), NoticePlan(90, {50}, 90), id="saved by an earlier release"),
+        pytest.param(at(50), None, at(90), NoticePlan(90, {50}, 90), id="saved without a notice"),
     ],
 )
 def test_a_notice_is_written_only_if_an_alarm_would_otherwise_be_late(former, recorded, alarms, plan):

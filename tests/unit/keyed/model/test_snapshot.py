@@ -136,7 +136,7 @@ WITH_JOB = bytes.fromhex(
 )
 
 
-def test_a_job_is_due_at_once_but_earlier_releases_read_an_alarm_that_is_never_due() -> None:
+def test_a_job_is_due_at_once_but_is_stored_as_an_alarm_that_is_never_due() -> None:
     snapshot = unpack_snapshot(WITH_JOB)
     assert snapshot.alarms == {"clusterkit.job:ship 1": Alarm(0.0, job=b"\xffjob")}
     assert pack_snapshot(snapshot) == WITH_JOB

@@ -22,13 +22,13 @@ def test_format_1_is_read_and_written():
     assert Views.unpack(None) == Views()
 
 
-def test_the_era_lasts_until_an_earlier_release_replaces_the_generation():
+def test_the_era_lasts_until_the_whole_generation_is_replaced():
     first = Views().changed("a", entry("x"), [], b"first change")
     empty = Views.unpack(first.changed("a", None, [], b"other change").pack())
     later = empty.changed("b", entry("y"), [], b"third change")
     assert (first.era, empty.era, later.era) == (b"first change",) * 3
     assert len({first.generation, empty.generation, later.generation}) == 3
-    assert later._replace(generation=b"earlier code").changed("b", None, [], b"final change").era == b"earlier code"
+    assert later._replace(generation=b"written anew").changed("b", None, [], b"final change").era == b"written anew"
 
 
 def test_a_later_format_is_refused():

@@ -75,7 +75,7 @@ def test_invalid_id_is_reported_with_a_reason(name: str) -> None:
     assert fault_of_id(name).startswith("invalid id")
 
 
-def test_the_records_of_earlier_releases_are_read() -> None:
+def test_stored_records_of_workers_are_read() -> None:
     assert Worker.read('{"task":"a","host":"one","agent":"5f","done":true}') == Worker("a", "one", "5f", done=True)
     failed = '{"task":"a","host":"one","agent":"5f","done":true,"failure":"exit code 1","once":true}'
     assert Worker.read(failed) == Worker("a", "one", "5f", done=True, failure="exit code 1", once=True)

@@ -8,7 +8,7 @@ from clusterkit.portal.scheduler.roster import Roster
 from clusterkit.portal.scheduler.tasks import Task
 
 LEAVING = Worker("nap", "one", done=True, restart=True, spread=True)
-HOST = AgentHost("run", can_spread=True)
+HOST = AgentHost("run")
 
 
 def test_the_records_keep_their_flags():
@@ -30,19 +30,18 @@ def test_only_its_own_agent_gives_a_worker_up_and_only_after_its_exit():
     assert not Roster("two", roster.tasks).records_to_write(records, "run")
 
 
-def test_a_transfer_waits_only_for_an_agent_that_can_give_the_worker_up():
+def test_a_transfer_waits_only_for_a_running_agent_to_give_the_worker_up():
     assert stopped_for_restart({"w": LEAVING}, {"one": HOST}) == []
-    assert stopped_for_restart({"w": LEAVING}, {"one": AgentHost("run")}) == ["w"]
     assert stopped_for_restart({"w": LEAVING}, {}) == ["w"]
 
 
-def test_records_as_release_0_6_stores_them_can_be_read():
+def test_stored_records_with_spread_are_read():
     assert Worker.read('{"task":"nap","host":"one","done":true,"restart":true,"spread":true}') == LEAVING
     assert AgentHost.read('{"agent":"run","tasks":[],"cores":1,"can_spread":true,"workers":{}}') == HOST
 
 
 def test_the_stored_form_of_a_stopping_host():
-    text = '{"agent":"run","tasks":[],"cores":1,"withdrawn":["nap"],"workers":{}}'
+    text = '{"agent":"run","tasks":[],"cores":1,"can_spread":true,"withdrawn":["nap"],"workers":{}}'
     host = AgentHost("run", withdrawn=frozenset({"nap"}))
     assert (AgentHost.read(text), host.pack()) == (host, text)
     assert AgentHost.read(text.replace('["nap"]', "7")) == AgentHost("run")

@@ -80,7 +80,7 @@ def test_a_history_compares_terms_before_stamps():
     assert not deposed.includes(elected, "first")
 
 
-def test_a_history_of_the_first_release_compares_stamps():
+def test_a_history_without_terms_compares_stamps():
     shorter, longer = History(VectorClock({"first": 5})), History(VectorClock({"first": 9}))
     assert longer.includes(shorter, "first")
     assert not shorter.includes(longer, "first")

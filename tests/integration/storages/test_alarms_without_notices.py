@@ -1,4 +1,4 @@
-"""Release 0.4.0 sets, moves and cancels alarms without notices. They ring all the same, and so do ours under it."""
+"""Stored alarms without notices are all found at the first start, and a later start reads only those that are near."""
 
 import asyncio
 
@@ -7,7 +7,9 @@ import pytest
 from clusterkit import GenServer, alarm, call
 from clusterkit.keyed.alarms import check, clock
 from clusterkit.keyed.alarms.listing import AlarmListing
-from clusterkit.keyed.state.storage import SnapshotStore
+from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
+from clusterkit.keyed.state.storage import ALARMS, STATES, SnapshotStore
+from clusterkit.runtime import wall_time
 from clusterkit.store.protocol.placement import PARTITIONS
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("kind", ["sqlite", "postgresql", "disk"])]
@@ -59,6 +61,24 @@ async def rings_of(timers, keys):
             while await timers.alarms(key):
                 await asyncio.sleep(0.05)
     return [await timers[key].count() for key in keys]
+
+
+@pytest.mark.parametrize("members", [1, 3])
+async def test_stored_alarms_without_notices_all_ring(kind, make_storage, members):
+    storage = make_storage(kind)
+    node, *_ = await storage.start(members)
+    due = dict.fromkeys(KEYS, wall_time() + 2.0) | {"distant": wall_time() + MONTH}
+    for key, at in due.items():
+        snapshot = ActorSnapshot(1, b"\x80", {}, {"ring": Alarm(at)})
+        await node.store(ALARMS + "Timer").put(key, None)
+        await node.store(STATES + "Timer").put(key, pack_snapshot(snapshot))
+    await storage.stop()
+
+    node, timers = await start(storage, members)
+    assert await rings_of(timers, KEYS) == [1] * len(KEYS)
+    await until_covered(node)
+    notices = node.actors.routes_to("Timer").store.notices
+    assert await notices.read("distant", int(due["distant"])) is not None
 
 
 async def test_a_restart_reads_no_distant_alarm(kind, make_storage, monkeypatch):
