@@ -59,7 +59,7 @@ class Others:
     # -- pools
 
     async def pools(self) -> list[PoolRow]:
-        """Collect the backlogs of all members that are up, the longest first. A member of 0.11.0 reports none."""
+        """Collect the backlogs of all members that are up, the longest first."""
         up = [member.node for member in self._ring.members if not member.is_out] or [self._kernel.id]
         answers = await asyncio.gather(
             *(self.ask(node, "pools", [False], _PING) for node in up), return_exceptions=True

@@ -15,16 +15,16 @@ from tests.static.test_typing import HUNG, run
 MODULES = [import_module(found.name) for found in pkgutil.iter_modules(replies.__path__, f"{replies.__name__}.")]
 TYPES = {name: kind for module in MODULES for name, kind in vars(module).items() if is_typeddict(kind)}
 MISTAKE = """
-from clusterkit.admin.replies.actors import KeyRow
+from clusterkit.admin.replies.ring import MemberRow
 
-def seconds(row: KeyRow) -> float | None:
-    return row["busy_for"]
+def parent_of(row: MemberRow) -> str:
+    return row["parent"]
 """
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(HUNG + 10)
-def test_keys_that_earlier_releases_omit_are_checked_for(tmp_path):
+def test_keys_that_may_be_absent_are_checked_for(tmp_path):
     hints = [item for kind in TYPES.values() for item in kind.__annotations__.items()]
     omitted = {key for key, hint in hints if get_origin(hint) is NotRequired}
     decided_by_request = {name for name, kind in TYPES.items() if not kind.__total__}
@@ -38,4 +38,4 @@ def test_keys_that_earlier_releases_omit_are_checked_for(tmp_path):
         if (found := re.search(r'"(\w+)" is not a required key in "(\w+)', error["message"]))
         if found[1] in omitted and found[2] not in decided_by_request
     ]
-    assert unchecked == [(str(mistake), "busy_for")]
+    assert unchecked == [(str(mistake), "parent")]

@@ -1,6 +1,6 @@
 """The replies about actors, actors by key, services and pools."""
 
-from typing import Any, NotRequired, TypedDict, final
+from typing import Any, TypedDict, final
 
 from clusterkit.admin.replies.ring import NodeAddress
 
@@ -27,9 +27,8 @@ class ActorLoad(TypedDict):
     rate: float
     handled: int
     waiting: int
-    handler: NotRequired[str | None]
-    busy_for: NotRequired[float | None]
-    """Release 0.1.0 sends neither this key nor ``handler``."""
+    handler: str | None
+    busy_for: float | None
 
 
 class KeyRow(ActorLoad):

@@ -1,7 +1,7 @@
 """The options and the replies of the requests about jobs. `clusterkit.admin.jobs` describes the commands."""
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NotRequired, TypedDict
+from typing import Any, TypedDict
 
 
 class JobOptions(TypedDict, total=False):
@@ -32,15 +32,15 @@ class CountsRow(TypedDict):
     workers: list[str]
     oldest_id: str | None
     oldest_age: float
-    paused: NotRequired[bool]
-    unfit: NotRequired[int]
-    expired: NotRequired[int]
-    queues: NotRequired[dict[str, int]]
-    unserved: NotRequired[list[str]]
+    paused: bool
+    unfit: int
+    expired: int
+    queues: dict[str, int]
+    unserved: list[str]
 
 
 def count_of(row: CountsRow, states: Iterable[str]) -> int:
-    """Return the number of jobs in these states. A state that the member's release lacks has no jobs."""
+    """Return the number of jobs in these states. A name that is not a state counts as none."""
     return sum(count for state in states if isinstance(count := row.get(state), int))
 
 
@@ -63,10 +63,10 @@ class JobRow(TypedDict):
     enqueued_at: float
     progress: ProgressRow | None
     error: str | None
-    waiting_for: NotRequired[str | None]
-    awaited_values: NotRequired[Sequence[str]]
-    queue: NotRequired[str | None]
-    task: NotRequired[str | None]
+    waiting_for: str | None
+    awaited_values: Sequence[str]
+    queue: str | None
+    task: str | None
 
 
 class JobDetails(JobRow):
@@ -86,8 +86,8 @@ class StepRow(TypedDict):
     at: float
     until: float | None
     result: Any
-    has_result: NotRequired[bool]
-    error: NotRequired[str | None]
+    has_result: bool
+    error: str | None
     job: str | None
     counts: dict[str, int]
     children: dict[str, str]
@@ -102,8 +102,8 @@ class ScheduleRow(TypedDict):
     timezone: str
     members: list[str]
     next_at: float | None
-    saved: NotRequired[bool]
-    paused: NotRequired[bool]
+    saved: bool
+    paused: bool
 
 
 class OutboxRow(TypedDict):

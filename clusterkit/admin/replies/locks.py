@@ -1,6 +1,6 @@
 """The reply about locks."""
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 from clusterkit.locks.record import LockInfo
 
@@ -11,5 +11,5 @@ class LockList(TypedDict):
     locks: list[LockInfo]
     more: bool
     freed: int | None
-    was: NotRequired[Literal["held", "done", "free"] | None]
+    was: Literal["held", "done", "free"] | None
     admitted: bool | None

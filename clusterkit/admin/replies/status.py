@@ -36,8 +36,8 @@ class StatusReport(Ping):
 
     unreached: dict[str, str]
     rows: list[RowReport]
-    django: NotRequired[bool]
-    """Whether the node belongs to a Django project that has the worker command. Since 0.5.0."""
+    django: bool
+    """Whether the node belongs to a Django project that has the worker command."""
 
 
 class PulseReport(TypedDict):

@@ -55,7 +55,7 @@ class LossRow(TypedDict):
 
     partitions: int
     members: Sequence[str]
-    cause: NotRequired[str]
+    cause: str
 
 
 @final
@@ -69,13 +69,11 @@ class ReplicaReport(TypedDict):
     moving: int
     unavailable: int
     can_stop: bool
-
-    # Release 0.1.0 sends none of these four keys.
-    survives_machine_loss: NotRequired[bool]
-    waiting_for: NotRequired[Sequence[str]]
-    losses: NotRequired[list[LossRow]]
-    refused: NotRequired[Sequence[str]]
-    may_fail: NotRequired[int | None]
+    survives_machine_loss: bool
+    waiting_for: Sequence[str]
+    losses: list[LossRow]
+    refused: Sequence[str]
+    may_fail: int | None  # previous_release: unknown margin
 
     # These keys are there only when they apply.
     should_survive: NotRequired[int]

@@ -108,8 +108,8 @@ def key_rows(name: str, report: HostReport | SilentHost) -> list[ActorLine]:
             "handled": key["handled"],
             "depth": key["waiting"],
             "limit": 0,
-            "handler": key.get("handler"),  # an earlier release has neither this field nor the next
-            "since": key.get("busy_for"),
+            "handler": key["handler"],
+            "since": key["busy_for"],
             "suspended": False,
             "serial": 0,  # this field and the next two are not shown for a key
             "beside": 0,

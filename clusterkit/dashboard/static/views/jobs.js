@@ -65,7 +65,7 @@ function countsCard(counts, { answer }) {
 }
 
 function chartsOf({ minutes, reporting, asked }) {
-  const note = `The charts cover ${reporting} of ${plural(asked, "member")}. The others are silent or too old.`;
+  const note = `The charts cover ${reporting} of ${plural(asked, "member")}. The others do not answer.`;
   return [reporting > 0 && jobCharts(minutes), reporting < asked && h("p.muted", note)];
 }
 
@@ -85,16 +85,12 @@ function changesOfAll({ state, totals }, only = "") {
 
 function toolbar(data, { answer, params }) {
   const total = data.totals[data.state] ?? Object.values(data.totals).reduce((sum, number) => sum + number);
-  const isById = data.order === "id";
+  const isById = params.order === "id";
   const other = href("jobs", { name: params.name, state: data.state, order: isById ? "" : "id" });
   const switchOrder = h("a", { href: other }, isById ? "Newest first" : "By id");
-  const isTooOld = isById && params.order !== "id";
   return h(
     "div.toolbar",
-    muted(
-      `${plural(total, "job")}, ${isById ? "by id" : "newest first"} · `,
-      isTooOld ? "upgrade a member to see the newest first" : switchOrder,
-    ),
+    muted(`${plural(total, "job")}, ${isById ? "by id" : "newest first"} · `, switchOrder),
     answer.may_change && h("div.chips", changesOfAll(data, params.name)),
   );
 }

@@ -57,7 +57,7 @@ def test_rate_is_the_increase_divided_by_the_elapsed_time() -> None:
 def test_the_screen_puts_the_programs_actors_first_and_the_data_does_not() -> None:
     actors = [actor(1, "clusterkit.command", 900), actor(2, "mailer", 0), actor(3, None, 5)]
     frame = make_frame(None, Snapshot(1.0, ping(), actors=actors))
-    key = {"key": "ada\x1b", "rate": 2.0, "handled": 9, "waiting": 0}
+    key = {"key": "ada\x1b", "rate": 2.0, "handled": 9, "waiting": 0, "handler": None, "busy_for": None}
     keys = [*key_rows("Cart", {"member": "b", "keys": [key]}), *key_rows("Cart", {"member": "c", "error": "NodeDown"})]
     assert names(replace(frame, keys=keys).shown_actors) == [
         "Cart['ada\\x1b'] on b",
