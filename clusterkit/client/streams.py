@@ -73,28 +73,25 @@ def _size_of(message: TopicMessage) -> int:
     return _MESSAGE + len(message.topic.encode()) + len(message.value)
 
 
-def _item_of(message: TopicMessage | Lagged, *, with_waits: bool) -> StreamItem:
+def _item_of(message: TopicMessage | Lagged) -> StreamItem:
     if isinstance(message, Lagged):
         return StreamItem(message.missed, _MESSAGE)
     fields = [message.topic, message.value, message.sender, message.stamp, message.incarnation]
-    if with_waits and wait_of(message):
+    if wait_of(message):
         fields.append(wait_of(message))
     return StreamItem(fields, _size_of(message))
 
 
-async def messages_of(subscription: Subscription, queue: BudgetedQueue, *, with_waits: bool) -> Items:
-    """Yield the history of a subscription, None at its end, and then each new message.
-
-    ``with_waits`` adds a field to a late message, which a client of release 0.11 or earlier could not read.
-    """
+async def messages_of(subscription: Subscription, queue: BudgetedQueue) -> Items:
+    """Yield the history of a subscription, None at its end, and then each new message."""
     try:
         async with subscription:
             yield None
             while subscription.has_history:
-                yield _item_of(await anext(subscription), with_waits=with_waits)
+                yield _item_of(await anext(subscription))
             yield StreamItem(None, _MESSAGE)
             async for message in subscription:
-                yield _item_of(message, with_waits=with_waits)
+                yield _item_of(message)
     finally:
         queue.release()
 

@@ -341,7 +341,7 @@ async def test_clients_hand_over_a_lock_without_waiting_for_the_next_poll():
 async def test_connecting_names_the_cause_of_a_failure():
     async with actor_ring(Cart) as sim:
         sim.crash("c", reset=True)
-        del sim["a"].kernel.inbound.handlers[GATEWAY]  # as in an earlier release
+        del sim["a"].kernel.inbound.handlers[GATEWAY]
         with pytest.raises(NodeDown, match=sim.address("c")):
             await client_of(sim, "c")
         with pytest.raises(AuthFailed):
@@ -350,6 +350,20 @@ async def test_connecting_names_the_cause_of_a_failure():
             await client_of(sim, "a", "c")
         async with client_of(sim, "a", "c", "b") as shop:
             assert shop.member.name == "b"
+
+
+async def test_a_client_refuses_a_member_whose_greeting_is_too_short(monkeypatch):
+    monkeypatch.setattr("clusterkit.client.operations.Hello", lambda *fields: fields)  # without `takes_waits`
+    async with actor_ring(Cart) as sim:
+        with pytest.raises(VersionMismatch, match="upgrade all members"):
+            await client_of(sim, "a", "b")
+
+
+async def test_a_member_refuses_a_client_that_does_not_read_waits(monkeypatch):
+    monkeypatch.setattr("clusterkit.client.connection.WITH_WAITS", None)
+    async with actor_ring(Cart) as sim:
+        with pytest.raises(VersionMismatch, match="upgrade this client"):
+            await client_of(sim, "a", "b")
 
 
 @pytest.mark.parametrize(

@@ -225,4 +225,4 @@ async def test_status_does_not_blame_a_subscriber_for_the_wait():
 async def test_a_member_checks_a_late_message(topic, waited, error):
     async with cluster() as (_, x, _):
         with pytest.raises(error):
-            await x._parts.kernel.connector.request("topic.publish_nowait", lambda _: [[topic, 0, b"\1", None, waited]])
+            await x._parts.kernel.connector.request("topic.publish_nowait", lambda: [[topic, 0, b"\1", None, waited]])

@@ -61,8 +61,8 @@ async def test_a_late_copy_of_a_members_own_write_changes_nothing():
         assert list(await sim["c"].store("s").get_many(keys)) == keys != []
 
 
-@pytest.mark.parametrize("way", ["member", "client", "client without deadlines"])
-async def test_a_claim_with_the_same_id_succeeds_once_the_key_is_free(storage, way, monkeypatch):
+@pytest.mark.parametrize("way", ["member", "client"])
+async def test_a_claim_with_the_same_id_succeeds_once_the_key_is_free(storage, way):
     async with cluster() as (sim, client, _):
         store = (sim["b"] if way == "member" else client).store("s")
         await store.put("key", "theirs")
@@ -70,10 +70,6 @@ async def test_a_claim_with_the_same_id_succeeds_once_the_key_is_free(storage, w
             with pytest.raises(Conflict, match="has version"):
                 await store.put("key", "ours", version="", retry=lost_write())
         await store.delete("key")
-        if way == "client without deadlines":  # as in release 0.9, which cannot claim again either
-            connection = client.store._connector.connection
-            connection.hello = connection.hello._replace(clock=None)
-            monkeypatch.setattr("clusterkit.store.store.next_claim", lambda *_: None)
         version = await store.put("key", "ours", version="", retry=lost_write())
         assert await store.put("key", "ours", version="", retry=lost_write()) == version
         assert await store.get("key") == "ours"
