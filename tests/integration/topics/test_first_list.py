@@ -41,7 +41,7 @@ async def test_a_new_worker_of_a_group_lists_the_subscribers(monkeypatch):
         assert names(second) == ["ada"]
 
 
-@pytest.mark.parametrize("is_silent", [False, True], ids=["earlier release", "silent"])
+@pytest.mark.parametrize("is_silent", [False, True], ids=["refusing", "silent"])
 async def test_a_seed_that_cannot_say_does_not_fail_the_join(is_silent, new_node, monkeypatch):
     monkeypatch.setattr(topics, "_LEARN", 0.1)
     seed, new = await new_node("seed"), await new_node("new")

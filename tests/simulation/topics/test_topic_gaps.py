@@ -55,6 +55,27 @@ async def test_only_the_subscribers_of_a_missed_topic_get_lagged(stopped):
         assert [await unread(messages) for messages in (room, rooms, news, reached)] == [GAP, GAP, [], ["missed"]]
 
 
+async def test_a_new_member_gets_lagged_if_a_publisher_closes_without_reaching_it():
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
+        await asyncio.sleep(0.5)  # so early that a ignores the publisher's note
+        sim.partition("a", "b")
+        sim["b"].topic("news").publish_nowait("missed")
+        await sim.stop("b")
+        assert await unread(news) == GAP
+
+
+async def test_a_new_member_gets_lagged_if_it_is_removed_and_returns():
+    async with SimCluster(2, config=CONFIG) as sim, sim["b"].topic("news").subscribe() as news:
+        await asyncio.sleep(0.5)  # so early that b ignores the publisher's note
+        sim.partition("a", "b")
+        sim["a"].topic("news").publish_nowait("missed")
+        await asyncio.sleep(30)
+        await sim.run("a", sim["a"].ring.remove("b"))
+        sim.heal()
+        await sim.run("a", sim["a"].ring.insert(sim["b"].id))
+        assert await unread(news) == GAP
+
+
 async def test_a_subscriber_that_begins_after_the_missed_message_gets_no_lagged():
     async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as early:
         await publish_unseen(sim, "news")
