@@ -17,7 +17,7 @@ _MISSING = int(ValueKind.MISSING)
 
 
 class KeyRequest(NamedTuple):
-    """The arguments of a ``get`` or a ``stale``."""
+    """The arguments of a ``get``. A ``stale`` takes all but ``load``."""
 
     key: str
     served: int = 0
@@ -26,18 +26,6 @@ class KeyRequest(NamedTuple):
     """The packed invalidations of the key that the owner may have missed."""
     load: int = 0
     """The number of the load for which the sender waits, from a reply with LOADING."""
-
-    def arguments(self) -> tuple[Any, ...]:
-        """Return the fields without the defaults at their end, because an earlier release may not accept ``load``.
-
-        >>> KeyRequest("a").arguments(), KeyRequest("a", load=7).arguments()
-        (('a',), ('a', 0, None, 7))
-        """
-        if self.load:
-            return self[:4]
-        if self.invalidations is not None:
-            return self[:3]
-        return self[:2] if self.served else self[:1]
 
 
 ReplyFields = tuple[int, int, Any, float | None, bool]

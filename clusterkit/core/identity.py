@@ -54,7 +54,7 @@ def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
 def automatic_fence(incarnation: int) -> int:
     """Return the fence that removes an incarnation, marked as automatic rather than requested by an operator.
 
-    The mark is in the random bits, which mean nothing else in a fence, so members of every release pass it on.
+    The mark is in the random bits, which mean nothing else in a fence, so it travels and is stored with the fence.
 
     >>> is_automatic_fence(automatic_fence((5 << 22) | 7)), is_automatic_fence((5 << 22) | 7)
     (True, False)

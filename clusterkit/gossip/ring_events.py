@@ -6,7 +6,6 @@ from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import NameConflict
 from clusterkit.gossip.members import MemberEvent, RingChanged
 from clusterkit.kernel.events import LinkDown, LinkUp
-from clusterkit.kernel.listeners import EventStream as EventStream  # noqa: PLC0414 - programs import it from here
 
 RingEvent = MemberEvent | RingChanged | LinkUp | LinkDown | NameConflict | Lagged
 CALLBACK_EVENTS = tuple(kind for kind in get_args(RingEvent) if kind is not Lagged)

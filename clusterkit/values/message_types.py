@@ -116,7 +116,7 @@ def sent_type_of(value: object) -> "MessageType | None":
     """Like `type_of`, but also return a message type for a `NodeId` that no annotation has converted.
 
     A `NodeId` that is being stored has no message type. `NodeId` is not marked with `message`, because with an
-    annotation it travels as a dataclass, which every release reads.
+    annotation it travels, and is stored, as a dataclass.
     """
     return _NODE_ID if type(value) is NodeId and not STORING.get() else type_of_class(type(value))
 

@@ -20,7 +20,7 @@ RECEIVER: ContextVar[Any] = ContextVar("clusterkit_receiver", default=None)
 STORING: ContextVar[bool] = ContextVar("clusterkit_storing", default=False)
 """Whether the payload that is being packed will be stored."""
 
-# A node of 0.4.0 quotes these names when it refuses a message, so they say what it lacks.
+# These names look like messages, but they are the tags in sent and stored values, so they must never change.
 REF_NAME = "clusterkit.Ref (needs 0.5.0)"
 NODE_ID_NAME = "clusterkit.NodeId (needs 0.5.0)"
 

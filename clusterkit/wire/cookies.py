@@ -3,8 +3,8 @@
 Editors, shells and secret stores add line endings, spaces and byte-order marks, and PowerShell writes UTF-16. `plain`
 undoes all of that.
 
-Earlier releases used the bytes as given. A node therefore accepts that form too, and tries it when a peer refuses the
-plain form.
+A peer that is written from the wire protocol alone, such as the JavaScript client among the examples, uses the bytes as
+given. A node therefore accepts that form too, and tries it when a peer refuses the plain form.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE

@@ -14,13 +14,13 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 
 OPEN: Final = f"{RESERVED}stream."
-"""The prefix of a method's name in the call that opens its stream, so that an older, ordinary method does not run."""
+"""The prefix of a method's name in the call that opens its stream, so that an ordinary method does not run."""
 READER: Final = f"{RESERVED}reader"
 """The keyword argument of the opening call that names the reader's inbox."""
 PULL: Final = f"{RESERVED}pull"
 CLOSE: Final = f"{RESERVED}close"
 REFUSAL: Final = "cannot open the stream: "
-"""The prefix of the text with which a node refuses a stream. A node of 0.4.0 refuses without this prefix."""
+"""The prefix of the text with which a node refuses a stream (previous_release: stream refusal)."""
 
 
 class Batch(NamedTuple):

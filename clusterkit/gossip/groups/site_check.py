@@ -25,7 +25,7 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
     # If another worker holds this directory, the verdict may have to wait until that worker is admitted or refused.
     deadline = now() + _HOLDER_TIMEOUT
     while (verdict := await _enter(file, site, directory)) is None:
-        if now() > deadline:  # the holder is of an earlier release, so it has joined already
+        if now() > deadline:  # the holder has left no verdict, and must not keep this node from starting
             return
         await asyncio.sleep(_POLL)
         await directory.take_over()  # which succeeds if the holder was refused

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Writer
 
 HORIZON = "clusterkit.horizon"
-"""The name whose floor is the horizon. Earlier releases store it and pass it on like any other floor."""
+"""The name whose floor is the horizon. It is stored and passed on like any other floor."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -281,8 +281,8 @@ class RingState(Replica):
         """Return the full state to send to the node ``joining``, which has sent ``change`` about itself.
 
         If the node's incarnation is below the horizon, or the node has restored the state of a forgotten incarnation,
-        the result includes a fence for the node's name. A node of any release then restarts above the fence, without
-        the state that it has restored (R12).
+        the result includes a fence for the node's name. The node then restarts above the fence, without the state that
+        it has restored (R12).
         """
         full, clock = self.full(), self.history.current
         writers = [joining, *(writer for writer in (change.context if change else ()) if writer.name == joining.name)]

@@ -77,7 +77,7 @@ _WRITERS[Placeholder] = "absent", lambda value: [str(value), repr(value)]
 
 
 def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
-    """Return whether every release can read ``value``, even if it arrives as a list or a plain int.
+    """Return whether ``value`` can be sent without tags, even if it arrives as a list or a plain int.
 
     ``deeper`` is the number of levels of nesting that are still allowed.
     """
@@ -91,7 +91,7 @@ def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
 def _is_message(value: Any) -> bool:
     """Return whether a value is an object of a `message` class.
 
-    A reference does not count, because an exception may be stored, and a node of 0.4.0 could not rebuild a reference.
+    A reference does not count, because an exception may be stored, and its plain form must not need a node to be read.
     """
     return type_of(value) is not None and not isinstance(value, Reference)
 

@@ -7,8 +7,6 @@ import anyio
 import pytest
 
 from clusterkit import CallCycle, GenServer, call
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.deadlocks import WAITING
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from tests.support.carts import actor_ring
@@ -167,8 +165,3 @@ async def test_a_call_to_itself_that_outlives_the_wait_is_answered():
     async with SimCluster(1) as sim:
         await (await sim["a"].start(actor := Patient())).call(Patient.ask)
         assert await actor.answer == 7
-
-
-async def test_a_node_of_the_previous_release_gets_one_number_for_each_turn():
-    async with SimCluster(2) as sim:
-        assert await sim["a"].kernel.call(Address(sim["b"].id, WAITING), "", (["b/1/9:9/x"],), {}, 1) == [0]

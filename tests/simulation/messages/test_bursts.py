@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, GenServer, Mailbox, MailboxFull, Ref, call, cast
-from clusterkit.kernel import admission, inbound
+from clusterkit.kernel import admission
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
@@ -132,14 +132,6 @@ async def test_a_sender_with_a_far_larger_outbox_is_refused_beyond_four_of_ours(
         await asyncio.sleep(1)
         await sim.run("b", sim["b"].resume("writer"))
     assert (len(returned), len(writer.rows), sum(logged(caplog, "writer.write"))) == (120, 110, 10)
-
-
-async def test_a_sender_that_cannot_be_stopped_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbound, "_KERNEL_SERVICES", (inbound.ROOM, inbound.UNTAKEN))  # as in earlier releases
-    async with SimCluster(2) as sim:
-        ref = await start(sim, Writer(), suspended=True)
-        assert len(await send(ref, range(1_200), pause=0.1)) < 1_200
-        assert len(sim["b"].kernel.find("writer")) == 1_001
 
 
 async def test_casts_arrive_if_their_sender_closes_at_once() -> None:

@@ -12,7 +12,8 @@ from itertools import product
 from clusterkit import GenServer, Node, ServiceChanged, ServiceOffline, ServiceOnline
 from clusterkit.gossip.members import Lagged
 from clusterkit.registry.offers import Offer, ServiceEvent
-from clusterkit.registry.services import Registration, ServiceStream
+from clusterkit.registry.own_services import Registration
+from clusterkit.registry.services import ServiceStream
 from clusterkit.runtime import now, rng
 from tests.simulation.registry.fault_plans import Planned
 from tests.simulation.registry.service_histories import Key, Told

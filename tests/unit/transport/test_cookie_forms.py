@@ -1,4 +1,4 @@
-"""A cookie with a trailing line end matches the same cookie without it, and members of an earlier release."""
+"""A cookie with a trailing line end matches the same cookie without it, and a peer that does not normalize it."""
 
 import pytest
 
@@ -12,8 +12,8 @@ SAVED = TEXT + "\r\n"
 PLAIN_KEY, KEY_AS_GIVEN = prepare_cookies(SAVED)
 
 
-def as_before(floor: Floor) -> Floor:
-    """Let a node take the bytes as they were given and nothing else, as the first release did."""
+def unnormalized(floor: Floor) -> Floor:
+    """Let a node take the bytes as they were given and nothing else."""
     floor.links.set_keys((KEY_AS_GIVEN,))
     return floor
 
@@ -28,9 +28,9 @@ async def test_cookie_matches_with_or_without_a_trailing_line_end(dialling: str)
 
 
 @pytest.mark.parametrize("new_dials", [True, False])
-async def test_a_member_of_an_earlier_release_that_was_given_the_same_text_still_matches(new_dials: bool) -> None:
+async def test_a_peer_that_uses_the_same_text_as_given_matches(new_dials: bool) -> None:
     async with Stage() as stage:
-        new, old = await stage.floor("new", cookie=SAVED), as_before(await stage.floor("old"))
+        new, old = await stage.floor("new", cookie=SAVED), unnormalized(await stage.floor("old"))
         await (new.open_to(old) if new_dials else old.open_to(new))
         assert new.links.counters["cookie_mismatch"] == old.links.counters["cookie_mismatch"] == 0
 

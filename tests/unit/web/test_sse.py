@@ -185,15 +185,6 @@ async def test_reconnect_to_an_empty_history_sends_lagged_immediately(node):
     ]
 
 
-async def test_an_id_of_an_earlier_release_is_understood(node):
-    room = node.topic("room", history=5)
-    await room.publish(1)
-    [event] = await take(event_stream(room.subscribe()), 1)
-    await room.publish(2)
-    [missed] = await take(event_stream(room.subscribe(), last_id(event).partition("/")[0].encode()), 1)
-    assert data(missed) == "2"
-
-
 def test_runs_are_kept_apart_and_forgotten_when_no_history_has_them():
     seen = Seen("a:50/1,a:60/2,a:70/3,b:9")
     assert not seen.add("a", 0x60, 2)
