@@ -20,7 +20,6 @@ from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.pages import ALL
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.limits import check_key
-from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.store.replication.recovery import RecoveryPlan
 from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import DatabaseBackend
@@ -93,8 +92,7 @@ class StoreCommands:
             status, is_counted = await self._stores.status(), True
         losses = [loss._asdict() | {"cause": loss.cause} for loss in status.losses]
         answer = cast("ReplicaReport", {"used": self._stores.is_used} | asdict(status) | {"losses": losses})
-        has_replicas = status.partitions or status.may_fail  # the catalog is not among the partitions
-        if isinstance(backend, RingBackend) and has_replicas and backend.service.member.view.copies > USUAL_COPIES:
+        if isinstance(backend, RingBackend) and status.may_fail is not None:
             answer["should_survive"] = backend.failures_to_survive()
         if isinstance(backend, RingBackend) and backend.has_left(status.waiting_for):
             answer["has_left"] = True

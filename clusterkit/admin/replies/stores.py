@@ -73,7 +73,7 @@ class ReplicaReport(TypedDict):
     waiting_for: Sequence[str]
     losses: list[LossRow]
     refused: Sequence[str]
-    may_fail: int | None  # previous_release: unknown margin
+    may_fail: int | None
 
     # These keys are there only when they apply.
     should_survive: NotRequired[int]

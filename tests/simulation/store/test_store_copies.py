@@ -115,7 +115,7 @@ async def test_a_rolling_restart_adds_the_replicas_and_drops_them_again(disks):
             await sim["a"].store("carts").put_many(dict.fromkeys(KEYS, 0))
             sim._config, wanted = Config(watchdog=None), {}
             vary_copies(sim, wanted.get)
-            for turn, (copies, may_fail) in enumerate([(5, 2), (3, 1)], 1):
+            for turn, (copies, may_fail) in enumerate([(5, 2), (3, None)], 1):
                 for name in "abcde":
                     wanted[name] = copies
                     await sim.stop(name)
@@ -135,7 +135,7 @@ async def test_a_rolling_restart_adds_the_replicas_and_drops_them_again(disks):
         pytest.param("xyz", 5, "warn", 1, id="too few machines in named zones"),
         pytest.param("xxyyz", 5, "ok", 1, id="five machines in three zones"),
         pytest.param("xxxyz", 5, "warn", 0, id="three machines in one zone"),
-        pytest.param("xxx", 3, "ok", 0, id="the default in one zone"),
+        pytest.param("xxx", 3, "ok", None, id="the default in one zone"),
     ],
 )
 async def test_the_status_warns_if_fewer_may_fail_than_the_setting_asks_for(zones, copies, state, may_fail):
