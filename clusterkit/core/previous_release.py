@@ -1,13 +1,39 @@
 """Lists everything that exists only for a ring with members, clients or commands of the previous release, 0.12.
 
-The next release deletes each of these cases, and raises `OLDEST`. Every place that applies one has a comment of the form
-``previous_release: NAME``, and `tests/static/test_previous_release.py` compares those comments with this list. Code
+The next release deletes each of these cases, and raises `OLDEST`. Every place that applies one has a comment of the
+form ``previous_release: NAME``, and tests/static/test_previous_release.py compares those comments with this list. Code
 that reads stored data is not listed, because it stays.
 
-``unmarked handshake``
-    The handshake of 0.12 does not carry the release, so a member asks such a peer with ``ping``.
+``alarm witness``
+    Without a database, a starting holder of 0.12 reads all alarms again unless another one answers
+    ``is_watching_alarms``. The handler can go.
+``can spread``
+    A Transfer of 0.12 refuses to spread a worker unless its host's record has ``can_spread``.
+``checks field``
+    0.12 exchanges the marks of replicas only with members that publish ``"checks": True``.
+``detail handler``
+    0.12 gives its full report on a deadlock only to a request with the handler ``detail``.
+``era of views``
+    0.12 drops the coverage of alarms when the first bytes of the generation change. The era can go, but
+    `Coverage.era` stays as a stored field.
 ``follows copies``
-    0.12 keeps the identity of a replaced database for as long as some member's record lacks ``follows_copies``.
+    0.12 keeps the identity of a replaced database for as long as a member's record lacks ``follows_copies``.
+``holder entry``
+    0.12 records the coverage of alarms only while all holders announce 3. Afterwards any value but 2 will do.
+``job request names``
+    The commands and the dashboard of 0.12 send ``jobs`` as ``job_queue``, ``job_waits`` and ``job_times`` too.
+``page field known``
+    0.12 reads a `MemberPage` by position, so an empty list keeps the place of ``known``.
+``partial marker``
+    Without `PARTIAL` in a request for news, 0.12 sends the unlisted partitions from their beginning.
+``stream refusal``
+    A reader of 0.12 takes a refusal without the prefix `REFUSAL` to mean that the node has no streams.
+``unmarked handshake``
+    The handshake of 0.12 does not carry the release, so a member asks such a peer with ``ping``. Afterwards a node
+    that names no release can be refused in the handshake.
+``waits fields``
+    0.12 sends the waits of late messages only if it sees ``takes_waits`` or `WITH_WAITS`. Between a client and a
+    member, these also tell 0.12 from older releases. Afterwards the release in the handshake can do that.
 """
 
 from clusterkit.core.text import version_numbers
