@@ -11,6 +11,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_actor_name
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision.events import ChildSpec, Key, Restart
+from clusterkit.core.added_fields import with_added_fields
 from clusterkit.core.checks import Duration, OptionalSeconds, check_seconds, convert_timedeltas, optional_seconds
 from clusterkit.errors import ConfigError
 
@@ -86,6 +87,7 @@ class Child(Generic[A_co]):
         return ChildSpec(key, self.restart, self.significant, self, self._delays())
 
 
+@with_added_fields
 @dataclass(frozen=True, slots=True)
 class ChildInfo:
     """The state of a child when `Supervisor.which_children` was called."""

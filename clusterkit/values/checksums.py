@@ -1,6 +1,6 @@
 """Tells whether the types in an annotation have changed since a state was saved.
 
-Checksums are stored, and earlier releases compare them too, so nothing here may change what it computes.
+Checksums are stored, so nothing here may change what it computes.
 
 The `checksum` of an annotation covers the module and the name of each type in it. As a test for changes it fails in two
 ways, which this module corrects:
@@ -18,6 +18,7 @@ from itertools import chain, islice, product
 from typing import Any, NewType, get_args, get_origin
 from zlib import crc32
 
+from clusterkit.core.stored_names import as_in_checksums
 from clusterkit.values.hints import (
     class_hints,
     is_alias,
@@ -54,7 +55,7 @@ def checksum(hint: Any) -> int:
 
 def text_of_hint(hint: Any) -> str:
     """Describe an annotation, with the fields of named tuples, which are saved without names."""
-    return _ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set())))
+    return as_in_checksums(_ADDRESS.sub("", repr(hint) + "".join(_tuple_fields(hint, set()))))
 
 
 def _tuple_fields(hint: Any, seen: set[type]) -> Iterator[str]:

@@ -10,11 +10,12 @@ from importlib.util import find_spec
 from typing import Any, TypeGuard
 
 from clusterkit.core.module_names import find_module, shared_name
+from clusterkit.core.stored_names import present_module, stored_module
 
 
 def home_of(kind: type, separator: str = ".") -> str:
     """Return the name by which a class is sent. For an exception, pass a colon as the ``separator``."""
-    return f"{shared_name(kind.__module__)}{separator}{kind.__qualname__}"
+    return f"{stored_module(shared_name(kind.__module__), kind.__qualname__)}{separator}{kind.__qualname__}"
 
 
 def class_at(home: str) -> type | None:
@@ -32,7 +33,7 @@ def class_at(home: str) -> type | None:
 
 def defined_as(module: str, name: str) -> Any:
     """Return what a loaded module has under a qualified name, or None. A redefinition replaces the old object."""
-    found: Any = find_module(module)
+    found: Any = find_module(present_module(module, name))
     for part in name.split("."):
         found = getattr(found, "__dict__", {}).get(part)  # a module's `__getattr__` may import
     return found

@@ -47,7 +47,7 @@ REMEDIES = {
 LATE_ANSWER = "ask again; if it stays so, check whether that process is frozen, overloaded or cut off"
 """What to do if a member or a database has not answered in time."""
 ENCRYPTION_MISMATCH = "requires encryption, and"
-"""Part of the message of `EncryptionRequired`. Members of every release report a broken link only as text."""
+"""Part of the message of `EncryptionRequired`. Members report a broken link only as text."""
 ALL_ENCRYPTED = "all links are encrypted"
 ENCRYPTION_REQUIRED = f"{ALL_ENCRYPTED}, and that is required"
 

@@ -19,7 +19,7 @@ from clusterkit.settings.encryption import find_encryption
 from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
 from clusterkit.store.sql.url import parse_url
 from clusterkit.sync.django_settings import configured_backends, project_settings
-from clusterkit.sync.groups import Settings
+from clusterkit.sync.group_settings import Settings
 
 logger = logging.getLogger("clusterkit.contrib")
 

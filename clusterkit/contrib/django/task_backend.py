@@ -33,6 +33,7 @@ from clusterkit.actors.parameters import signature_of
 from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.foreign_errors import module_of, name_of, trace_of
+from clusterkit.core.stored_names import as_present
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
 from clusterkit.introspection.libraries import set_return_value
 from clusterkit.jobs import isolation
@@ -232,7 +233,9 @@ class TaskBackend(BaseTaskBackend):
         path, args, kwargs, run_after = info.args
         queue = info.name.removeprefix(self._prefix)
         task = _find(path).using(priority=info.priority, queue_name=queue, run_after=_at(run_after), backend=self.alias)
-        errors = [TaskError(exception_class_path=kind, traceback=trace) for _, _, kind, trace in attempts if kind]
+        errors = [
+            TaskError(exception_class_path=as_present(kind), traceback=trace) for _, _, kind, trace in attempts if kind
+        ]
         if info.state in _DROPPED:
             errors.append(TaskError(exception_class_path=_DROPPED[info.state], traceback=""))
         result = replace(

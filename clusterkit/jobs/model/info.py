@@ -7,6 +7,7 @@ from itertools import chain
 from math import inf
 from typing import Any, NamedTuple
 
+from clusterkit.core.added_fields import with_added_fields
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.backlog import SCHEDULED
 from clusterkit.jobs.model.cron import Declared, following, marks_of
@@ -38,6 +39,7 @@ STATES = (SCHEDULED, WAITING, RUNNING, DONE, FAILED, CANCELLED, EXPIRED)
 _NEVER = 253e9  # late in the year 9987: the due time of a job that waits only for its children is beyond it
 
 
+@with_added_fields
 @dataclass(frozen=True, slots=True)
 class JobProgress:
     """The last progress that a job has reported. ``total`` is None if it is unknown."""
@@ -48,6 +50,7 @@ class JobProgress:
     details: str = ""
 
 
+@with_added_fields
 @dataclass(frozen=True, slots=True)
 class JobInfo:
     """The state of one job. Its arguments and result are plain values here; `JobHandle.result` restores types."""
@@ -107,6 +110,7 @@ class JobInfo:
         return cursor_of(self.id, self.enqueued_at)
 
 
+@with_added_fields
 @dataclass(frozen=True, slots=True)
 class JobCounts:
     """The number of jobs of one name in each state."""
@@ -133,6 +137,7 @@ class JobCounts:
     """The queues with waiting jobs that no running worker takes."""
 
 
+@with_added_fields
 @dataclass(frozen=True, slots=True)
 class ScheduleInfo:
     """One schedule, with its arguments as plain values.

@@ -21,6 +21,7 @@ from typing import Any
 from zlib import crc32
 
 from clusterkit.core.foreign_errors import name_of, text_of
+from clusterkit.core.stored_names import as_in_checksums
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.keyed.fields.forms import Restoration
 from clusterkit.keyed.fields.loading import FieldLoader
@@ -37,9 +38,13 @@ _DEFINITIONS = "_defined:"  # followed by the name of a field
 _MODULE = "_module:"  # followed by a module that has a type of the annotations
 
 
+def _text_of(hint: Any) -> str:
+    return as_in_checksums(repr(hint))
+
+
 def checksums_of(fields: Mapping[str, StateField]) -> tuple[dict[str, int], dict[str, int]]:
     """Return what a snapshot records about the annotations: its ``types``, and the shape of the actor's own class."""
-    types = {name: crc32(repr(field.hint).encode()) for name, field in fields.items()}
+    types = {name: crc32(_text_of(field.hint).encode()) for name, field in fields.items()}
     shape = {name: deep for name, field in fields.items() if (deep := checksum(field.hint)) != types[name]}
     for name, field in fields.items():
         if (definitions := definitions_checksum(field.hint)) is not None:
@@ -148,7 +153,7 @@ class StateRestorer:
     ) -> Any:
         hint, codec, classes, _ = self._fields[name]
         saved, saved_shape = types.get(name), shapes_of(packed).get(OWN, {}).get(name)
-        is_changed = saved != self._types[name] and not is_moved(hint, repr(hint), saved, loader.former_modules())
+        is_changed = saved != self._types[name] and not is_moved(hint, _text_of(hint), saved, loader.former_modules())
         if not is_changed and saved_shape not in (None, self._shape.get(name)):
             is_changed = not is_moved(hint, text_of_hint(hint), saved_shape, loader.former_modules())
         order = TupleOrder(forms_of(packed).get(ORDER + name, {}))

@@ -1,5 +1,6 @@
 """Samples of the small records that are stored next to the data."""
 
+from clusterkit.core.version import RELEASE
 from clusterkit.store.replication.file_changes import is_continued, note_leave
 from clusterkit.store.sql.records import Record
 
@@ -14,6 +15,13 @@ def test_the_stored_record_of_a_member_is_read_with_or_without_follows_copies():
     assert Record.unpack(MEMBER) == Record.unpack(MEMBER.replace(b',"follows_copies":true', b"")) == record
     assert Record.unpack(record.pack()) == record
     assert b'"follows_copies":true' in record.pack()
+
+
+def test_the_stored_record_of_a_member_has_its_release():
+    stored = MEMBER.replace(b'"follows_copies"', b'"release":"0.13","follows_copies"')
+    record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d", release="0.13")
+    assert (Record.unpack(stored), record.pack()) == (record, stored)
+    assert Record.of_this_process("shop", "shop-1", "").release == RELEASE
 
 
 def test_the_note_of_a_leave_names_the_replica(tmp_path):
