@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import tarfile
+import tomllib
 from collections import defaultdict
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -28,10 +29,10 @@ TIMEOUT = 90.0  # seconds for any step, long enough for a busy machine
 HOLD_AFTER = 10.0  # seconds; see `Members.replicated`
 
 
-def unpack_release(commit, folder, part="clusterkit"):
-    """Extract a top-level folder of a commit, by default the package. Skips the test without git or that commit."""
+def unpack_release(commit, folder):
+    """Extract the package of a commit. Skips the test without git or that commit."""
     try:
-        archive = subprocess.run(["git", "archive", commit, part], cwd=ROOT, capture_output=True, check=True)
+        archive = subprocess.run(["git", "archive", commit, "clusterkit"], cwd=ROOT, capture_output=True, check=True)
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(
             f"needs git and the commit {commit} of this repository: in a shallow clone, run git fetch --unshallow"
@@ -47,9 +48,23 @@ def unpack_release(commit, folder, part="clusterkit"):
     return folder
 
 
+def unpack_previous(folder):
+    """Extract the package of the previous release, the only one that may run beside today's code."""
+    plan = tomllib.loads((ROOT / ".ci/released.toml").read_text(encoding="utf-8"))
+    return unpack_release(plan["commit"], folder)
+
+
 def release_environment(release):
     """Return the variables with which Python imports an unpacked release."""
     return {"PYTHONPATH": os.pathsep.join((str(release), str(ROOT))), "PYTHONSAFEPATH": "1"}
+
+
+async def run_release(release, *arguments):
+    """Run Python with an unpacked release until it exits, so that it has stopped before today's code opens its data."""
+    variables = os.environ | release_environment(release)
+    options = {"cwd": release, "env": variables, "capture_output": True, "text": True, "timeout": 2 * TIMEOUT}
+    done = await asyncio.to_thread(subprocess.run, [sys.executable, *arguments], **options)
+    assert done.returncode == 0, done.stderr
 
 
 class Output(NamedTuple):
