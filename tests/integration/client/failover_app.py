@@ -1,4 +1,4 @@
-"""The programs of test_failover.py. They also run on release 0.9."""
+"""The programs of test_failover.py. They also run on the previous release."""
 
 import asyncio
 import signal

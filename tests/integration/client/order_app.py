@@ -1,4 +1,4 @@
-"""The programs for the order of messages in test_failover.py. They also run on release 0.10."""
+"""The programs for the order of messages in test_failover.py. They also run on the previous release."""
 
 import asyncio
 from collections import defaultdict

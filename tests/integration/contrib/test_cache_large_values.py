@@ -112,6 +112,7 @@ async def test_rewriting_large_values_reuses_their_space(cache, tmp_path):
 
 
 @pytest.mark.filterwarnings("ignore::django.core.cache.backends.base.CacheKeyWarning")
+@pytest.mark.stored
 async def test_the_second_format_stays_readable(group, database, tmp_path):
     """Never regenerate the sample."""
     sample = Path(__file__).with_name("samples") / "cache_2.sqlite.gz"

@@ -316,6 +316,7 @@ def test_a_note_omits_the_arguments_that_the_text_of_the_exception_omits():
     assert type(original_of(JobFailed("", error="UnicodeEncodeError: ...", traceback=note))) is UnicodeEncodeError
 
 
+@pytest.mark.stored
 def test_the_stored_samples_of_the_adapter_are_read():
     late = datetime(2030, 1, 2, tzinfo=timezone(timedelta(hours=1)))
     values = [ORDER, late, {"a": [Decimal("1.10"), b"\xff", 2**70, "\ud800", late.date(), late.time(), ORDER]}]

@@ -19,12 +19,14 @@ def sample(tmp_path):
 
 
 @pytest.mark.filterwarnings("ignore::django.core.cache.backends.base.CacheKeyWarning")
+@pytest.mark.stored
 async def test_cached_values_of_the_earlier_release_are_readable(group, database):
     values = {"count": 7, "session": {"user": "ada"}, "k" * 300: "long key", "large": bytes(1_100_000)}
     cache = Cache(group, {"OPTIONS": {"database": database}})
     assert await asyncio.to_thread(cache.get_many, values) == values
 
 
+@pytest.mark.stored
 async def test_rate_limits_of_the_earlier_release_are_readable(group, database):
     storage = AsyncStorage(f"async+clusterkit://{group}", database=database)
     assert await storage.get("k") == 3

@@ -1,8 +1,7 @@
-"""Jobs that workers of several releases begin and finish. As a program, it runs them on the database in its argument."""
+"""Jobs that an earlier release has begun. As a program, it begins two on a database, and stops when they wait."""
 
 import asyncio
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 from clusterkit import Node, current_job, job
@@ -25,21 +24,6 @@ async def label() -> None:
     pass
 
 
-@job
-async def unrelated() -> None:
-    pass
-
-
-@job
-async def add_labels() -> None:
-    current_job().node.jobs.work(label)
-
-
-@job
-async def await_job(job_id: str) -> None:
-    print(await current_job().node.jobs.handle(job_id).result(), flush=True)
-
-
 @job(retries=0)
 async def plain(path: str) -> str:
     run = current_job()
@@ -47,13 +31,6 @@ async def plain(path: str) -> str:
     await run.call("label", label)
     await run.sleep("pause", 0.05)
     return receipt
-
-
-@job(retries=0)
-async def careful(path: str) -> str:
-    with suppress(DeclinedError):
-        await current_job().step("charge", charge, path, "declined")
-    return await plain(path)
 
 
 @job(retries=0)
@@ -90,12 +67,14 @@ async def everything() -> list[object]:
     return [*seen, await run.wait("approval", int), await run.wait("extra", int), await run.wait("approval", int)]
 
 
-async def main(url):
+async def main(url, notes):
     async with Node("shop", database=url) as node:
-        node.jobs.work(plain, careful, racing, add_labels, await_job)
-        print("ready", flush=True)
-        await node.run_until_signal()
+        node.jobs.work(plain, racing)  # but not their child
+        for function, job_id in ((plain, "plain"), (racing, "racing")):
+            handle = await node.jobs.enqueue(function, notes, id=job_id)
+            while "its children" not in ((await handle.info()).waiting_for or ""):
+                await asyncio.sleep(0.05)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1]))
+    asyncio.run(main(*sys.argv[1:]))

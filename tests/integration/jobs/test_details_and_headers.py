@@ -51,6 +51,7 @@ async def test_a_job_reads_the_headers_of_submit_and_of_hooks(start_node):
     assert (await handle.result(WAIT), given) == ({"language": "de", "tenant": "ada"}, {"language": "de"})
 
 
+@pytest.mark.stored
 def test_a_stored_attempt_with_details_that_is_not_requeued_is_read():
     stored = [1, "mail", "running", b"\x90", b"", 0, 1.0, 0.0, "", 0, 1.0, 600.0, 60.0, 1, 0, "", "a/1/7!", 2.0, 0.0]
     stored += [0.0, 0.0, "PROGRESS", "", "", b'\xc1{"details":"{\\"state\\": \\"PROGRESS\\", \\"meta\\": 7}"}']

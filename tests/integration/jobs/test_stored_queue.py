@@ -7,6 +7,8 @@ name is paused. The file also has the record of a rate limit and a job that is d
 import gzip
 from pathlib import Path
 
+import pytest
+
 from clusterkit import Node, current_job, job
 
 SAMPLE = Path(__file__).parent / "samples" / "queue_2.sqlite.gz"
@@ -35,6 +37,7 @@ async def note(text: str) -> str:
     return text
 
 
+@pytest.mark.stored
 async def test_a_stored_parent_resumes_after_its_paused_children(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     (tmp_path / "shop.db").write_bytes(gzip.decompress(SAMPLE.read_bytes()))

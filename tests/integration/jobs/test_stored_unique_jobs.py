@@ -8,6 +8,8 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
+import pytest
+
 from clusterkit import Node, job
 
 SAMPLE = Path(__file__).parent / "samples" / "unique_1.sqlite.gz"
@@ -26,6 +28,7 @@ async def find(weights: dict[str, float], tags: set[int], day: date, price: Deci
     pass
 
 
+@pytest.mark.stored
 async def test_stored_keys_and_deadlines_still_count(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     (tmp_path / "shop.db").write_bytes(gzip.decompress(SAMPLE.read_bytes()))

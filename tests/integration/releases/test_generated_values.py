@@ -14,7 +14,7 @@ import pytest
 from tests.integration.support.store_members import ROOT, release_environment, unpack_release
 from tests.support.marks import long
 
-RELEASE = "3a4a0656"
+RELEASE = "3a4a0656"  # 0.4.0, whose stored values must stay readable
 
 
 def observations(folder, seed, count):
@@ -29,7 +29,8 @@ def observations(folder, seed, count):
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("seed", [1, *map(long, range(2, 40))])
 @pytest.mark.essential
-def test_values_are_packed_and_unpacked_as_on_the_previous_release(tmp_path, seed):
+@pytest.mark.stored
+def test_values_are_packed_and_unpacked_as_on_release_0_4(tmp_path, seed):
     before, today = observations(unpack_release(RELEASE, tmp_path), seed, 300), observations(ROOT, seed, 300)
     assert before.keys() == today.keys()
     assert sum(not seen[-1].startswith("raises") for seen in before.values() if seen) > 2_000

@@ -1,4 +1,7 @@
-"""A member of release 0.3 in a child process. Each line of its input names a method of `Shop`, and each of its output has the result."""
+"""A member of release 0.3 in a child process, which writes to a database and stops before today's code opens it.
+
+Each line of its input names a method of `Shop`, and each line of its output has the result.
+"""
 
 import asyncio
 import json
@@ -10,7 +13,7 @@ from pathlib import Path
 import clusterkit
 from clusterkit import Config, GenServer, Node, call
 
-RELEASE = "a3414d3e"
+RELEASE = "a3414d3e"  # 0.3.0
 CONFIG = Config(call_timeout=60)
 
 
@@ -28,7 +31,7 @@ class Account(GenServer):
 
 
 class Shop:
-    """What members of both releases do."""
+    """What that member and today's members do with a database."""
 
     def __init__(self, node):
         self.node = node
@@ -45,19 +48,16 @@ class Shop:
     async def add(self):
         return await self.node.actors(Account)["ada"].add()
 
-    async def members(self):
-        return len(self.node.ring.alive)
-
     async def source(self):
         return clusterkit.__file__
 
 
 @asynccontextmanager
-async def released_member(release, url, group="shop"):
+async def released_member(release, url):
     """Yield a function that calls a method of the member's `Shop`."""
     environment = os.environ | {"PYTHONPATH": str(release), "PYTHONSAFEPATH": "1"}
     pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
-    process = await asyncio.create_subprocess_exec(sys.executable, __file__, group, url, env=environment, **pipes)
+    process = await asyncio.create_subprocess_exec(sys.executable, __file__, url, env=environment, **pipes)
 
     async def ask(*request):
         process.stdin.write(json.dumps(request).encode() + b"\n")
@@ -76,8 +76,8 @@ async def released_member(release, url, group="shop"):
             await process.communicate()
 
 
-async def main(group, url):
-    async with Node(group, database=url, config=CONFIG) as node:
+async def main(url):
+    async with Node("shop", database=url, config=CONFIG) as node:
         while line := await asyncio.to_thread(sys.stdin.readline):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(Shop(node), name)(*arguments)), flush=True)

@@ -64,6 +64,7 @@ async def rings_of(timers, keys):
 
 
 @pytest.mark.parametrize("members", [1, 3])
+@pytest.mark.stored
 async def test_stored_alarms_without_notices_all_ring(kind, make_storage, members):
     storage = make_storage(kind)
     node, *_ = await storage.start(members)

@@ -218,6 +218,7 @@ async def test_all_tables_have_the_prefix_and_a_later_schema_is_refused(postgres
 
 
 @pytest.mark.essential
+@pytest.mark.stored
 async def test_schema_version_1_opens(postgres, make_storage):
     storage = make_storage("postgresql")
     connection = await asyncpg.connect(storage.url)
@@ -228,6 +229,7 @@ async def test_schema_version_1_opens(postgres, make_storage):
 
 @pytest.mark.parametrize("has_own_schema", [False, True])
 @pytest.mark.essential
+@pytest.mark.stored
 async def test_a_database_of_release_0_4_opens(postgres, make_storage, has_own_schema):
     """It has both functions, numbers and versions that the server has computed, and the row of the ring that uses it."""
     storage = make_storage("postgresql")

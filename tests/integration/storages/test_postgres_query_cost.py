@@ -99,6 +99,7 @@ async def test_work_stays_small_after_a_burst_and_during_a_long_transaction(post
 
 @pytest.mark.parametrize("is_owner", [True, False])
 @pytest.mark.essential
+@pytest.mark.stored
 async def test_an_outdated_function_is_replaced_if_the_role_owns_it(postgres, make_storage, is_owner):
     storage = make_storage("postgresql")
     connection = await asyncpg.connect(storage.url)

@@ -49,6 +49,7 @@ async def plant(connection, record, *, age=0.0):
     await connection.execute("UPDATE clusterkit_entry SET expires = expires - $1 WHERE key = $2", age, key)
 
 
+@pytest.mark.stored
 def test_the_first_format_of_a_record_is_still_read():
     record = Record.unpack(SAMPLE)
     assert record == Record(

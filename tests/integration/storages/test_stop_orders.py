@@ -1,8 +1,7 @@
-"""The key StopWorker on each storage, through a Portal, after an import, and beside a Transfer of release 0.10.0."""
+"""The key StopWorker on each storage, through a Portal, after an import, and as release 0.10.0 has left it."""
 
 import asyncio
-import os
-import sys
+import json
 from contextlib import asynccontextmanager
 
 import pytest
@@ -10,22 +9,27 @@ import pytest
 from clusterkit import Synced
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.scheduler import Transfer
-from tests.integration.support.store_members import release_environment, unpack_release
+from tests.integration.support.store_members import run_release, unpack_release
 
 pytestmark = pytest.mark.slow
 
 KEY, ORDER = "StopWorker", '{"taskName": "nap"}'
 EARLIER = """
-import asyncio, sys
-from clusterkit.portal import PortalClient
-from clusterkit.portal.scheduler import Transfer, transfer
+import asyncio, json, sys
+from clusterkit import Node
+from clusterkit.portal import Portal, PortalClient
+from clusterkit.portal.scheduler import Transfer
 
-async def main():
-    async with PortalClient(sys.argv[1]) as keys, Transfer(keys):
-        print(hasattr(transfer, "STOP_WORKER"), flush=True)
-        await asyncio.to_thread(sys.stdin.read)
+async def main(settings, order):
+    async with Node("shop", **settings) as node:
+        store = node.store("portal")
+        async with Portal(store, "127.0.0.1:0") as portal, PortalClient(portal.address) as keys, Transfer(keys):
+            await keys.set("StopWorker", order)  # this release ignores the key
+            await keys.set("CreateWorker", '{"taskName": "nap", "threadCount": "2"}')
+            while len([key async for key, _ in store.items() if key.startswith("workers/")]) < 2:
+                await asyncio.sleep(0.05)
 
-asyncio.run(main())
+asyncio.run(main(*json.loads(sys.argv[1])))
 """
 
 
@@ -72,35 +76,22 @@ async def portal_of(node):
 
 
 @pytest.mark.parametrize("storage", ["disk", "sqlite", "postgresql"], indirect=True)
+@pytest.mark.stored
 async def test_an_order_from_before_the_upgrade_stops_nothing_and_a_new_one_does(storage, tmp_path, caplog):
-    variables = os.environ | release_environment(unpack_release("91c748a6", tmp_path / "old"))
-    [node], pipe = await storage.start(), asyncio.subprocess.PIPE
-    async with portal_of(node) as (portal, keys):
-        words = sys.executable, "-c", EARLIER, portal.address
-        earlier = await asyncio.create_subprocess_exec(*words, env=variables, stdin=pipe, stdout=pipe)
-        try:
-            assert await earlier.stdout.readline() == b"False\n"
-            await keys.set(KEY, ORDER)
-            await keys.set("CreateWorker", '{"taskName": "nap", "threadCount": "2"}')
-            await reaches(keys, 2, ORDER)
+    await run_release(
+        unpack_release("91c748a6", tmp_path / "old"), "-c", EARLIER, json.dumps([storage.settings(0), ORDER])
+    )
 
-            async with Observed(keys) as one, Observed(keys) as two:
-                await asyncio.gather(one.has_read(), two.has_read())
-                await reaches(keys, 2, ORDER)
-                assert caplog.text.count("may be older than the workers") == 2
+    [node] = await storage.start()
+    async with portal_of(node) as (_, keys), Observed(keys) as one, Observed(keys) as two:
+        await asyncio.gather(one.has_read(), two.has_read())
+        await reaches(keys, 2, ORDER)
+        assert caplog.text.count("may be older than the workers") == 2
 
-                await keys.set(KEY, "")
-                await asyncio.gather(one.has_read(), two.has_read())
-                await keys.set(KEY, ORDER)
-                await reaches(keys, 0, None)
-
-            await keys.set("CreateWorker", '{"taskName": "nap", "threadCount": "3"}')
-            await reaches(keys, 3, None)
-            async with Observed(keys) as later:
-                await later.has_read()
-                await reaches(keys, 3, None)
-        finally:
-            await earlier.communicate(b"")
+        await keys.set(KEY, "")
+        await asyncio.gather(one.has_read(), two.has_read())
+        await keys.set(KEY, ORDER)
+        await reaches(keys, 0, None)
 
 
 @pytest.mark.parametrize("storage", ["disk", "sqlite", "postgresql"], indirect=True)

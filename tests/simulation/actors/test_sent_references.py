@@ -337,6 +337,7 @@ STORED_IN_0_5 = bytes.fromhex(
 )
 
 
+@pytest.mark.stored
 async def test_a_stored_reference_is_read_without_a_node_but_cannot_be_used():
     ref = decode(STORED_IN_0_5, "value", LazyCodec(lambda: codec_of(Ref[Worker])))
     assert (ref.name, ref.node.name) == ("worker", "a")

@@ -58,6 +58,7 @@ def test_the_headers_of_a_response_are_stored_without_credentials(make):
             headers["absent"]
 
 
+@pytest.mark.stored
 def test_a_stored_step_of_release_0_5_0_is_read():
     exception = bytes.fromhex(
         "86a7636c617373657392b06275696c74696e733a4f534572726f72b26275696c74696e733a457863657074696f6ea474657874a33432"

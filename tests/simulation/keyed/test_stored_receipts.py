@@ -38,6 +38,7 @@ class Account(GenServer):
         return self.balance
 
 
+@pytest.mark.stored
 async def test_they_answer_their_calls():
     async with SimCluster(1) as sim:
         node = sim["a"]

@@ -76,6 +76,7 @@ def packed(name: str, fields: Any) -> bytes:
     return msgpack.packb(msgpack.ExtType(1, msgpack.packb([f"clusterkit.{name}", fields])))
 
 
+@pytest.mark.stored
 def test_the_stored_form_stays_readable() -> None:
     stored = [
         packed("VectorClock", {"entries": {"a": 2, "b": [1, 1.5, 1.5]}}),

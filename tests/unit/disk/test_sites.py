@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pytest
+
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.disk.sites import Program, Site, SiteFile, Verdict
 
@@ -13,6 +15,7 @@ REAL = Site("1", "/srv/shop/state", Program(10, 1, False, "/srv/shop/app.py", "a
 STAGING = Site("2", "/srv/staging/state", Program(20, 1), ["y"])
 
 
+@pytest.mark.stored
 def test_the_last_complete_line_of_a_running_node_counts(tmp_path):
     with closing(LockedFile(tmp_path / "site-real")), closing(SiteFile(tmp_path, "staging")) as own:
         (tmp_path / "site-real").write_text(SAMPLE + '{"key": "1", "pa')
@@ -27,6 +30,7 @@ def test_the_file_of_a_process_that_has_ended_is_removed(tmp_path):
         assert [path.name for path in tmp_path.glob("site-*")] == ["site-staging"]
 
 
+@pytest.mark.stored
 def test_a_node_writes_the_sample(tmp_path):
     with closing(SiteFile(tmp_path, "real")) as own:
         own.enter(REAL._replace(stores=()), knows_stores=True)

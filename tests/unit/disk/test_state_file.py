@@ -504,6 +504,7 @@ def test_read_only_file_or_directory_is_refused(
     assert [path.name for path in unprivileged.iterdir()] == [FILE]
 
 
+@pytest.mark.stored
 def test_the_stored_table_of_rings_that_were_left_stays_readable(tmp_path: Path) -> None:
     StateFile.open(tmp_path, "a").close()
     with closing(sqlite3.connect(tmp_path / "clusterkit.sqlite")) as database:

@@ -110,11 +110,13 @@ Size.__module__, Folder.__module__, Folder.__annotations__["children"] = "shop",
         (TypeAliasType("Sizes", set[Size]), "a3384033"),
     ],
 )
+@pytest.mark.stored
 def test_a_fingerprint_is_the_stored_one(hint: Any, expected: str) -> None:
     assert taking(hint).fingerprint == expected
 
 
 @pytest.mark.parametrize(("depth", "expected"), [(1, "3705e79b"), (4, "b1e986ad"), (11, "cbe247cb")])
+@pytest.mark.stored
 def test_a_deep_type_with_quotes_keeps_its_stored_fingerprint(depth: int, expected: str) -> None:
     def level(name: str, inner: Any) -> Any:
         return type(name, (), {"__module__": "shop", "__annotations__": dict(both(inner))})
@@ -122,6 +124,7 @@ def test_a_deep_type_with_quotes_keeps_its_stored_fingerprint(depth: int, expect
     assert taking(diamond(level, depth, list[Literal["it's", '"\\\n']])).fingerprint == expected
 
 
+@pytest.mark.stored
 def test_an_unresolved_annotation_in_a_class_keeps_its_stored_fingerprint() -> None:
     assert taking(type("Late", (), {"__module__": "shop", "__annotations__": {"at": "Gone"}})).fingerprint == "06bf7fb9"
 

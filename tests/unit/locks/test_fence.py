@@ -27,6 +27,7 @@ def test_older_token_is_refused_after_a_newer_token(on_disk: bool, tmp_path: Pat
     fence.close()
 
 
+@pytest.mark.stored
 def test_a_file_of_format_1_can_be_read(tmp_path: Path) -> None:
     fence = Fence(shutil.copy(Path(__file__).parent / "samples" / "fence-1.sqlite", tmp_path))
     with pytest.raises(StaleToken, match="with token 7"):

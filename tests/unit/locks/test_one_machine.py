@@ -125,6 +125,7 @@ async def test_read_after_close_raises_state_error(tmp_path: Path) -> None:
         await registers.read("x")
 
 
+@pytest.mark.stored
 async def test_format_1_sample_can_be_read(tmp_path: Path) -> None:
     (tmp_path / "locks").mkdir(mode=0o700)
     shutil.copy(SAMPLE, tmp_path / "locks" / "locks.sqlite")

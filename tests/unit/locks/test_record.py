@@ -67,6 +67,7 @@ def test_other_formats_are_refused(value: bytes) -> None:
         LockRecord.unpack(value)
 
 
+@pytest.mark.stored
 def test_stored_format_1_is_read_and_written_unchanged() -> None:
     stored = b"\x94\x01\x01\x91\x94\x07\xa4a/5f\x02\xcb?\xf0\x00\x00\x00\x00\x00\x00\xc0"
     assert LockRecord.unpack(stored) == LockRecord(1, (LockRequest(7, "a/5f", 2, 1.0),))
@@ -100,6 +101,7 @@ def test_describe_lists_holders_and_queue() -> None:
     }
 
 
+@pytest.mark.stored
 def test_an_offset_raises_tokens_and_outlives_all_requests() -> None:
     raised = LockRecord().with_tokens_above(100, version=3)
     assert raised.next_token(3) == 101
@@ -118,6 +120,7 @@ def test_a_description_marks_only_the_requests_of_an_election() -> None:
     assert "elected" not in described["queue"][0]
 
 
+@pytest.mark.stored
 def test_a_stored_record_with_readers_has_format_1_and_size_1() -> None:
     stored = bytes.fromhex(
         "94 01 01 93"

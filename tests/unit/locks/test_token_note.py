@@ -43,6 +43,7 @@ def levels(caplog):
     return [record.levelno for record in caplog.records if record.name == "clusterkit.locks"]
 
 
+@pytest.mark.stored
 async def test_the_sample_is_read_and_written_unchanged(state, tmp_path):
     write_note(state, TokenNote("3f9c0a17d2b45e68", 1_000_042), "x")
     assert (state / NOTE).read_bytes() == SAMPLE.read_bytes()

@@ -65,6 +65,7 @@ def test_state_transfer_keeps_the_newest_value_of_each_register(
     new.close()
 
 
+@pytest.mark.stored
 def test_format_1_sample_can_be_read(tmp_path: Path) -> None:
     shutil.copy(SAMPLE, tmp_path / "locks-voter.sqlite")
     file = VoterFile.open(tmp_path, "new")
@@ -86,6 +87,7 @@ def test_a_file_gets_format_2_only_when_it_deletes_a_register(tmp_path: Path) ->
     file.close()
 
 
+@pytest.mark.stored
 def test_a_deleted_register_keeps_its_version_and_its_promise(tmp_path: Path) -> None:
     shutil.copy(SAMPLE.with_name("locks-voter-2.sqlite"), tmp_path / "locks-voter.sqlite")  # as the last test leaves it
     (tmp_path / "new").mkdir()
@@ -98,6 +100,7 @@ def test_a_deleted_register_keeps_its_version_and_its_promise(tmp_path: Path) ->
         voter.close()
 
 
+@pytest.mark.stored
 def test_a_sample_with_marks_opens_with_its_lineage(tmp_path: Path) -> None:
     shutil.copy(SAMPLE.with_name("locks-voter-marks.sqlite"), tmp_path / voter_file.FILE)
     file = VoterFile.open(tmp_path, "run3")

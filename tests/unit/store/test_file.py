@@ -69,6 +69,7 @@ def test_written_records_are_read_after_reopening(path: Path) -> None:
         assert path.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.stored
 def test_files_of_format_1_stay_readable(path: Path) -> None:
     """The sample was written by the first release that had stores."""
     shutil.copy(SAMPLE, path)
@@ -81,6 +82,7 @@ def test_files_of_format_1_stay_readable(path: Path) -> None:
     file.close()
 
 
+@pytest.mark.stored
 def test_format_1_file_can_store_fencing_tokens(path: Path) -> None:
     shutil.copy(SAMPLE, path)
     file = StoreFile.open(path)
@@ -91,6 +93,7 @@ def test_format_1_file_can_store_fencing_tokens(path: Path) -> None:
     again.close()
 
 
+@pytest.mark.stored
 def test_files_of_format_2_stay_readable_and_their_tokens_are_checked(path: Path) -> None:
     shutil.copy(SAMPLE.with_name("format_2.sqlite"), path)
     file = StoreFile.open(path)

@@ -1,5 +1,7 @@
 """Samples of the small records that are stored next to the data."""
 
+import pytest
+
 from clusterkit.core.version import RELEASE
 from clusterkit.store.replication.file_changes import is_continued, note_leave
 from clusterkit.store.sql.records import Record
@@ -10,6 +12,7 @@ MEMBER = (
 )
 
 
+@pytest.mark.stored
 def test_the_stored_record_of_a_member_is_read_with_or_without_follows_copies():
     record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d")
     assert Record.unpack(MEMBER) == Record.unpack(MEMBER.replace(b',"follows_copies":true', b"")) == record
@@ -17,6 +20,7 @@ def test_the_stored_record_of_a_member_is_read_with_or_without_follows_copies():
     assert b'"follows_copies":true' in record.pack()
 
 
+@pytest.mark.stored
 def test_the_stored_record_of_a_member_has_its_release():
     stored = MEMBER.replace(b'"follows_copies"', b'"release":"0.13","follows_copies"')
     record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d", release="0.13")
@@ -24,6 +28,7 @@ def test_the_stored_record_of_a_member_has_its_release():
     assert Record.of_this_process("shop", "shop-1", "").release == RELEASE
 
 
+@pytest.mark.stored
 def test_the_note_of_a_leave_names_the_replica(tmp_path):
     (tmp_path / "store.left").write_bytes(b"5f3bf0ed")
     assert (is_continued(tmp_path, "5f3bf0ed"), is_continued(tmp_path, "344e56d4")) == (True, False)

@@ -240,6 +240,7 @@ def test_arguments_are_converted_only_if_they_are_json(producer):
         job_type(export).unpack_arguments(*job_type(producer).pack_arguments(JsonList(["seven"]), {}))
 
 
+@pytest.mark.stored
 def test_the_stored_form_of_json_arguments_is_plain_msgpack():
     stored = b"\xdd\0\0\0\x01\xd9\x24" + str(ID).encode(), b"\xdf\0\0\0\x01\xa7verdict\xa1y"
     assert job_type("export").pack_arguments(JsonList([str(ID)]), JsonDict(verdict="y")) == stored
@@ -247,6 +248,7 @@ def test_the_stored_form_of_json_arguments_is_plain_msgpack():
     assert job_type(export).unpack_arguments(*stored) == ([ID], {"verdict": Verdict.YES})
 
 
+@pytest.mark.stored
 async def test_a_stored_json_value_and_a_stored_shape_of_release_0_5_0_are_read():
     class OneValue:
         async def get(self, _key):

@@ -16,6 +16,7 @@ STORED = {
 
 
 @pytest.mark.parametrize(("text", "rule"), STORED.items())
+@pytest.mark.stored
 def test_a_stored_expression_keeps_its_meaning(text, rule):
     assert (rule_of(text), rule.text) == (rule, text)
 

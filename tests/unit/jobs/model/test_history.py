@@ -19,6 +19,7 @@ from clusterkit.jobs.model.history import (
 from clusterkit.jobs.model.step_order import QUIET, StepOrder, Turn
 
 
+@pytest.mark.stored
 def test_a_step_has_format_2_only_if_it_needs_it():
     plain = Step("s", "step", 1.0, result=b"\x01")
     assert plain.dump() == [1, "s", "step", 1.0, "", b"\x01", 0.0, "", "", 0, 0.0]
@@ -83,6 +84,7 @@ def test_a_late_run_keeps_the_time_between_two_ends_while_a_step_runs():
     assert turns(order, 160.0)[0] == [Turn("step", 15.0), Turn("limit", 60.0)]
 
 
+@pytest.mark.stored
 def test_a_step_of_format_1_is_read_and_other_values_are_refused():
     assert Step.load("k", [1, "s", "step", 1.0, "", b"\x01", 0.0, "", "", 0, 0.0]) == Step(
         "s", "step", 1.0, "", b"\x01"

@@ -1,5 +1,7 @@
 """The rows of an outbox and their placeholders. The samples are as release 0.4.0 stores them."""
 
+import pytest
+
 from clusterkit.jobs.model.outbox import Placeholder, Row, hold, new_row, placeholder_in, time_of
 from clusterkit.jobs.model.records import WAITING, JobRecord, job_in
 from clusterkit.jobs.model.transitions import ttl_of
@@ -25,6 +27,7 @@ JOB = JobRecord("ship", WAITING, b"\x91\x07", b"\x81\xa7express\xc3", 3, 1798500
 PLACEHOLDER = Placeholder(ROW_ID, "0123456789abcdef", "django:default")
 
 
+@pytest.mark.stored
 def test_a_stored_row_and_a_stored_placeholder_are_read():
     assert job_in(ROW_RECORD) == JOB
     assert time_of(ROW_ID) == JOB.enqueued

@@ -14,6 +14,7 @@ MAIL = in_queue(JobRecord("send", needs="+soft"), "mail")
 BEFORE, AFTER = [b"", b"", 0, 0.0, 0.0, "", 0, 0.0, 0.0, 3_600.0, 0, 0], ["", 0.0, 0.0, 0.0, 0.0, "", "", ""]
 
 
+@pytest.mark.stored
 def test_the_stored_forms_stay_readable():
     waiting = [1, "send\t+queue=mail +soft", "waiting", *BEFORE, "", *AFTER, b"\xc1{}"]
     done = [1, "send", "done", *BEFORE, '{"done_in":"mail"}', *AFTER, b"\x07"]

@@ -52,11 +52,13 @@ PLAIN = r.JobRecord("f", args=b"\x90", enqueued=10.0, keep=60.0)
         (LINKED_AND_DONE, {"state": "done", "result": b"\x07", "generation": "g1", "unsettled": True}),
     ],
 )
+@pytest.mark.stored
 def test_extras_are_read_and_written(value, fields):
     assert r.load(r.JobRecord, "k", value) == PLAIN._replace(**fields)
     assert r.dump(PLAIN._replace(**fields)) == value
 
 
+@pytest.mark.stored
 def test_the_token_of_a_worker_with_a_database_is_read():
     job = PLAIN._replace(token="shop-1/1467997200163484708866394679832568953551477131432/12")
     assert (r.member_of(job.worker), incarnation_in(job.worker)) == ("shop-1", 1_798_297_209_000)
@@ -75,6 +77,7 @@ def test_damaged_extras_are_refused(extras):
         r.load(r.JobRecord, "k", [1, *FIELDS, b"\xc1" + extras])
 
 
+@pytest.mark.stored
 def test_format_1_is_read_and_written():
     job = r.load(r.JobRecord, "k", JOB)
     assert (job.priority, job.ready_at, job.attempts, job.worker, job.result) == (2, 11.0, 2, "a/7", b"\xc0")
@@ -117,6 +120,7 @@ def test_a_job_that_is_done_is_indexed_without_its_needs():
     assert (r.stored_name(needy), r.stored_name(needy._replace(state="done"))) == ("f\t+history", "f")
 
 
+@pytest.mark.stored
 def test_a_job_that_waits_for_children_has_format_2():
     assert r.dump(PLAIN._replace(waits_for="labels"))[0] == 2
 

@@ -14,6 +14,7 @@ RUNNING = transitions.claim(JOB, "a/1/1", transitions.Policy(), 2.0)
 NEW = JOB._replace(args=b"new", enqueued=5.0, due=9.0, replaces=True)
 
 
+@pytest.mark.stored
 def test_a_pointer_is_stored_with_its_format():
     assert (uniqueness.pointer_key(JOB), POINTER.dump()) == (KEY, [1, "id", "token"])
     assert (Pointer.load(KEY, POINTER.dump()), Pointer.load(KEY, None)) == (POINTER, ("", ""))

@@ -151,6 +151,7 @@ def test_a_reordered_state_does_not_count_as_saved() -> None:
     assert release.schema.load(release.actor, snapshot.fields, snapshot.types).fields is snapshot.fields
 
 
+@pytest.mark.stored
 def test_a_stored_sample_is_loaded_by_name() -> None:
     stored = b64decode(
         "lQEBxBGBpXRoaW5nkpIBAtb/cNvKcIOldGhpbmfOCKjVgKZfem9uZXORlKDLQKwgAAAAAAAAkQCmX2Zvcm1zgqV0aGluZ5KgkpMAAZLZJnRl"

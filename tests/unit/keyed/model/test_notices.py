@@ -29,6 +29,7 @@ def at(*times):
     return {f"alarm {time}": Alarm(float(time)) for time in times}
 
 
+@pytest.mark.stored
 def test_format_1_is_read_and_written():
     notice = Notice("ada", 1_800_000_000, "17", 1.7e9)
     assert Notice.unpack(NAME_1, msgpack.unpackb(NOTICE_1)) == notice

@@ -127,6 +127,7 @@ def test_fields_of_a_later_release_are_ignored():
     assert (receipts.find(UNNAMED), receipts.spans) == (Receipt(RETURNED, b"x", b"", 50.0, 4), ((3, 5),))
 
 
+@pytest.mark.stored
 def test_a_snapshot_keeps_its_receipts_apart_from_its_alarms_and_beyond_its_deletion():
     receipts = NO_RECEIPTS.added(NAMED, RETURNED, b"\x0a", 7)
     snapshot = ActorSnapshot(3, b"\x81\xa1n\x01", {"n": 1}, {"ring": Alarm(2e9)}, receipts)

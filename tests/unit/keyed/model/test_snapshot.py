@@ -45,6 +45,7 @@ class Cart:
     total: Decimal
 
 
+@pytest.mark.stored
 def test_format_1_opens() -> None:
     snapshot, schema, cart = unpack_snapshot(FORMAT_1), Schema(Cart, Cart), Cart()
     schema.restore(cart, snapshot.fields, snapshot.types)
@@ -54,6 +55,7 @@ def test_format_1_opens() -> None:
     assert pack_snapshot(snapshot) == FORMAT_1
 
 
+@pytest.mark.stored
 def test_format_1_with_details_opens() -> None:
     snapshot, visit = unpack_snapshot(WITH_DETAILS), record("dataclass", "Visit", at=(datetime, ...))
     [first] = Release(WITH_DETAILS, visits=list[visit]).actor.visits
@@ -62,6 +64,7 @@ def test_format_1_with_details_opens() -> None:
     assert pack_snapshot(snapshot) == WITH_DETAILS
 
 
+@pytest.mark.stored
 def test_format_1_with_a_fired_alarm_opens() -> None:
     snapshot = unpack_snapshot(WITH_FIRED)
     assert (snapshot.types, pack_snapshot(snapshot)) == ({}, WITH_FIRED)
@@ -136,6 +139,7 @@ WITH_JOB = bytes.fromhex(
 )
 
 
+@pytest.mark.stored
 def test_a_job_is_due_at_once_but_is_stored_as_an_alarm_that_is_never_due() -> None:
     snapshot = unpack_snapshot(WITH_JOB)
     assert snapshot.alarms == {"clusterkit.job:ship 1": Alarm(0.0, job=b"\xffjob")}

@@ -7,6 +7,8 @@ from decimal import Decimal
 from enum import IntEnum
 from typing import Any, TypedDict
 
+import pytest
+
 from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.model.snapshot import unpack_snapshot
 
@@ -58,11 +60,13 @@ def loaded(sample: str) -> Cart:
     return cart
 
 
+@pytest.mark.stored
 def test_a_snapshot_of_0_3_0_is_loaded_as_that_release_loaded_it() -> None:
     lines, notes = [Line(Decimal("1.10"), [1, 2]), None], [{"text": "hi"}]
     assert vars(loaded(OF_0_3_0)) == {"lines": lines, "notes": notes, "loose": [[1, 2], 2], "scores": {"ada": 6}}
 
 
+@pytest.mark.stored
 def test_a_snapshot_with_forms_is_loaded_with_its_types() -> None:
     cart = loaded(WITH_FORMS)
     assert (cart.lines, cart.notes) == ([Line(Decimal("1.10"), (1, 2)), None], [{"text": "hi"}])

@@ -16,6 +16,7 @@ def views(**by_label):
     return Views(b"g1", b"b1", {label: entry(view) for label, view in by_label.items()})
 
 
+@pytest.mark.stored
 def test_format_1_is_read_and_written():
     stored = views(**{"a/7": "x"})
     assert (Views.unpack(FORMAT_1), stored.pack()) == (stored, FORMAT_1)

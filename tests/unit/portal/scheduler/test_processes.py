@@ -354,6 +354,7 @@ STATE_FILES = {
 
 
 @pytest.mark.parametrize("version", STATE_FILES)
+@pytest.mark.stored
 def test_the_state_files_of_all_versions_open(tmp_path: Path, version: str) -> None:
     (tmp_path / "exits").mkdir()
     if version == "with keepers":

@@ -75,6 +75,7 @@ def test_invalid_id_is_reported_with_a_reason(name: str) -> None:
     assert fault_of_id(name).startswith("invalid id")
 
 
+@pytest.mark.stored
 def test_stored_records_of_workers_are_read() -> None:
     assert Worker.read('{"task":"a","host":"one","agent":"5f","done":true}') == Worker("a", "one", "5f", done=True)
     failed = '{"task":"a","host":"one","agent":"5f","done":true,"failure":"exit code 1","once":true}'

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from clusterkit.portal.scheduler.placement import stopped_for_restart
 from clusterkit.portal.scheduler.records import AgentHost, Worker
 from clusterkit.portal.scheduler.roster import Roster
@@ -35,11 +37,13 @@ def test_a_transfer_waits_only_for_a_running_agent_to_give_the_worker_up():
     assert stopped_for_restart({"w": LEAVING}, {}) == ["w"]
 
 
+@pytest.mark.stored
 def test_stored_records_with_spread_are_read():
     assert Worker.read('{"task":"nap","host":"one","done":true,"restart":true,"spread":true}') == LEAVING
     assert AgentHost.read('{"agent":"run","tasks":[],"cores":1,"can_spread":true,"workers":{}}') == HOST
 
 
+@pytest.mark.stored
 def test_the_stored_form_of_a_stopping_host():
     text = '{"agent":"run","tasks":[],"cores":1,"can_spread":true,"withdrawn":["nap"],"workers":{}}'
     host = AgentHost("run", withdrawn=frozenset({"nap"}))

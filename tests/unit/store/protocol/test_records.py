@@ -90,6 +90,7 @@ def test_replica_status_survives_encoding(status: ReplicaStatus) -> None:
     assert unpack_status(pack_status(status)) == status
 
 
+@pytest.mark.stored
 def test_a_stored_empty_replica_set_is_read_as_its_leader_alone():
     status = ReplicaStatus(FIRST, LogPosition(FIRST, 7), ((),), VectorClock())
     assert unpack_status(pack_status(status)) == status._replace(sets=(("a/1",),))

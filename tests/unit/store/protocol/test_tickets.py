@@ -125,6 +125,7 @@ def test_a_stale_write_can_be_repeated_with_a_newer_token(storage):
 
 
 @pytest.mark.parametrize(("storage", "key"), [(Partition, "clusterkit.turns\0ticket/6964"), (Database, "\0\0t6964")])
+@pytest.mark.stored
 def test_the_stored_form_of_a_ticket(storage, key):
     store = storage()
     set_value(store, b"theirs")

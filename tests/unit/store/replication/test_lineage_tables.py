@@ -44,6 +44,7 @@ def fill(directory):
 
 
 @pytest.mark.parametrize("is_sample", [False, True])
+@pytest.mark.stored
 def test_runs_and_marks_are_read_as_they_were_written(tmp_path, is_sample):
     shutil.copy(SAMPLE, tmp_path / FILE) if is_sample else fill(tmp_path)
     with opened(tmp_path, "third") as file:

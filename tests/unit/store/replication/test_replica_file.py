@@ -94,6 +94,7 @@ def test_written_replicas_are_read_after_reopening(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [FILE]
 
 
+@pytest.mark.stored
 def test_files_of_format_1_stay_readable(tmp_path: Path) -> None:
     """The sample has rows in all tables: `filled` wrote it twice, and changes began to move at the second time."""
     shutil.copy(SAMPLE, tmp_path / FILE)
@@ -105,6 +106,7 @@ def test_files_of_format_1_stay_readable(tmp_path: Path) -> None:
     assert read(tmp_path) == ("0badcafe", 110.0, WRITTEN)
 
 
+@pytest.mark.stored
 def test_files_of_format_2_stay_readable(tmp_path: Path) -> None:
     """The sample was made like that of format 1, at the wall time 1000."""
     shutil.copy(SAMPLE.with_name("replicas_2.sqlite"), tmp_path / FILE)
