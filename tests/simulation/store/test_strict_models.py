@@ -95,6 +95,7 @@ async def test_other_writes_read_nothing(node):
     assert node.store.operations["get", OK] == reads + 1
 
 
+@pytest.mark.stored
 async def test_the_stored_mark():
     new = version(orders=(list[int], []))
     assert pack(with_order(new(name="Ada")), kind=value_type_of(new)) == MARKED
