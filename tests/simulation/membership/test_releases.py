@@ -9,6 +9,9 @@ import pytest
 from clusterkit import MemberJoined, VersionMismatch
 from clusterkit.admin.server import CommandServer
 from clusterkit.core.version import RELEASE
+from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.protocol.events import LinkOpened, MessageReceived
+from clusterkit.gossip.protocol.messages import Hello
 from clusterkit.gossip.release_check import ReleaseCheck
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.testing import SimCluster
@@ -63,6 +66,20 @@ async def test_a_member_of_the_previous_release_is_asked_once_in_each_incarnatio
         await sim.restart("v0.12.0")
         await sim.settle()
         assert (len(asked), len(sim["a"].ring.alive)) == (2, 2)
+
+
+async def test_the_messages_that_have_waited_for_the_answer_are_handled_in_order(monkeypatch):
+    step, heard = Driver.step, []
+
+    def note(driver, event):
+        if isinstance(event, LinkOpened | MessageReceived) and event.name == "v0.12.0":
+            heard.append(type(getattr(event, "message", event)))
+        step(driver, event)
+
+    monkeypatch.setattr(Driver, "step", note)
+    async with SimCluster(["a"]) as sim:
+        await sim.start("v0.12.0")
+        assert heard[:2] == [LinkOpened, Hello]
 
 
 async def test_joining_a_ring_that_is_too_old_raises_the_upgrade_step():
