@@ -85,7 +85,9 @@ class Guest:
         self._member = names["Member"]("127.0.0.1", node.id.port, COOKIE.encode(), "prod", "guest", address)
         self._member.sock.settimeout(60.0)
         while not self._member.settled:
-            self.hear()
+            for op, number, *_ in self.hear():
+                assert op == CALL  # the question for its release
+                self.say([ERROR, number, "no_server", False, msgpack.packb("nobody is here")])
 
     def say(self, *messages: list[Any]) -> None:
         self._member.send((self._data, msgpack.packb(messages)))

@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from clusterkit import GenServer, Node, call, cast
 from clusterkit.core.identity import NodeId
+from clusterkit.core.version import RELEASE
 from clusterkit.gossip.protocol.messages import Hello, pack
 from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.state import RingState
@@ -240,7 +241,7 @@ class Liar:
         resume: Resume | None = None,
     ) -> Self:
         """Authenticate to a node and open a link. Raises the handshake's error if the node refuses."""
-        me = Party(name, incarnation, "test", role)
+        me = Party(name, incarnation, "test", role, release=RELEASE)
         stream = await TcpNetwork().connect(node.id.host, node.id.port)
         key = prepare_cookies(COOKIE)[0]
         machine = Initiator(me, key, os.urandom(32), expected=None, known_incarnation=lambda _: 0, now=now())

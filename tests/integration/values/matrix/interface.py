@@ -23,7 +23,7 @@ EXEMPTIONS = {
         "LocalStore": "aclose increment",
         "Topic": "presence subscribers",
         "Subscription": "aclose close",
-        "CacheGroup": "aclose close invalidate",
+        "CacheGroup": "aclose invalidate",
         "Jobs": "aclose cancel_all change_some counts pause purge resume retry_all work",
         "JobHandle": "purge",
         "RunningJob": "in_background progress sleep with_",
