@@ -36,7 +36,7 @@ from clusterkit.jobs.model.index_plan import row_of
 from clusterkit.jobs.model.info import STATES
 from clusterkit.jobs.model.records import JobRecord, changed, dump
 from clusterkit.jobs.model.times import time_rows
-from clusterkit.jobs.storage.index import PREFIX
+from clusterkit.jobs.storage.log import PREFIX
 from clusterkit.jobs.storage.time_index import TimeIndex
 
 STORAGES = ("SQLite", "PostgreSQL", "ring")

@@ -436,7 +436,9 @@ def test_the_adapter_imports_only_public_names_and_not_celery():
             if isinstance(statement, ast.Import | ast.ImportFrom):
                 names = [alias.name for alias in statement.names]
                 for module in [statement.module] if isinstance(statement, ast.ImportFrom) else names:
-                    if module in [f"clusterkit.{package}" for package in ("errors", "jobs", "sync", "values")]:
+                    if module in [
+                        f"clusterkit.{package}" for package in ("errors", "jobs", "sync", "values.codecs.objects")
+                    ]:
                         assert {*names} <= {*clusterkit.__all__, *sync.__all__, "RunningJob"}
                     elif not module.startswith(celery.__name__):
                         assert module.partition(".")[0] not in ("clusterkit", "celery", "kombu"), path

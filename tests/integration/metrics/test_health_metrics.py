@@ -85,5 +85,5 @@ async def test_a_held_up_schedule_is_listed_and_does_not_fail_a_strict_status(tm
 
 def test_the_advice_for_a_backlog_names_limits():
     counts = {"name": "mail", "waiting": 9, "workers": ["a"], "oldest_age": 400, "oldest_id": "7"}
-    [problem] = job_problems([counts], 300)
+    [problem] = job_problems([counts | {"paused": False, "unfit": 0, "unserved": []}], 300)
     assert "limit" in problem["why"]

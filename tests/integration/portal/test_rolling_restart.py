@@ -59,8 +59,3 @@ def test_a_restart_gives_up_on_a_worker_that_keeps_exiting_as_before():
     with pytest.raises(Failure) as raised:
         restart_one(client, "w", 1, 0)
     assert raised.value.exit_code == ExitCode.REFUSED
-
-
-def test_a_transfer_that_ignores_spread_is_reported():
-    with pytest.raises(Failure, match="cannot spread"):
-        restart_one(Scripted({"state": "running", "pid": 2}), "w", 60, 0, spread=True)

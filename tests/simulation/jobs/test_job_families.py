@@ -7,9 +7,10 @@ import pytest
 
 from clusterkit import NoQuorum
 from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.history import NEVER
 from clusterkit.jobs.model.records import CANCELLED, RUNNING, JobRecord
 from clusterkit.jobs.storage import waking
-from clusterkit.jobs.storage.family import NEVER, Families
+from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.runtime import rng, wall_time

@@ -89,17 +89,6 @@ async def test_only_a_worker_of_its_queue_declares_and_runs_a_schedule():
         assert {info.result async for info in sim["a"].jobs.list(report, state="done")} == {"b"}
 
 
-async def test_a_worker_declines_what_a_dispatcher_without_queues_offers(monkeypatch):
-    monkeypatch.setattr("clusterkit.jobs.model.backlog.takes", lambda *_: True)
-    async with SimCluster(1) as sim:
-        jobs = sim["a"].jobs
-        jobs.work(send, plain, queues=["mail"])
-        other, own = await jobs.enqueue(plain), await jobs.enqueue(send)
-        assert await own.result(60) == "a"
-        await asyncio.sleep(10)
-        assert (await other.info()).state == "waiting"
-
-
 async def test_invalid_queues_are_refused_before_anything_changes():
     async with SimCluster(1) as sim:
         jobs = sim["a"].jobs

@@ -120,7 +120,7 @@ async def test_an_operator_sees_and_frees_all_readers():
         writer = await ask(sim["c"])
         [listed] = await sim["c"].locks.list()
         assert [request.get("shared") for request in listed["holders"] + listed["queue"]] == [True, True, True, None]
-        shown = show_locks({"at": 0.0, "locks": [listed], "more": False, "freed": None, "admitted": None})
+        shown = show_locks({"at": 0.0, "locks": [listed], "more": False, "freed": None, "was": None, "admitted": None})
         assert shown.count("(reader)") == 3
         assert await sim["c"].locks.free("index") == 3
         await asyncio.sleep(1)
