@@ -2,7 +2,7 @@
 
 Such a peer runs the previous release, or one that is too old. Every release answers ``ping`` with its version. Until
 the answer arrives, the ring neither hears of the link nor gets its messages, so a node that is too old never becomes
-a member through this one. Silence admits nobody: the connection is replaced, and the question is repeated.
+a member through this one. Silence admits nobody: the connection is replaced, and the request is repeated.
 """
 
 import logging

@@ -66,7 +66,7 @@ class Views(NamedTuple):
 
     @property
     def era(self) -> bytes:
-        """The prefix of the generation that `changed` keeps. It differs only if the register was written anew."""
+        """The prefix of the generation that `changed` keeps. It differs only if the register was created again."""
         return self.generation[:_ERA]
 
     @property

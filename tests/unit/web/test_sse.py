@@ -91,22 +91,22 @@ async def test_stream_ends_when_a_slow_reader_overflows(node: Node) -> None:
         assert [data(event) async for event in stream] == ["0"]
 
 
-@pytest.mark.parametrize("sent", ["", None, "17", "a:", "a:xyz", "\0:1", "ä:1", "," * 9_000])
+@pytest.mark.parametrize("sent", ["", None, "17", "a:", "a:1", "a:xyz/7", "\0:1/7", "ä:1/7", "," * 9_000])
 def test_malformed_last_event_id_means_that_nothing_was_seen(sent: str | None) -> None:
     assert str(Seen(sent)) == ""
-    assert Seen(sent).add("a", 0)
+    assert Seen(sent).add("a", 0, 7)
 
 
-def test_overlong_stamp_in_the_last_event_id_is_cut() -> None:
-    assert str(Seen("a:" + "f" * 10_000)) == "a:ffffffffffffffff"
+def test_an_overlong_stamp_in_the_last_event_id_is_ignored() -> None:
+    assert str(Seen(f"a:{'f' * 10_000}/7,b:1f/7")) == "b:1f/7"
 
 
 def test_an_id_stays_short() -> None:
     seen = Seen()
     for number in range(1_000):
-        assert seen.add(f"node-{number}", number)
+        assert seen.add(f"node-{number}", number, 7)
     assert len(str(seen)) < 2_000
-    assert not Seen(str(seen)).add("node-999", 999)
+    assert not Seen(str(seen)).add("node-999", 999, 7)
 
 
 def test_an_empty_event_has_data() -> None:
@@ -186,7 +186,7 @@ async def test_reconnect_to_an_empty_history_sends_lagged_immediately(node):
 
 
 def test_runs_are_kept_apart_and_forgotten_when_no_history_has_them():
-    seen = Seen("a:50/1,a:60/2,a:70/3,b:9")
+    seen = Seen("a:50/1,a:60/2,a:70/3")
     assert not seen.add("a", 0x60, 2)
     seen.forget_old_runs()
     assert seen.add("a", 0x10, 4)

@@ -334,8 +334,8 @@ class Tables:
     async def _may_borrow(self, raw: Any) -> bool:
         """Return whether this node may use the tables of a later schema of the search path.
 
-        A client always may. A member may if the tables are empty, or have a row of its ring. The only such rows may be
-        those of its locks.
+        A client always may. A member may if the tables are empty, or have a row of its ring. A row of one of its locks
+        is enough.
         """
         if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
             return True

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from clusterkit import __version__
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands import doctor
@@ -211,7 +212,7 @@ def test_unreachable_node_fails_the_node_check(
     assert "was not asked: no cookie was given" in unasked.text
 
 
-NODE = {"name": "a", "address": "127.0.0.1:1", "ring": "demo", "seconds": 0.001}
+NODE = {"name": "a", "address": "127.0.0.1:1", "ring": "demo", "seconds": 0.001, "version": __version__}
 
 
 def told(**more: Any) -> dict[str, Finding]:
