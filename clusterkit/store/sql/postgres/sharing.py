@@ -15,7 +15,8 @@ Rules:
   waiting for a synchronous standby. So where there is one, each follower ends with a commit of its own, without the
   write lock.
 - A plan is applied only while its statement holds the plan's *ticket*, another advisory lock. So the plan of a
-  statement that has ended is never applied after a later commit. `REMOVE_ABANDONED` deletes it.
+  statement that has ended is never applied after a later commit. `REMOVE_ABANDONED` deletes it. Leaders test a ticket
+  in shared mode: a commit releases its locks one by one, so the next leader may still find the ticket with the last.
 - A follower says that its plan was not applied only after it has deleted the plan. While it holds the ticket, it
   catches all errors that it can. The caller must doubt only a cancellation and a failure of the server.
 - A plan that fails is rolled back alone. Its writer repeats it without sharing, and so gets the error itself.
@@ -161,7 +162,8 @@ BEGIN
         ORDER BY waiting.since FOR UPDATE OF waiting SKIP LOCKED
     LOOP
         IF plan.ticket IS DISTINCT FROM own_ticket THEN
-            CONTINUE WHEN applied >= {_MAX_PLANS} OR pg_try_advisory_xact_lock({_TICKET.format("plan.ticket")});
+            CONTINUE WHEN applied >= {_MAX_PLANS}
+                OR pg_try_advisory_xact_lock_shared({_TICKET.format("plan.ticket")});
         END IF;
         IF applied = 0 THEN
             SET CONSTRAINTS ALL IMMEDIATE;  -- or a deferred trigger would refuse all plans for one
@@ -313,8 +315,12 @@ CAN_SHARE = f"""(
 ) = 4 AND has_table_privilege(to_regclass('clusterkit_request'), 'UPDATE') IS TRUE AND (
     SELECT count(*) FROM pg_proc WHERE proname IN {(*_FUNCTIONS, _PROCEDURE)} AND pronamespace = {_HOME}
         AND pg_function_is_visible(oid) AND has_function_privilege(oid, 'EXECUTE')
+        AND (proname <> 'clusterkit_lead' OR strpos(prosrc, 'pg_try_advisory_xact_lock_shared') > 0)
 ) = {len(_FUNCTIONS) + 1}"""
-"""Whether the table and the routines are next to the other tables, and this role may use them."""
+"""Whether the table and the routines are next to the other tables, and this role may use them.
+
+A ``clusterkit_lead`` that tests tickets in exclusive mode counts as missing, and so is replaced.
+"""
 
 HAS_STANDBY = _DURABLE
 """Whether a commit of this session waits for a standby."""
