@@ -35,7 +35,7 @@ STORED_NAMES = (
 
 
 def _renaming(names: Mapping[str, str]) -> Callable[[str], str]:
-    """Return a function that replaces these names at the start of each dotted name in a text. The longest wins."""
+    """Return a function that replaces these names where a dotted name in a string begins. The longest wins."""
     choices = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
     return partial(re.compile(rf"(?<![\w.])(?:{choices})(?!\w)").sub, lambda found: names[found[0]])
 
@@ -46,7 +46,7 @@ as_in_checksums = _renaming({row.present: row.stored for row in STORED_NAMES if 
 """Give our classes in the repr of an annotation the names with which its checksum is computed."""
 
 as_present = _renaming({row.stored: row.present for row in STORED_NAMES})
-"""Give our classes in a stored text their present names."""
+"""Give our classes in a stored string their present names."""
 
 
 def stored_module(module: str, name: str) -> str:

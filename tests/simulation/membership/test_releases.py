@@ -68,6 +68,16 @@ async def test_a_member_of_the_previous_release_is_asked_once_in_each_incarnatio
         assert (len(asked), len(sim["a"].ring.alive)) == (2, 2)
 
 
+@pytest.mark.slow
+async def test_a_ring_of_32_forms_when_half_of_it_runs_the_previous_release(asked, caplog):
+    old, new = [f"v0.12.{number}" for number in range(16)], [f"new-{number}" for number in range(16)]
+    async with SimCluster([name for pair in zip(old, new, strict=True) for name in pair]) as sim:
+        await sim.settle(strict=True)
+        assert {len(sim[name].ring.alive) for name in (*old, *new)} == {32}
+        assert sorted(asked) == sorted((asker, peer) for asker in new for peer in old)
+    assert not errors(caplog)
+
+
 async def test_the_messages_that_have_waited_for_the_answer_are_handled_in_order(monkeypatch):
     step, heard = Driver.step, []
 
