@@ -45,6 +45,11 @@ class ActorMonitors:
         self._up: set[str] = set()  # members last known to be up: only their leave or removal becomes a `MemberDown`
         self._queued_events = self._missed_events = 0  # member events in the mailbox; dropped since the last `Lagged`
 
+    @property
+    def has_links(self) -> bool:
+        """Whether this actor has made links that have not fired yet."""
+        return bool(self._links)
+
     def monitor(self, ref: Ref[Any]) -> Monitor:
         """Monitor a process. Its exit arrives as a `Down`."""
 

@@ -40,12 +40,12 @@ def test_calls_share_one_outbox():
     assert not takes_anyway(Load(0, OUTBOX.size))
 
 
-@pytest.mark.parametrize("policy", [Policy.DEFAULT, Policy.BLOCKING])
+@pytest.mark.parametrize("policy", [Policy.REJECTING, Policy.BLOCKING])
 def test_each_node_adds_to_the_allowance_of_casts(policy):
     rules, small, large = Admission(policy), Load(1, 1), Load(2 * OUTBOX.messages, 2 * OUTBOX.size)
     assert rules.takes_cast("a", Load(4 * OUTBOX.messages - 1, 4 * OUTBOX.size - 1), small)
     assert not rules.takes_cast("a", Load(0, 4 * OUTBOX.size), small)
-    assert rules.takes_cast("a", Load(4 * OUTBOX.messages, 0), small) == (policy is Policy.DEFAULT)
+    assert rules.takes_cast("a", Load(4 * OUTBOX.messages, 0), small) == (policy is Policy.REJECTING)
     assert rules.takes_cast("a", Load(4 * OUTBOX.messages, 4 * OUTBOX.size), large)
     assert rules.takes_cast("b", Load(4 * OUTBOX.messages, 4 * OUTBOX.size), small)
 
@@ -59,7 +59,7 @@ def test_a_disconnected_sender_gets_one_outbox_ahead_or_two_of_a_node_that_is_do
 
 
 def test_a_large_message_uses_one_step():
-    assert Admission(Policy.DEFAULT).takes_large("a")
+    assert Admission(Policy.REJECTING).takes_large("a")
     rules = Admission(Policy.BLOCKING)
     assert [rules.takes_large(node) for node in "aab"] == [False] * 3
     [step] = rules.next_steps(FULL, is_empty=False)
