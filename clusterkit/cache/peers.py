@@ -113,7 +113,7 @@ class CachePeers:
             name, _ = self._pending.popitem()
             member = self._ring.member(name)
             role = self._role(member)
-            if member is not None and member.available and role is not None and role[0]:
+            if member is not None and member.available and role is not None and role[0] and not self._ring.removal:
                 self._owners.update(member.node, member.weight)
             elif name in self._owners:
                 self._owners.remove(name)

@@ -47,6 +47,7 @@ _OPENED = (  # a stored file of this format may lack the table
     "CREATE TABLE IF NOT EXISTS opened (file TEXT PRIMARY KEY, times INTEGER NOT NULL, digest BLOB NOT NULL)"
 )
 _LEFT = "CREATE TABLE IF NOT EXISTS left_ring (ring TEXT PRIMARY KEY)"  # likewise
+_WEIGHTS = "CREATE TABLE IF NOT EXISTS left_weight (ring TEXT PRIMARY KEY, weight INTEGER NOT NULL)"  # likewise
 _KIND = FileKind(
     name="a clusterkit state file",
     application=0x636B6974,  # "ckit"
@@ -81,6 +82,8 @@ class StateFile:
         """The values of the last `save`, in this run or an earlier one, or None after `clear`."""
         self.left: set[str] = set()
         """The ids of the rings that the node has left at some time."""
+        self.weights: dict[str, int] = {}
+        """The weight with which the node last left each ring. A ring that is missing means 1."""
         self._file = file
         self._db = file.db
         self._busy = threading.Lock()  # an abandoned save may still be running when the file is closed
@@ -141,9 +144,15 @@ class StateFile:
         if self.saved is not None or self._file.closed:
             self._write(self.incarnation, None)
 
-    def note_left(self, ring_id: str) -> None:
-        """Record that the node has left a ring."""
+    def note_left(self, ring_id: str, weight: int = 1) -> None:
+        """Record that the node has left a ring, in which it had that weight."""
         self._check_open()
+        if weight != self.weights.get(ring_id, 1):
+            with _explained(self.directory), self._busy:
+                self._check_open()
+                self._db.execute(_WEIGHTS)
+                self._db.execute("INSERT OR REPLACE INTO left_weight VALUES (?, ?)", [ring_id, weight])
+            self.weights[ring_id] = weight
         if ring_id not in self.left:
             with _explained(self.directory), self._busy:
                 self._check_open()
@@ -260,6 +269,10 @@ class StateFile:
         self.saved = None if ring is None else Saved(ring, int(ring_incarnation), state)
         if self._file.value("SELECT count(*) FROM sqlite_master WHERE name = 'left_ring'"):
             self.left = {left for (left,) in self._db.execute("SELECT ring FROM left_ring")}
+        if self._file.value("SELECT count(*) FROM sqlite_master WHERE name = 'left_weight'"):
+            self.weights = dict(
+                self._db.execute("SELECT ring, weight FROM left_weight WHERE weight BETWEEN 1 AND 1000")
+            )
 
 
 def locate(directory: str | os.PathLike[str]) -> Path:

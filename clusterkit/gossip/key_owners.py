@@ -2,7 +2,7 @@
 
 Members with the same view find the same owners. A member that is down keeps its keys,
 so that a short fault moves none; ``alive=True`` returns the first member in preference order
-that is available.
+that is available. A node that was removed from its ring knows no owner at all.
 """
 
 import asyncio
@@ -33,19 +33,24 @@ _MANY = 16  # above this many changes the ring is rebuilt, because each single c
 class KeyOwners:
     """The owners of keys; ``member`` returns a member by name.
 
-    ``last_resort`` returns the node that owns all keys if no member is available, or None.
+    ``last_resort`` returns the node that owns all keys if no member is available, or None. ``removal`` returns why
+    this node knows no owners, or an empty text.
 
     Changes are only recorded; the tokens of new members are computed at the next lookup.
     """
 
     def __init__(
-        self, member: Callable[[str], Member | None], last_resort: Callable[[], NodeId | None] = lambda: None
+        self,
+        member: Callable[[str], Member | None],
+        last_resort: Callable[[], NodeId | None] = lambda: None,
+        removal: Callable[[], str] = str,
     ) -> None:
         self._hashes: HashRing[NodeId] = HashRing()  # up to date except for the names in `_changed`
         self._noted = self._hashes  # the owners at the last `note`
         self._changed: dict[str, None] = {}  # the names to read again at the next lookup
         self._member = member
         self._last_resort = last_resort
+        self._removal = removal
 
     def follow(self, name: str) -> None:
         """Record that a member changed."""
@@ -58,7 +63,9 @@ class KeyOwners:
 
     @property
     def hashes(self) -> HashRing[NodeId]:
-        """The hash ring of all current members."""
+        """The hash ring of all current members. It is empty while this node is removed."""
+        if self._removal():
+            return HashRing()
         if len(self._changed) > _MANY and sum(map(self._has_moved, self._changed)) > _MANY:
             members = [member for name in self.names if (member := self._member(name)) is not None]
             self._hashes = HashRing({member.node: member.weight for member in members})
@@ -83,6 +90,11 @@ class KeyOwners:
         """Remember the current owners of the keys, so that `change` can compare later owners with them."""
         self._noted = self.hashes.copy()
 
+    @property
+    def has_returned(self) -> bool:
+        """Whether this node was removed at the last `note`, and knows owners again."""
+        return not len(self._noted) and not self._removal()
+
     def change(self) -> RingChanged | None:
         """Return the change of owners since the last `note` or `change`, if there is one. O(members)."""
         before = self._noted
@@ -103,6 +115,8 @@ class KeyOwners:
 
     def find(self, key: Key, *, alive: bool) -> NodeId:
         """Return the owner of a key; raises `EmptyRing`."""
+        if removal := self._removal():
+            raise EmptyRing(removal)
         if not alive:
             return self.hashes.find(key)
         found = next(self._available(key), None)
@@ -112,6 +126,8 @@ class KeyOwners:
 
     def range(self, key: Key, n: int, *, alive: bool) -> tuple[NodeId, ...]:
         """Return the first ``n`` owners of a key in preference order; fewer if there are fewer."""
+        if self._removal():
+            return ()
         return tuple(islice(self._available(key), n)) if alive else self.hashes.range(key, n)
 
     def _available(self, key: Key) -> Iterator[NodeId]:
@@ -142,9 +158,10 @@ class KeyMoves:
         if not self._listeners.wants(RingChanged):
             self._keys.note()
 
-    def after(self, event: object) -> None:
-        """If ``event`` may have moved keys, check for moved keys at the end of this turn of the event loop."""
-        if isinstance(event, _MOVING) and not self._pending and self._listeners.wants(RingChanged):
+    def after(self, event: object = None) -> None:
+        """If ``event`` or this node's return may have moved keys, check that at the end of this turn of the loop."""
+        may_have_moved = isinstance(event, _MOVING) or self._keys.has_returned
+        if may_have_moved and not self._pending and self._listeners.wants(RingChanged):
             self._pending = True
             asyncio.get_running_loop().call_soon(self._report)
 

@@ -26,6 +26,7 @@ _OF_OTHERS = (  # read by lower layers or by commands that connect to a node, or
 KNOWN = frozenset(
     {*VARIABLES.values(), *(PREFIX + name for name in (*_IN_FILE.values(), "COOKIE", "CONFIG", *_OF_OTHERS))}
 )
+_NO_REJOIN = "is no longer a setting, because a member always joins again after an automatic removal: delete it"
 
 entries_of_command: set[str] = set()
 """The entries of the file that the command of this process has read as its own options."""
@@ -43,6 +44,8 @@ class Variables:
         self._found = {  # the value and its origin
             name.removeprefix(PREFIX): (environ[name], name) for name in KNOWN if environ.get(name, "").strip()
         }
+        if environ.get("CLUSTERKIT_REJOIN", "").strip():
+            raise ConfigError(f"CLUSTERKIT_REJOIN {_NO_REJOIN}")
         self.file: SettingsFile | None = None
         """The fields of `Config` in the file."""
         if path := self.get("CONFIG"):
@@ -55,6 +58,8 @@ class Variables:
     def _add_entry(self, name: str, value: Any, origin: str) -> None:
         if name in entries_of_command:
             return
+        if name == "rejoin":
+            raise ConfigError(f"{origin} {_NO_REJOIN}")
         if name not in _IN_FILE:
             warn_of_settings(
                 f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command"

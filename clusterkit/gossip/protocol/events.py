@@ -19,11 +19,14 @@ from clusterkit.gossip.replication.frames import Full, Verdict
 class Started:
     """The node entered a ring, as its only member for now. ``saved`` is the state of an earlier incarnation.
 
-    With ``seeds``, the node counts as accepted only when a member confirms its incarnation.
+    With ``seeds``, the node counts as accepted only when a member confirms its incarnation. ``weight`` replaces any
+    weight that the ring has for this node. ``former_weight`` counts only if the ring has none.
     """
 
     saved: Full | None = None
     seeds: bool = False
+    weight: int | None = None
+    former_weight: int = 1
 
 
 @dataclass(frozen=True, slots=True)

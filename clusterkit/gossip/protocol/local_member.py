@@ -33,10 +33,10 @@ class LocalMember:
         self._ring.merge(saved, self._wall())
         self._saved_incarnation = known_in(saved, self._me.name).incarnation
 
-    def announce(self, meta: bytes | None = None) -> Change:
-        """Write this node's address and metadata into the ring."""
+    def announce(self, meta: bytes | None = None, weight: int | None = None) -> Change:
+        """Write this node's address and metadata into the ring, and its ``weight`` if one is given."""
         self._meta = self._meta if meta is None else meta
-        return self._ring.announce(self._me.host, self._me.port, self._meta, self._wall())
+        return self._ring.announce(self._me.host, self._me.port, self._meta, self._wall(), weight)
 
     def refute(self, inc: int) -> Claim:
         """Store and return a claim that this node is alive. ``inc`` must be higher than the accusation's number."""

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from clusterkit.clocks.hybrid import HybridClock
-from clusterkit.core.identity import automatic_fence
+from clusterkit.core.identity import automatic_fence, is_automatic_fence
 from clusterkit.errors import UsageError
 from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Full, Safeguards, Verdict
@@ -49,6 +49,8 @@ class RingState(Replica):
         self._reported: set[str] = set()  # the other members that have reported the same digest as ours
         self._reported_view = 0  # the `view_hash` for which those reports count
         self._own_change: Change | None = None  # the newest change by this process about itself
+        self.former_weights: dict[str, int] = {}
+        """The weights with which former members return, where they are not 1. They are not replicated."""
 
     # -- reading
 
@@ -112,11 +114,13 @@ class RingState(Replica):
 
     # -- writing
 
-    def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int = 1) -> Change:
-        """Write this process's address. ``weight`` gets the lowest stamp, so it counts only if no weight was set."""
-        return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
+    def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int | None = None) -> Change:
+        """Write this process's address. Without ``weight``, the member keeps its weight."""
+        return self._enter(self.me, host, port, meta, wall, weight)
 
-    def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
+    def insert(
+        self, name: str, host: str, port: int, wall: float, weight: int | None = None, meta: bytes = b""
+    ) -> Change:
         """Add a node on a user's request, and return the change.
 
         The entry gets a lower incarnation than any process that will join under ``name`` (R6a).
@@ -133,9 +137,15 @@ class RingState(Replica):
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
     def remove(self, name: str, *, automatic: bool = False) -> Change:
-        """Remove all known incarnations of a member (R6). The fence tells whether the removal was ``automatic``."""
+        """Remove all known incarnations of a member (R6). The fence tells whether the removal was ``automatic``.
+
+        Removing a name again after its automatic removal raises the fence by one, which takes that mark off.
+        """
         if name == self.me.name:
             raise UsageError("a member cannot remove itself: use leave()")
+        if name not in self and is_automatic_fence(self.fence(name)):
+            self.former_weights.pop(name, None)
+            return self._write(name, None, fence=self.fence(name) + 1)
         self._visible(name)
         known = self.known(name)
         fence = min(automatic_fence(known), _TOP_INCARNATION) if automatic else known
@@ -160,22 +170,14 @@ class RingState(Replica):
             return None
         return replace(self._own_change, claim=self.map.stored_claim(self.me.name))
 
-    def _enter(
-        self,
-        who: Writer,
-        host: str,
-        port: int,
-        meta: bytes,
-        wall: float,
-        weight: int,
-        weighed: WriteStamp | None = None,
-    ) -> Change:
-        stamp = self._stamp(who.name, wall)
-        before = self.entry(who.name)
-        if before is None:
-            weighed = weighed or stamp
-        else:  # a new address keeps the weight
+    def _enter(self, who: Writer, host: str, port: int, meta: bytes, wall: float, weight: int | None) -> Change:
+        weighed = stamp = self._stamp(who.name, wall)
+        if weight is None and (before := self.entry(who.name)) is not None:  # a new address keeps the weight
             weighed, weight = before.weighed, before.weight
+        elif weight is None:
+            # The times 0 and 1 rank the default below a former weight, and both below any weight that was given.
+            weight = self.former_weights.get(who.name, 1)
+            weighed = WriteStamp(0 if weight == 1 else 1, *self.me)
         return self._write(who.name, Entry(who.incarnation, stamp, host, port, meta, weighed, weight))
 
     def _visible(self, name: str) -> Entry:

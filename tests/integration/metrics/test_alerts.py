@@ -202,7 +202,7 @@ async def hang_in_a_run(sim, _targets):
 
 
 STAYS = {"leave_on_close": False}
-REMOVES = {"auto_remove_after": 60, "rejoin": True}  # as a group does
+REMOVES = {"auto_remove_after": 60}  # as a group does
 
 
 @pytest.mark.slow

@@ -101,7 +101,7 @@ class Story:
 
     async def run(self):
         plan = self.plan
-        config = Config(auto_remove_after=REMOVE_AFTER if plan.removes else None, rejoin=True, watchdog=None)
+        config = Config(auto_remove_after=REMOVE_AFTER if plan.removes else None, watchdog=None)
         self.sim = Families(hold_journals, app=call_journals, config=config, state_dir=self.folder)
         async with self.sim, asyncio.TaskGroup() as self.tasks:
             for parent in self.parents:

@@ -1,4 +1,4 @@
-"""`ring.quorum()` on a node that was removed. Such a node lists only itself, and owns every key."""
+"""`ring.quorum()` on a node that was removed. Such a node lists only itself, and owns no key."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ async def removed_node(sim):
     return sim["c"].ring
 
 
-async def test_the_smaller_side_of_a_split_has_no_quorum_after_its_removal():
+async def test_the_smaller_side_of_a_split_has_no_quorum_from_its_removal_until_its_return():
     async with SimCluster(5, config=Config(auto_remove_after=10)) as sim:
         ring, in_callback = sim["e"].ring, []
         ring.on(MemberRemoved, lambda _: in_callback.append(ring.quorum()))
@@ -25,8 +25,8 @@ async def test_the_smaller_side_of_a_split_has_no_quorum_after_its_removal():
         await asyncio.sleep(30)
         sim.heal()
         await asyncio.sleep(15)
-        assert [node.id.name for node in sim.running if node.ring.quorum()] == ["a", "b", "c"]
-        assert (len(ring), ring.quorum(1), in_callback) == (1, True, [False])
+        assert [node.id.name for node in sim.running if node.ring.quorum()] == list("abcde")
+        assert in_callback == [False]
 
 
 async def test_a_removed_node_has_no_quorum_until_a_member_accepts_it():

@@ -10,7 +10,7 @@ from clusterkit.testing import SimCluster
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("is_automatic", [True, False])
-async def test_a_removed_node_stays_out_and_its_warning_says_what_to_do(is_automatic, caplog):
+async def test_only_a_node_that_an_operator_removed_stays_out_and_is_told_what_to_do(is_automatic, caplog):
     async with SimCluster(3, config=Config(auto_remove_after=5)) as sim:
         sim["c"].ring.on(MemberRemoved, (removals := []).append)
         if is_automatic:
@@ -22,9 +22,9 @@ async def test_a_removed_node_stays_out_and_its_warning_says_what_to_do(is_autom
         await asyncio.sleep(60)
         (warning,) = [line for line in caplog.messages if line.startswith("node c was removed")]
         assert ("down for too long" in warning) == is_automatic
-        assert all(remedy in warning for remedy in ("restart", "ring.join", "seed", "ring.insert", "MemberRemoved"))
-        assert ("rejoin=True" in warning) == is_automatic
-        assert ([event.member.name for event in removals], len(sim["a"].ring)) == (["c"], 2)
-        await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
+        assert all(remedy in warning for remedy in ("restart", "ring.join", "seed", "ring.insert")) != is_automatic
+        assert ([event.member.name for event in removals], len(sim["a"].ring)) == (["c"], 2 + is_automatic)
+        if not is_automatic:
+            await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
         await sim.settle(strict=True)
         assert len(sim["a"].ring) == 3

@@ -44,6 +44,7 @@ class Law:
             expect(f"the ring of {name}", ring.id, place if place in self.model.lists else "")
             expect(f"the list of {name}", list(ring.weights), sorted(listed))
             for member in ring.members:
+                assert member.node.incarnation or member.is_out, f"{member.name} is up on {name} before it has answered"
                 assert member.weight in listed[member.name], f"the weights of {name}: {ring.weights}, not {listed}"
                 if self.model.places[member.name] == ring.id:
                     expect(f"the incarnation that {name} lists", member.node, self.sim[member.name].id)
@@ -62,7 +63,8 @@ class Law:
             expect(f"the quorum of {name}", ring.quorum(), 2 * len(present) > len(states))
             expect(f"the owners on {name}", self.owners(name), self.owners(present[0]))
         for name in self.model.at(OUTSIDE, REMOVED):
-            expect(f"the owners on {name}", set(self.owners(name)), {(self.sim[name].id,)})
+            owners = (self.sim[name].id,) if self.model.places[name] == OUTSIDE else ()
+            expect(f"the owners on {name}", set(self.owners(name)), {owners})
             expect(f"the quorum of {name}", self.sim[name].ring.quorum(), self.model.places[name] == OUTSIDE)
 
     def owners(self, name):

@@ -17,7 +17,6 @@ class Setup:
     has_services: bool
     has_second_ring: bool
     removes_automatically: bool
-    rejoins: bool
 
     @classmethod
     def draw(cls, seed):
@@ -33,7 +32,6 @@ class Setup:
             has_services=has_services,
             has_second_ring=not (is_group or has_services) and chance.random() < 0.3,
             removes_automatically=is_group or chance.random() < 0.2,
-            rejoins=is_group or chance.random() < 0.6,
         )
 
 
@@ -43,6 +41,8 @@ class Model:
     def __init__(self):
         self.places = {}  # by name: a ring's id, REMOVED, OUTSIDE or STOPPED
         self.lists = {HOME: {}, AWAY: {}}  # each member's possible weights; several after concurrent changes
+        self.kept = {}  # by ring and name: the weights with which a node that knows them itself must return
+        self.known = {}  # likewise, all weights that other members may remember
 
     def at(self, *places):
         return sorted(name for name, place in self.places.items() if place in places)
@@ -54,22 +54,37 @@ class Model:
 
     def join(self, name, ring=HOME):
         self.places[name] = ring
-        self.lists[ring].setdefault(name, {1})
+        if (kept := self.kept.pop((ring, name), None)) and name not in self.lists[ring]:
+            self.lists[ring][name] = kept
+        self.lists[ring].setdefault(name, self.remembered(name, ring))
+
+    def remembered(self, name, ring=HOME):
+        return {1, *self.known.get((ring, name), ())}
+
+    def set_aside(self, name, ring=HOME):
+        """Take a member off the list without an operator's removal, so that it can return with its weight."""
+        self.kept[ring, name] = weights = self.lists[ring].pop(name)
+        self.known[ring, name] = weights | self.remembered(name, ring)
 
     def leave(self, name):
         if self.places[name] in self.lists:
-            del self.lists[self.places[name]][name]
+            self.set_aside(name, self.places[name])
         self.places[name] = OUTSIDE
 
     def insert(self, name, weight=None):
-        self.lists[HOME].setdefault(name, {1})
+        self.lists[HOME].setdefault(name, self.remembered(name))
         if weight is not None:
             self.update(name, weight)
         if self.places[name] == REMOVED:
             self.places[name] = HOME
 
-    def remove(self, name):
-        del self.lists[HOME][name]
+    def remove(self, name, *, is_automatic=False):
+        if is_automatic:
+            self.set_aside(name)
+        else:
+            del self.lists[HOME][name]
+            if self.places[name] == HOME:
+                self.kept.pop((HOME, name), None)
         if self.places[name] == HOME:
             self.places[name] = REMOVED
 
@@ -78,3 +93,4 @@ class Model:
 
     def kill(self, name):
         self.places[name] = STOPPED
+        self.kept = {key: weights for key, weights in self.kept.items() if key[1] != name}

@@ -52,10 +52,7 @@ class Program:
             [],
             app=self.open,
             ring=HOME,
-            config=Config(
-                auto_remove_after=REMOVE_AFTER if setup.removes_automatically else None,
-                rejoin=setup.rejoins and not setup.is_group,
-            ),
+            config=Config(auto_remove_after=REMOVE_AFTER if setup.removes_automatically else None),
             conditions=Conditions(latency=setup.latency),
             state_dir=folder if setup.has_directories else None,
         )
@@ -179,10 +176,10 @@ class Program:
         await self.heard(*callers)
         return callers
 
-    def removed(self, name):
+    def removed(self, name, *, is_automatic=False):
         if self.model.places[name] == HOME:
             self.law.removed.add(self.sim[name].id)
-        self.model.remove(name)
+        self.model.remove(name, is_automatic=is_automatic)
 
     # -- steps: each concerns the node ``name``, and may use the member ``by``
 
@@ -358,11 +355,10 @@ class Program:
 
     async def cut_off_for_long(self, name, by):
         async def meanwhile():
-            self.removed(name)
+            self.removed(name, is_automatic=True)
             await eventually(self.law.has_heard, *self.others(name), timeout=2 * REMOVE_AFTER)
             await asyncio.sleep(self.chance.choice([0, 8]))
-            if self.setup.rejoins:
-                self.model.join(name)
+            self.model.join(name)
 
         await self.outage(name, meanwhile)
 
@@ -375,7 +371,8 @@ class Program:
             await self.join(name, by)
         else:
             self.note(f"{name} is removed automatically")
-            self.removed(name)
+            self.removed(name, is_automatic=True)
+            self.model.kept.pop((HOME, name))
             await eventually(self.law.has_heard, timeout=2 * REMOVE_AFTER)
 
     async def race(self, name, by):
@@ -393,7 +390,8 @@ class Program:
         verbs[name] = self.chance.choices(["leave", "join"], k=self.chance.randrange(3))
         await asyncio.gather(*map(call_in_turn, verbs, verbs.values()))
         await asyncio.sleep(8)
-        weights = {1, *self.model.lists[HOME].pop(name, ())}
+        weights = {*self.model.remembered(name), *self.model.lists[HOME].pop(name, ())}
+        self.model.known[HOME, name] = weights
         if verbs[name][-1:] == ["leave"]:
             self.model.places[name] = OUTSIDE
         elif any("remove" in called for called in verbs.values()):

@@ -50,7 +50,7 @@ class FaultPlan:
     @property
     def config(self) -> Config | None:
         """The configuration of all nodes."""
-        return Config(auto_remove_after=REMOVE_AFTER, rejoin=True) if self.removes else None
+        return Config(auto_remove_after=REMOVE_AFTER) if self.removes else None
 
     async def sleep(self, seconds: float) -> None:
         """Pause a program between two steps, and through the middle of a long split, which would be costly."""

@@ -172,8 +172,7 @@ async def test_which_failures_of_a_dial_prove_that_a_member_is_gone(error: Excep
         driver.step(Insert(nobody))
         driver.unreached(nobody, error)  # type: ignore[arg-type]
         member = driver.membership.members["nobody"]
-        assert (member.state is State.DOWN) is down
-        assert member.why == (str(error) if down else "")
+        assert (member.state, member.verdict) == (State.DOWN, str(error) if down else None)
 
 
 async def test_peer_that_knows_a_later_incarnation_supersedes_this_node() -> None:

@@ -8,6 +8,7 @@ import pytest
 from clusterkit import HashRing
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import (
+    NOT_ANSWERED,
     Lagged,
     Member,
     MemberDown,
@@ -26,7 +27,7 @@ from clusterkit.gossip.members import (
 NODE = NodeId("a", "127.0.0.1", 7022, 5)
 ALIVE = Member(NODE)
 SUSPECT, DOWN, LEFT = (replace(ALIVE, state=state) for state in (State.SUSPECT, State.DOWN, State.LEFT))
-BY_HAND = replace(ALIVE, node=NODE.with_incarnation(0), ready=False)
+BY_HAND = replace(ALIVE, node=NODE.with_incarnation(0), state=State.DOWN, ready=False, why=NOT_ANSWERED)
 NEXT = replace(ALIVE, node=NODE.with_incarnation(6))
 
 
@@ -52,10 +53,10 @@ def kinds(events: list[MemberEvent]) -> list[type[MemberEvent]]:
         (DOWN, NEXT, [MemberUp]),
         (LEFT, NEXT, [MemberJoined, MemberUp]),
         (BY_HAND, NEXT, [MemberUp]),
-        (BY_HAND, replace(BY_HAND, state=State.DOWN), [MemberDown]),
+        (BY_HAND, replace(BY_HAND, why="refused"), [MemberDown]),
         (ALIVE, BY_HAND, [MemberDown, MemberUpdated]),  # removed, and inserted anew, in one delta
         (DOWN, BY_HAND, [MemberUpdated]),
-        (replace(BY_HAND, state=State.DOWN), BY_HAND, [MemberUpdated]),  # its claim has arrived before its entry
+        (replace(BY_HAND, why="refused"), BY_HAND, [MemberUpdated]),  # its claim has arrived before its entry
         (ALIVE, replace(ALIVE, weight=2), [MemberUpdated]),
         (ALIVE, replace(ALIVE, ready=False), [MemberUpdated]),
         (ALIVE, replace(ALIVE, meta={"zone": "b"}), [MemberUpdated]),

@@ -19,7 +19,7 @@ class Home:
         self.keeping = Upkeep(self.ring, self.view, ttl, auto)
         self.ring.announce("10.0.0.2", 7022, b"", 0.0)
         for name in others:
-            self.ring.insert(name, "10.0.0.1", 7022, 0.0)
+            self.ring.deliver(RingState(Writer(name, 1)).announce("10.0.0.1", 7022, b"", 0.0), 0.0)
         self.look(NOW)
 
     def look(self, now: float) -> None:

@@ -37,7 +37,7 @@ def test_manually_inserted_member_has_no_incarnation_yet() -> None:
     ring = RingState(Writer("a", 5))
     ring.insert("c", "10.0.0.3", 7022, WALL)
     _, member = MemberView(ring).update("c", 10.0)
-    assert member == Member(NodeId("c", "10.0.0.3", 7022, 0), State.ALIVE, ready=False)
+    assert member == Member(NodeId("c", "10.0.0.3", 7022, 0), State.DOWN, ready=False, why="has not answered yet")
 
 
 def test_down_member_has_a_reason() -> None:

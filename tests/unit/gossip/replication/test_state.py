@@ -91,14 +91,15 @@ def test_removal_records_are_listed_and_forgotten() -> None:
 def test_an_announcement_keeps_the_weight_that_was_set() -> None:
     state = announced("a", 7)
     state.update("a", 9, NOW)
-    state.announce("10.0.0.2", 7023, b"\x80", NOW, weight=4)
+    state.announce("10.0.0.2", 7023, b"\x80", NOW)
     entry = state.entry("a")
     assert entry is not None
     assert (entry.host, entry.port, entry.meta, entry.weight) == ("10.0.0.2", 7023, b"\x80", 9)
 
 
-def test_the_configured_weight_is_for_the_first_announcement() -> None:
-    state = RingState(Writer("a", 7))
+def test_an_announced_weight_replaces_the_weight_that_was_set() -> None:
+    state = announced("a", 7)
+    state.update("a", 9, NOW)
     state.announce("10.0.0.1", 7022, b"", NOW, weight=4)
     entry = state.entry("a")
     assert entry is not None
