@@ -83,8 +83,8 @@ def test_trim_drops_the_oldest_entries_within_its_bounds_and_is_idempotent(
 ) -> None:
     trimmed, dropped = clock.trim(now, **options)
     left = whole(trimmed)
-    assert left.items() <= whole(clock).items()
-    assert trimmed <= clock
+    assert all(left[node] == whole(clock)[node] for node in trimmed)
+    assert trimmed.compare(clock) is (Causality.CONCURRENT if dropped else Causality.EQUAL)
     assert {**{node: clock.get(node) for node in trimmed}, **dropped} == {node: clock.get(node) for node in clock}
     again = trimmed.trim(now, **options)
     assert (whole(again.clock), again.dropped) == (left, {})
@@ -109,7 +109,8 @@ def test_trim_drops_the_oldest_entries_within_its_bounds_and_is_idempotent(
 def test_merging_restores_a_trimmed_clock_and_replicas_trim_identically(
     clock: VectorClock, other: VectorClock, now: float, options: dict[str, Any]
 ) -> None:
-    assert whole(clock.trim(now, **options).clock.merge(clock)) == whole(clock)
+    restored = clock.trim(now, **options).clock.merge(clock)
+    assert {node: whole(restored)[node] for node in restored} == whole(clock)
     here, there = clock.merge(other), other.merge(clock)
     assert whole(here.trim(now, **options).clock) == whole(there.trim(now, **options).clock)
 

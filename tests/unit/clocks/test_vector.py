@@ -13,6 +13,7 @@ import pytest
 
 from clusterkit.clocks.vector import Causality, Stamp, VectorClock
 from clusterkit.errors import ArgumentTypeError, ConfigError
+from clusterkit.values.payload import decode, encode
 
 
 def clock(**counts: int) -> VectorClock:
@@ -109,6 +110,10 @@ class TestChanging:
         assert stamped(a=(1, 2.0), b=(1, 2.0)).remove("a", "unknown").to_dict() == {"b": [1, 2.0, 2.0]}
 
 
+def counts(vector: VectorClock) -> dict[str, int]:
+    return {node: vector.get(node) for node in vector}
+
+
 class TestTrimming:
     """Cases of Riak's own tests, with its names: small, young, big, old."""
 
@@ -123,17 +128,18 @@ class TestTrimming:
     def test_clock_over_the_upper_bound_is_trimmed(self) -> None:
         big = stamped(a=(1, 0.0), b=(2, 0.0), c=(3, 0.0))
         trimmed, dropped = big.trim(1000.0, lower_bound=1, young_bound=1, upper_bound=2, old_bound=100_000)
-        assert (trimmed, dropped) == (clock(b=2, c=3), {"a": 1})
+        assert (counts(trimmed), dropped) == ({"b": 2, "c": 3}, {"a": 1})
 
     def test_old_entries_are_trimmed(self) -> None:
         mixed = stamped(a=(1, 99_000.0), b=(2, 0.0), c=(3, 0.0))
         trimmed, dropped = mixed.trim(100_000.0, lower_bound=1, young_bound=1, upper_bound=2, old_bound=10_000)
-        assert (trimmed, dropped) == (clock(a=1), {"b": 2, "c": 3})
+        assert (counts(trimmed), dropped) == ({"a": 1}, {"b": 2, "c": 3})
 
     def test_trim_breaks_ties_by_node_name_regardless_of_insertion_order(self) -> None:
         one, two = stamped(a=(1, 0.0), b=(2, 0.0)), stamped(b=(2, 0.0), a=(1, 0.0))
         options: dict[str, Any] = {"lower_bound": 1, "young_bound": 1, "upper_bound": 2, "old_bound": 10_000}
-        assert one.trim(100_000.0, **options) == two.trim(100_000.0, **options) == (clock(b=2), {"a": 1})
+        assert one.trim(100_000.0, **options) == two.trim(100_000.0, **options)
+        assert one.trim(100_000.0, **options).dropped == {"a": 1}
 
     def test_trim_includes_the_young_bound_and_excludes_the_old_bound(self) -> None:
         one = stamped(a=(1, 0.0), b=(1, 50.0))
@@ -158,7 +164,35 @@ class TestTrimming:
 
     def test_merge_restores_trimmed_entries(self) -> None:
         one = stamped(a=(1, 0.0), b=(1, 9.0))
-        assert one.trim(1e9, lower_bound=1).clock.merge(one).to_dict() == one.to_dict()
+        merged = one.trim(1e9, lower_bound=1).clock.merge(one)
+        assert (counts(merged), merged.stamp("a")) == (counts(one), one.stamp("a"))
+        assert (merged.dominates(one), merged.compare(one)) == (True, Causality.CONCURRENT)
+
+    def test_a_dropped_node_counts_on_above_every_dropped_count(self) -> None:
+        trimmed = stamped(a=(1, 0.0), b=(7, 0.0), c=(2, 9.0)).trim(1e9, lower_bound=1).clock
+        assert counts(trimmed.increment("a").increment("a")) == {"a": 9, "c": 2}
+
+    def test_a_trim_that_drops_no_node_still_bounds_what_merges_have_collected(self) -> None:
+        merged = clock()
+        for number in range(101):
+            merged = merged.merge(VectorClock({str(number): 1}).trim(1e9, lower_bound=0).clock)
+        trimmed, dropped = merged.trim(1e9)
+        assert (len(merged.to_dict()), len(trimmed.to_dict()), len(trimmed), dropped) == (102, 2, 0, {})
+        assert trimmed.compare(clock(a=1)) is Causality.CONCURRENT
+
+    @pytest.mark.stored
+    def test_a_stored_trimmed_clock_opens_and_is_written_the_same(self) -> None:
+        stored = bytes.fromhex(
+            "c77a0192b6636c75737465726b69742e566563746f72436c6f636b81a7656e747269657383a1629301cb4056800000000000cb4056"
+            "800000000000b2636c75737465726b69742e7472696d6d656403d92b636c75737465726b69742e7472696d6d65642e636633326464"
+            "39343632663336346364646662323665633801"
+        )
+        trimmed, opened = (
+            stamped(a=(3, 0.0), b=(1, 90.0)).trim(100.0, lower_bound=1, upper_bound=1).clock,
+            decode(stored),
+        )
+        assert (opened, opened.nodes, encode(trimmed)) == (trimmed, ["b"], stored)
+        assert (opened.compare(clock(a=1, b=1)), opened.increment("a").get("a")) == (Causality.CONCURRENT, 4)
 
     @pytest.mark.parametrize("name", ["lower_bound", "upper_bound", "young_bound", "old_bound"])
     def test_negative_trim_bound_is_rejected(self, name: str) -> None:
