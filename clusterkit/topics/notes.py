@@ -5,8 +5,14 @@ node keeps a *note* of when it last published on each topic, and sends its notes
 leaves hands its notes to the members that it reaches. Those keep the notes as their own, and send each of their peers
 the notes that it is `owed`.
 
-Nothing is concluded from the disappearance of a member, so a kill causes no `Lagged`. Times travel as ages, so no
-clocks are compared. A delay on the way makes a note seem later, which can add a `Lagged` but never hides a gap.
+Times travel as ages, so no clocks are compared. A delay on the way makes a note seem later, which can add a `Lagged`
+but never hides a gap.
+
+A publisher that ends while it is cut off or silent hands its notes to nobody. So each node also records the topics on
+which a peer's messages have arrived, and sends a `Lagged` on those once the peer has *ended*: it has restarted, is no
+longer a member, or its address refuses a dial. Silence alone is no end, because the outbox survives a network split.
+There is no such `Lagged` if the peer's notes have arrived, or if it has crashed on a healthy link. Then its connection
+ends while it is not suspect, and the next dial shows at once that it has ended.
 """
 
 from collections.abc import Mapping

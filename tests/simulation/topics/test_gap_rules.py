@@ -73,6 +73,14 @@ def no_peer_counts_as_served(monkeypatch):
     monkeypatch.setattr(Peers, "_served", lambda *_: 0.0)
 
 
+def the_end_of_a_publisher_is_never_reported(monkeypatch):
+    monkeypatch.setattr(Peers, "_report_end", lambda *_: None)
+
+
+def every_crash_counts_as_a_silence(monkeypatch):
+    monkeypatch.setattr(Peers, "link_closed", lambda *_: None)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "family", "sentence"),
@@ -80,6 +88,8 @@ def no_peer_counts_as_served(monkeypatch):
         (no_peer_is_sent_notes, "splits", "silently missed"),
         (nobody_inherits_notes, "splits", "silently missed"),
         (no_peer_counts_as_served, "deploys", "missed nothing"),
+        (the_end_of_a_publisher_is_never_reported, "outages", "silently missed"),
+        (every_crash_counts_as_a_silence, "crashes", "missed nothing"),
     ],
 )
 def test_a_planted_fault_is_found(plant, family, sentence, plants):

@@ -151,7 +151,7 @@ async def test_a_publisher_that_closes_before_it_learns_of_a_subscriber_leaves_a
 
 async def test_a_subscriber_that_begins_just_after_a_power_failure_gets_no_lagged_when_the_member_is_removed():
     async with SimCluster(3, config=Config(watchdog=None, call_timeout=0.5, auto_remove_after=5.0)) as sim:
-        await sim["b"].topic("news").publish(0)
+        await sim["b"].topic("other").publish(0)
         await asyncio.sleep(3)
         sim.crash("b")
         async with sim["a"].topic("news").subscribe() as news:
@@ -178,11 +178,11 @@ async def test_a_gap_ends_with_a_lagged_before_the_next_message_of_its_publisher
         assert await unread(news) == [*GAP, "next"]
 
 
-async def test_a_publisher_that_closes_during_a_split_reports_nothing_that_it_had_delivered():
+async def test_a_publisher_that_closes_during_a_split_reports_nothing_to_the_members_that_it_reaches():
     async with (
         SimCluster(3, config=CONFIG) as sim,
         sim["a"].topic("news").subscribe() as news,
-        sim["a"].topic("prices").subscribe() as prices,
+        sim["c"].topic("prices").subscribe() as prices,
     ):
         await asyncio.sleep(3)
         await sim["b"].topic("prices").publish("delivered")
@@ -225,6 +225,14 @@ async def freeze(sim, name, seconds):
     sim.resume(name)
 
 
+async def remove_while_frozen(sim, name):
+    """Remove a member as an operator does, so that it stays outside the ring."""
+    sim.pause(name)
+    await asyncio.sleep(20)
+    await sim.run("a", sim["a"].ring.remove(name))
+    sim.resume(name)
+
+
 async def test_a_busy_subscriber_gets_no_lagged_for_what_it_had_before_an_earlier_deploy():
     async with SimCluster(4, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
         await asyncio.sleep(5)
@@ -242,24 +250,23 @@ async def test_a_busy_subscriber_gets_no_lagged_for_what_it_had_before_an_earlie
 
 @pytest.mark.parametrize("is_missed", [False, True])
 async def test_a_removed_publisher_that_returns_reports_only_what_was_missed(is_missed):
-    config = Config(watchdog=None, auto_remove_after=5)
-    async with SimCluster(3, config=config) as sim, sim["a"].topic("news").subscribe() as news:
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
         publisher, ring_id = sim["c"], sim["c"].ring.id
         await asyncio.sleep(5)
         await publisher.topic("news").publish("seen")
         await asyncio.sleep(1)
-        await freeze(sim, "c", 20)
-        await asyncio.sleep(5)
+        await remove_while_frozen(sim, "c")
+        assert await unread(news) == ["seen", *GAP]  # it might never have returned
         if is_missed:
             publisher.topic("news").publish_nowait("missed")
         await sim.run("c", publisher.ring.join(ring_id, [sim.address("a")]))
-        assert await unread(news) == ["seen", *GAP * is_missed]
+        assert await unread(news) == GAP * is_missed
 
 
 async def test_a_removed_member_that_returns_reports_the_gap_that_it_has_inherited_meanwhile():
     config = Config(watchdog=None, auto_remove_after=5)
     async with SimCluster(5, config=config) as sim, sim["a"].topic("news").subscribe() as news:
-        heir, ring_id = sim["d"], sim["d"].ring.id
+        heir = sim["d"]
         await asyncio.sleep(5)
         sim.partition("a", "e")
         sim["e"].topic("news").publish_nowait("missed")
@@ -268,24 +275,23 @@ async def test_a_removed_member_that_returns_reports_the_gap_that_it_has_inherit
         sim.partition(["a", "b", "c"], ["d", "e"])
         await asyncio.sleep(20)
         await sim.stop("e")
+        assert await unread(news) == ["seen", *GAP]  # for the removal of d
         sim.heal()
         await asyncio.sleep(10)
-        await sim.run("d", heir.ring.join(ring_id, [sim.address("a")]))
-        assert await unread(news) == ["seen", *GAP]
+        assert await unread(news) == GAP
 
 
 async def test_a_note_that_arrives_after_a_removal_is_owed_however_old_it_is():
-    config = Config(watchdog=None, auto_remove_after=5)
-    async with SimCluster(3, config=config) as sim, sim["a"].topic("news").subscribe() as news:
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("news").subscribe() as news:
         heir, ring_id = sim["c"], sim["c"].ring.id
         await asyncio.sleep(5)
         await heir.topic("news").publish("seen")
-        await freeze(sim, "c", 20)
-        await asyncio.sleep(5)
+        await remove_while_frozen(sim, "c")
+        assert await unread(news) == ["seen", *GAP]  # for the removal
         assert "a" not in heir.topic.peers.by_name
-        heir.topic.peers.inherit_notes({"news": 26.0}, [])  # as from another removed node, published before "seen"
+        heir.topic.peers.inherit_notes({"news": 42.0}, [])  # as from another removed node, published before "seen"
         await sim.run("c", heir.ring.join(ring_id, [sim.address("a")]))
-        assert await unread(news) == ["seen", *GAP]
+        assert await unread(news) == GAP
 
 
 @pytest.mark.parametrize("idle", [0, 10])
