@@ -22,6 +22,7 @@ from clusterkit.gossip.protocol.chunks import Piece
 from clusterkit.gossip.protocol.messages import FullState, Hello, Update, pack
 from clusterkit.gossip.replication import packing as ring_packing
 from clusterkit.gossip.replication import replica
+from clusterkit.gossip.replication.entry import Rank
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.node import Node
 from clusterkit.wire.outgoing import Outbox
@@ -144,7 +145,7 @@ async def test_example_member_converges_with_a_node(node: Node, port: int) -> No
         await node.ring.insert(f"nobody@127.0.0.1:{port}")
         node.ring.set_ready(False)
         await node.ring.converged(60.0)
-        await eventually(lambda: seen(node, "nobody").state is MemberState.SUSPECT)
+        await eventually(lambda: node.ring._joined.membership.ring.claim("nobody").rank is Rank.SUSPECT)
         await node.ring.converged(60.0)
         await node.ring.remove("nobody")
         await node.ring.converged(60.0)

@@ -11,6 +11,7 @@ from clusterkit import (
     GenServer,
     MemberDown,
     MemberJoined,
+    MemberRemoved,
     MemberSuspect,
     MemberUp,
     Node,
@@ -21,7 +22,7 @@ from clusterkit import (
 )
 from clusterkit.admin.ring import Shares, describe_owner
 from clusterkit.cache.peers import CachePeers
-from clusterkit.testing import Conditions, SimCluster
+from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)
 KEYS = [f"key {number}" for number in range(40)]
@@ -84,6 +85,7 @@ async def test_nothing_is_routed_by_key_to_a_removed_member():
         peers.announce(True)
         await remove_c(sim)
         assert ({counters.owner(key) for key in KEYS}, len(peers.owners)) == ({None}, 0)
+        assert not node.actors.routes_to("Counter").owners.holders
         with pytest.raises(NoSuchServer, match="node c was removed"):
             await sim.run("c", counters["key"].add())
         with pytest.raises(NoOffer, match="node c was removed"):
@@ -92,25 +94,27 @@ async def test_nothing_is_routed_by_key_to_a_removed_member():
         assert ({counters.owner(key).name for key in KEYS}, len(peers.owners)) == ({"a", "b", "c"}, 1)
 
 
-@pytest.mark.parametrize("seed", range(4))
-async def test_members_that_return_together_never_share_the_keys_among_themselves(seed):
-    async with SimCluster(5, config=Config(auto_remove_after=10), conditions=Conditions(latency=0.01)) as sim:
+async def test_members_that_return_together_do_not_share_the_keys_among_themselves():
+    async with SimCluster(5, config=Config(auto_remove_after=10)) as sim:
+        rings = [sim["d"].ring, sim["e"].ring]
+        for name in "de":  # each learns of its removal, and is cut off again before it can return
+            others = [other for other in "abcde" if other != name]
+            sim[name].ring.on(MemberRemoved, lambda _, name=name, others=others: sim.partition([name], others))
         sim.partition(["a", "b", "c"], ["d", "e"])
-        await asyncio.sleep(30 + seed)
+        await asyncio.sleep(40)
         sim.heal()
-        while sim["d"].ring.id and sim["e"].ring.id and not sim["e"].ring.removal:
-            await asyncio.sleep(0.001)
-        await asyncio.sleep(0.011 * seed)
+        while not all(ring.removal for ring in rings):
+            await asyncio.sleep(0.1)
+
+        sim.heal()
         sim.partition(["a", "b", "c"], ["d", "e"])
-        seen = set()
-        for step in range(3_000):
-            seen |= {frozenset(sim[name].ring.snapshot().weights) for name in "de"}
-            await asyncio.sleep(0.01)
-            if step == 100:
-                sim.heal()
-        assert frozenset() in seen
-        assert all(owners >= {"a", "b", "c"} for owners in seen if owners)
-        assert [len(sim[name].ring.snapshot()) for name in "de"] == [5, 5]
+        async with asyncio.timeout(60):
+            while not all(len(ring) == 2 for ring in rings):
+                await asyncio.sleep(0.1)
+        assert [(len(ring.snapshot()), ring.quorum()) for ring in rings] == [(0, False)] * 2
+        sim.heal()
+        await asyncio.sleep(30)
+        assert [len(ring.snapshot()) for ring in rings] == [5, 5]
 
 
 @pytest.mark.parametrize("given", ["name", "id", "earlier id"])

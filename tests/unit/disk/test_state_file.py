@@ -513,3 +513,15 @@ def test_the_stored_table_of_rings_that_were_left_stays_readable(tmp_path: Path)
         )
     with closing(StateFile.open(tmp_path, "a")) as file:
         assert file.left == {"shop"}
+
+
+@pytest.mark.stored
+def test_the_stored_table_of_weights_stays_readable(tmp_path: Path) -> None:
+    StateFile.open(tmp_path, "a").close()
+    with closing(sqlite3.connect(tmp_path / "clusterkit.sqlite")) as database:
+        database.executescript(
+            "CREATE TABLE left_weight (ring TEXT PRIMARY KEY, weight INTEGER NOT NULL);"
+            " INSERT INTO left_weight VALUES ('shop', 5);"
+        )
+    with closing(StateFile.open(tmp_path, "a")) as file:
+        assert file.weights == {"shop": 5}
