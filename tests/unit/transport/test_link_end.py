@@ -82,6 +82,18 @@ async def test_a_reply_that_follows_the_last_acknowledgement_does_not_delay_the_
         assert now() < 1
 
 
+async def test_a_goodbye_is_written_before_another_request_can_arrive() -> None:
+    async with Stage() as stage:
+        a, b = await stage.floors("a", "b")
+        connection = (await a.open_to(b)).connection
+        await asyncio.sleep(SOON)
+        connection.busy = True  # an ordinary write would wait for the end of the loop's iteration
+        parting = asyncio.create_task(connection.part(Reason.STOP))
+        await asyncio.sleep(0)
+        assert not connection.channel.wants_write
+        await parting
+
+
 async def test_lost_goodbye_is_resent() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
