@@ -37,6 +37,13 @@ def test_requests_have_a_reserve_that_takes_no_room_from_replies():
         outbox.write_all()
 
 
+def test_replies_beyond_the_limits_do_not_keep_an_urgent_call_out_or_waiting():
+    outbox = CrowdedOutbox(size=1_000_000)
+    assert fill(outbox, "reply", 100_000) == 20
+    assert fill(outbox, "vote", 10_000) == 50
+    assert outbox.write()[0].kind == "vote"
+
+
 @pytest.mark.parametrize("limits", [{"size": 100_000}, {"messages": 100}])
 def test_an_outbox_that_is_full_of_requests_has_no_reserve(limits):
     outbox = CrowdedOutbox(**limits)
