@@ -47,11 +47,13 @@ async def main() -> None:
         await clerk.cast("unknown")
         print(await clerk.call(Clerk.ask))
         await clerk.call(Clerk.hold_up, 0.6)
+        await node.suspend(clerk)
         try:
             for number in range(3):  # the mailbox holds only two
                 await clerk.cast(Clerk.note, f"note {number}")
         except MailboxFull as error:
             print("refused:", error)
+        await node.resume(clerk)
         print({name: count for name, count in node.stats().items() if count})
 
 

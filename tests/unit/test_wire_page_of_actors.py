@@ -176,10 +176,9 @@ async def test_refusals_and_mailbox_room_queries_behave_as_documented(node: Node
         guest.say(guest.call(1, "full", "hold"))
         assert guest.ask(guest.call(2, ROOM, "", "full", False)) == [[REPLY, 2, msgpack.packb(False)]]
         casts = [[CAST, "full", "note", msgpack.packb([])]] * 4
-        refused = guest.ask(*casts)
-        while sum(each[3] for each in refused) < 3:
-            refused += guest.hear()
-        assert {tuple(each[:3]) for each in refused} == {(REFUSED, "full", "mailbox_full")}
+        ((op, number, to, *_),) = guest.ask(*casts)
+        assert (op, to) == (CALL, "clusterkit.full")
+        guest.say([REPLY, number, msgpack.packb(None)])
         assert guest.ask(guest.call(3, ROOM, "", "nobody", False)) == [[REPLY, 3, msgpack.packb(False)]]
         assert guest.ask(guest.call(4, ROOM, "", "patient", False)) == [[REPLY, 4, msgpack.packb(True)]]
         assert guest.ask(guest.call(5, ROOM, "", "patient", True)) == [[REPLY, 5, msgpack.packb(True)]]

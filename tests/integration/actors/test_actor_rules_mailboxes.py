@@ -53,7 +53,7 @@ async def test_a_cast_to_a_full_local_mailbox_raises_immediately(start_node: Nod
 
 
 @pytest.mark.simulation
-async def test_a_full_remote_mailbox_emits_refused_and_fails_the_next_cast(
+async def test_a_full_remote_mailbox_keeps_the_casts_under_way_and_fails_the_next(
     start_node: NodeFactory,
 ) -> None:
     place = await place_of(start_node, "there")
@@ -68,15 +68,15 @@ async def test_a_full_remote_mailbox_emits_refused_and_fails_the_next_cast(
     await gate.reached()
     for number in range(1, 8):
         await ref.cast("n", number)
-    await eventually(lambda: sum(each.count for each in refused) == 5)
-    assert {(each.node, each.server, each.reason) for each in refused} == {(place.home.id, "full", "mailbox_full")}
-    assert len(letters) == 5
+    await asyncio.sleep(1)
+    assert (place.home.inspect()[1].depth, refused, letters) == (7, [], [])
     await other.cast("n", 0)  # other actors are not affected
-    with pytest.raises(MailboxFull, match="5 messages") as caught:
+    with pytest.raises(MailboxFull) as caught:
         await ref.cast("n", 8)
     assert caught.value.executed == "no"
     gate.open()
-    await ref.cast("n", 9)  # the error is raised only once
+    await asyncio.sleep(1)
+    await ref.cast("n", 9)
     await eventually(lambda: place.home.inspect()[1].depth == 0)
 
 

@@ -379,9 +379,9 @@ async def test_a_full_mailbox_refuses_messages_without_running_them(start_node: 
             with pytest.raises(MailboxFull):
                 await ref.cast(Lab.note, 1)
         else:
-            await ref.cast(Lab.note, 1)
-            await eventually(lambda letters=dead: letters)  # type: ignore[misc]
-            assert "full" in dead[0].reason
+            await ref.cast(Lab.note, 1)  # it is under way before its node learns that the mailbox is full
+            await eventually(lambda: len(server._clusterkit_process.mailbox) == 4)
+            assert not dead
         server.gate.set()
         assert await running == "done"
         assert await asyncio.gather(*waiting) == [0, 1, 2]

@@ -220,9 +220,11 @@ async def test_try_cast_raises_for_a_full_mailbox_and_a_wrong_argument():
         writer = await sim["a"].start(Writer([]), name="writer")
         with pytest.raises(UnsupportedPayload):
             await sim["b"].ref(Writer, "writer", on="a").try_cast(Writer.write, object())
+        await sim["a"].suspend(writer)
         assert await writer.try_cast("write", 1)
         with pytest.raises(MailboxFull):
             await writer.try_cast(Writer.write, 2)
+        await sim["a"].resume(writer)
 
 
 @pytest.mark.parametrize(("timeout", "saving"), [(10, 4.5), (30, 14), (1, 1.8)])

@@ -107,7 +107,7 @@ async def test_a_sender_is_stopped_again_after_a_network_split() -> None:
 
 
 @pytest.mark.parametrize("where", ["class", "config"])
-async def test_a_limit_of_the_program_is_exact_and_the_log_has_every_loss(
+async def test_a_limit_of_the_program_loses_no_cast_that_has_returned(
     where: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with SimCluster(2, config=Config(mailbox=1_000) if where == "config" else Config()) as sim:
@@ -116,10 +116,9 @@ async def test_a_limit_of_the_program_is_exact_and_the_log_has_every_loss(
         returned += await send(ref, range(200))
         await asyncio.sleep(1)
         await sim.run("b", sim["b"].resume("writer"))
-    assert writer.rows == list(range(1_000))
-    on_receiver, on_sender = logged(caplog, "writer.write"), logged(caplog, "writer")
-    assert sum(on_receiver) == sum(on_sender) == len(returned) - 1_000
-    assert len(on_receiver + on_sender) <= 14
+    assert writer.rows == returned
+    assert 1_000 <= len(returned) <= 1_501
+    assert not logged(caplog, "writer.write")
 
 
 async def test_a_sender_with_a_far_larger_outbox_is_refused_beyond_four_of_ours(caplog, monkeypatch) -> None:

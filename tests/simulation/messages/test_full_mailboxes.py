@@ -192,7 +192,7 @@ async def test_a_loop_still_fails_without_waiting_if_the_actor_is_not_idle(kind,
             for number in range(3_500):
                 await ref.cast(Writer.write, number)
                 sent.append(number)
-        assert (len(sent), asyncio.get_running_loop().time()) == (1_000, began)
+        assert (len(sent), asyncio.get_running_loop().time()) == (1_000 + (state == "slow"), began)  # one is running
         await sim["a"].resume("writer")
         await sim.settle(strict=True)
     assert writer.rows == sent

@@ -265,7 +265,7 @@ async def _(scene: Scene) -> None:
     await scene.ref("a").cast(Server.note)
 
 
-@of_a_cast("the mailbox is full, on another node", "MailboxFull", "Refused here", "dead letter there")
+@of_a_cast("the mailbox is full, on another node", "MailboxFull")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), waiting=2)
     await scene.ref().cast(Server.note)

@@ -19,19 +19,17 @@ FULL, ROOMY, BEYOND_BYTES = Load(5, -1), Load(-1, -1), Load(-1, 0)
 
 
 @pytest.mark.parametrize(
-    ("is_local", "is_call", "has_returned", "default", "blocking"),
+    ("is_local", "has_returned", "rejecting", "blocking"),
     [
-        (False, False, True, Rule.EXCEED, Rule.EXCEED),
-        (False, True, True, Rule.EXCEED, Rule.EXCEED),
-        (False, True, False, Rule.REFUSE, Rule.EXCEED_SHARED),
-        (True, False, False, Rule.LET_RUN, Rule.WAIT),
-        (True, True, True, Rule.EXCEED, Rule.WAIT),
-        (True, True, False, Rule.REFUSE, Rule.WAIT),
+        (False, True, Rule.EXCEED, Rule.EXCEED),
+        (False, False, Rule.REFUSE, Rule.EXCEED_SHARED),
+        (True, True, Rule.EXCEED, Rule.WAIT),
+        (True, False, Rule.LET_RUN, Rule.WAIT),
     ],
 )
-def test_the_rule_for_each_message(is_local, is_call, has_returned, default, blocking):
-    rules = [rule_for(policy, is_local=is_local, is_call=is_call, has_returned=has_returned) for policy in Policy]
-    assert rules == [default, blocking, Rule.REFUSE]
+def test_the_rule_for_each_message(is_local, has_returned, rejecting, blocking):
+    rules = [rule_for(policy, is_local=is_local, has_returned=has_returned) for policy in Policy]
+    assert rules == [rejecting, blocking, Rule.REFUSE]
 
 
 def test_calls_share_one_outbox():
