@@ -19,23 +19,18 @@ def begin_setup(ring: GossipRing, name: str) -> None:
 
     def follow(_name: str) -> None:
         others = [member for member in ring.members if member.name != name and not member.is_out]
-        if others and all(SETUP_KEY in member.meta for member in others):
-            ring.departure.resume()
-        else:
-            metadata.set_withdrawn(True)
+        metadata.set_withdrawn(not others or not all(SETUP_KEY in member.meta for member in others), "setup")
 
-    def end(ready: bool) -> None:
-        del metadata.set_ready
+    def end() -> None:
         stop_following()
-        metadata.set_ready(ready)
         metadata.put(SETUP_KEY, None)
-        ring.departure.resume()
+        metadata.set_withdrawn(False, "setup")
 
     metadata.has_services = True  # the setup of another member may wait for a service that this setup registers
     metadata.put(SETUP_KEY, True)
-    metadata.set_withdrawn(True)
+    metadata.set_withdrawn(True, "setup")
     metadata.set_ready(True)
-    metadata.set_ready = end  # type: ignore[method-assign]
+    metadata.end_setup = end
     stop_following = metadata.follow(follow)
     follow("")
 

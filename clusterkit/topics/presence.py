@@ -16,6 +16,7 @@ from clusterkit.core.contexts import contextmanager
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import MessageTooLarge, UsageError
 from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.turns import note_listening
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
 from clusterkit.topics.subscription import LATE_PAUSE
@@ -97,6 +98,7 @@ class PresenceFeed:
     async def next(self) -> PresenceChange | Lagged | None:
         """Wait for the next change, and return None at the end. Raises `UsageError` if another task is waiting."""
         while (change := self.queue.take()) is None and not self.has_ended:
+            note_listening()
             news = asyncio.Event()
             with self.waking(news.set):
                 await news.wait()

@@ -8,10 +8,11 @@ import logging
 from collections.abc import Callable
 from itertools import takewhile
 
+from clusterkit.actors.close_plan import ClosePlan
 from clusterkit.actors.hosting.table import ActorTable
 from clusterkit.actors.running import stop_policy
 from clusterkit.actors.running.process import Process
-from clusterkit.actors.running.stop_policy import Backlog, OvertimeLimits
+from clusterkit.actors.running.stop_policy import Backlog, OvertimeLimits, Progress
 from clusterkit.actors.running.stopping import (
     POLL,
     StopDeadline,
@@ -32,8 +33,9 @@ logger = logging.getLogger("clusterkit.actors")
 class ClosingActors:
     """The actors of one node, as its leave or its close sees them."""
 
-    def __init__(self, table: ActorTable, kernel: Kernel) -> None:
+    def __init__(self, table: ActorTable, kernel: Kernel, plan: ClosePlan) -> None:
         self._table = table
+        self._plan = plan
         self._name = kernel.id.name
         self._timeout = kernel.config.drain_timeout
         self._limit = f"{self._timeout:g} s (Config.drain_timeout)"
@@ -58,15 +60,19 @@ class ClosingActors:
 
     async def finish_queued(self, deadline: float) -> None:
         """Wait while the program's actors, apart from the caller, work off their `Backlog`."""
-        me = self._table.current
-        working = await look_at_working(self._of_program, but=me)
+        working = await self._look()
         backlog = self._backlog = Backlog(working, now(), self._timeout)
         if queued := sum(actor.queued for actor in working):
             logger.info("the actors of %s first handle their %d queued messages", self._name, queued)
 
         while not backlog.is_over(working, now(), deadline):
             await asyncio.sleep(min(POLL, deadline - now()))
-            working = await look_at_working(self._of_program, but=me)
+            working = await self._look()
+
+    async def _look(self) -> list[Progress]:
+        actors = await look_at_working(self._of_program, but=self._table.current)
+        casts = (Progress.of_casts(-number, *describe()) for number, describe in enumerate(self._plan.casts, 1))
+        return actors + [backlog for backlog in casts if backlog.queued]
 
     async def finish_backlog(self, deadline: float) -> None:
         """Wait until the program's actors have no queued messages. A long poll delays this only briefly.
@@ -74,7 +80,7 @@ class ClosingActors:
         The time of `finish_queued` counts too.
         """
         deadline -= self._backlog.duration
-        for process in await self._wait_while(lambda process: process.has_backlog, deadline):
+        for process in await self._wait_while(_has_finite_backlog, deadline):
             text = "actor %s of %s is still busy, with %d queued messages, but the before_leave callbacks must begin"
             logger.warning(text, process.mailbox.shown, self._name, process.mailbox.messages)
         await self.finish_work(min(deadline, now() + stop_policy.CONCURRENT - self._backlog.duration))
@@ -101,7 +107,8 @@ class ClosingActors:
         overtime, tasks = stop_policy.overtime_of_node(self._timeout), Tasks("stop")
         tasks.spawn(self._cut_backlog(deadline - self._backlog.duration, overtime), "backlog")
         try:
-            await stop_in_order(self._of_program, max(deadline, now()), self._limit, overtime)
+            lost = max(0.0, self._timeout - (deadline - now()))  # to hand-overs and to settling
+            await stop_in_order(self._of_program, max(deadline, now()), self._limit, overtime, lost)
         finally:
             await tasks.aclose()
 
@@ -129,3 +136,7 @@ class ClosingActors:
             await stop_in_order(self._of_node, max(deadline, now() + stop_policy.OWN_ACTORS), self._limit)
         else:
             await abort_all(self._table.processes.values(), deadline)
+
+
+def _has_finite_backlog(process: Process) -> bool:
+    return process.has_backlog and not process.progress.is_stalled

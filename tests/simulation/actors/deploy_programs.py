@@ -16,7 +16,8 @@ from clusterkit import CallError, Child, GenServer, Supervisor, call, cast
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
-BOUND = 12.1  # seconds for a stop: the default drain_timeout, the overtime, and the network
+BOUND = 13.1  # seconds for a stop: the default drain_timeout, concurrent handlers, the overtime, and the network
+MAILS = 10.0  # seconds more for a backlog, which is handled first
 DROPPED = re.compile(r"actor (\S+) \(\w+\) of (\S+) did not stop .* dropped: (\d+)\. Handlers still running: (\d+)")
 
 
@@ -202,7 +203,7 @@ class Deploy:
             await self.sim.run(name, self.sim[name].ring.leave())
         began = now()
         await self.sim.stop(name)
-        if now() - began > BOUND:
+        if now() - began > BOUND + (MAILS if self.program.backlog else 0):
             self.outcome.problems.append(f"the stop of {name} took {now() - began:.2f} s")
         if poll is not None:
             (error,) = await asyncio.wait_for(asyncio.gather(poll, return_exceptions=True), 1)

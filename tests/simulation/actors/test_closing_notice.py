@@ -155,9 +155,17 @@ async def test_blocks_that_outlast_the_wait_are_counted_and_the_actors_keep_thei
     assert "2 block(s) of delay_close on a" in caplog.text
 
 
+async def test_a_block_that_a_queued_message_opens_is_awaited():
+    async with SimCluster(1) as sim:
+        await (await sim["a"].start(Model(log := []))).cast(Model.mail, 3, after=1)
+        await sim.stop("a")
+    assert log
+
+
 async def test_a_block_that_is_entered_after_the_wait_delays_nothing(caplog):
     async with SimCluster(1) as sim:
-        await (await sim["a"].start(Model([]))).cast(Model.mail, 60, after=1)
+        await (await sim["a"].start(Model([]))).cast(Model.mail, 60, after=13)
+        await asyncio.sleep(12)  # so the handler looks endless
         assert await timed(sim.stop("a")) < 1.1
     assert "1 block(s) of delay_close on a began too late" in caplog.text
 

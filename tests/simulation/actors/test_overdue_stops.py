@@ -71,7 +71,7 @@ async def start(way, sim, make):
     tree = await node.start(Tree(Child(partial(Tree, child)) if way == "nested" else child))
     if way == "stop_child":
         return partial(tree.with_(timeout=60).call, Tree.stop_child, "w"), 5
-    return (partial(sim.stop, "b") if way == "supervised close" else partial(node.stop, tree)), 5
+    return (partial(sim.stop, "b"), 6) if way == "supervised close" else (partial(node.stop, tree), 5)
 
 
 async def timed(work):
@@ -103,6 +103,7 @@ async def test_a_backlog_is_counted_in_the_log_and_terminate_runs(way, cls, each
     log = []
     async with SimCluster(2) as sim:
         stop, seconds = await start(way, sim, partial(cls, log))
+        seconds = 10 if "close" in way else seconds  # a closing node handles a backlog before it stops supervisors
         for _ in range(400):
             await sim["b"].ref(cls, "w").cast(cls.work, each)
         assert await timed(stop()) <= seconds + 2
@@ -288,16 +289,16 @@ async def test_an_actor_that_a_draining_handler_starts_stops_before_the_earlier_
     log = []
 
     class Starter(Worker):
-        @cast
+        @call(concurrent=True, timeout=60)  # so the node waits for it only briefly
         async def begin(self):
-            await asyncio.sleep(3)
+            await asyncio.sleep(4)
             (late,) = await asyncio.gather(self.node.start(Worker(log, "late")))
             await late.cast(Worker.work, 1, "sink")
 
     async with SimCluster(2) as sim:
         await sim["b"].start(Worker(log, "sink"), name="sink")
-        await (await sim["b"].start(Starter(log, "starter"))).cast(Starter.begin)
-        await sim.stop("b")
+        starter = await sim["b"].start(Starter(log, "starter"))
+        await asyncio.gather(starter.call(Starter.begin), sim.stop("b"))
     assert log == ["starter shutdown", "result", "done", "late shutdown", "sink shutdown"]
 
 

@@ -1,13 +1,14 @@
 """A node that leaves or closes stops being chosen, and lets its program hand over. Snapshots of the hash ring."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import asdict
 
 import pytest
 
-from clusterkit import EmptyRing, GenServer, NoOffer, RingChanged, UsageError, call, cast, job
+from clusterkit import EmptyRing, GenServer, NoOffer, NotHandedOver, RingChanged, UsageError, call, cast, job
 from clusterkit.runtime import now
-from clusterkit.testing import SimCluster
+from clusterkit.testing import Conditions, SimCluster
 
 pytestmark = pytest.mark.simulation
 KEYS = [str(number) for number in range(200)]
@@ -71,7 +72,8 @@ async def test_a_callback_that_fails_or_hangs_is_logged_and_harms_no_other(how, 
         for callback in (fails, hangs, works):
             sim["b"].ring.before_leave(callback)
         began = now()
-        await sim.run("b", DEPARTURES[how](sim["b"]))
+        with pytest.raises(NotHandedOver, match=r"fails raised OSError.*hangs") if how == "leave" else nullcontext():
+            await sim.run("b", DEPARTURES[how](sim["b"]))
         assert 10 <= now() - began < 11
     assert done
     assert "fails of b failed" in caplog.text
@@ -125,8 +127,83 @@ async def test_the_timeout_of_a_leave_limits_the_callbacks():
     async with SimCluster(2) as sim:
         sim["b"].ring.before_leave(asyncio.Event().wait)
         began = now()
-        await sim["b"].ring.leave(timeout=1)
+        with pytest.raises(NotHandedOver):
+            await sim["b"].ring.leave(timeout=1)
         assert 1 <= now() - began < 2
+        await sim.settle(strict=True)
+        assert owners(sim["a"].ring) == {"a", "b"}
+        await sim["b"].ring.leave(timeout=0)
+        assert not sim["b"].ring.id
+
+
+@pytest.mark.parametrize("other", ["has left", "is cut off", "has crashed", "is not ready"])
+async def test_a_node_leaves_with_its_rows_if_no_member_could_take_them(other):
+    async with SimCluster(2) as sim:
+        sim["b"].ring.before_leave(asyncio.Event().wait)
+        await sim["b"].store("rows", copies=1).put_many(dict.fromkeys(KEYS, 1))
+        match other:
+            case "has left":
+                await sim.stop("a")
+            case "is cut off":
+                sim.partition("a", "b")
+            case "has crashed":
+                sim.crash("a")
+            case "is not ready":
+                sim["a"].ring.set_ready(False)
+        await sim["b"].ring.leave()
+        assert not sim["b"].ring.id
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+async def test_a_leave_whose_store_has_not_moved_fails_and_loses_nothing(is_durable, tmp_path, caplog):
+    async with SimCluster(2, conditions=Conditions(latency=0.1), state_dir=tmp_path if is_durable else None) as sim:
+        rows = sim["a"].store("rows", copies=1).with_(timeout=60)
+        await rows.put_many(dict.fromkeys(KEYS, 1))
+        await asyncio.sleep(10)
+        with pytest.raises(NotHandedOver, match="partitions of the store"):
+            await sim["b"].ring.leave(timeout=0.7)
+        assert await rows.get_many(KEYS) == dict.fromkeys(KEYS, 1)
+        await sim["b"].ring.leave()
+        await sim.stop("b")
+        assert await rows.get_many(KEYS) == dict.fromkeys(KEYS, 1)
+    assert "without having handed over" not in caplog.text
+
+
+class Counter(GenServer):
+    count: int = 0
+
+    @cast
+    async def add(self, pause: float) -> None:
+        self.count += await asyncio.sleep(pause, 1)
+
+    @call(timeout=60)
+    async def read(self, pause: float = 0) -> int:
+        return await asyncio.sleep(pause, self.count)
+
+
+async def with_counters(node):
+    node.actors(Counter)
+
+
+async def test_a_leave_waits_for_its_casts_to_actors_by_key(caplog):
+    async with SimCluster(3, app=with_counters) as sim:
+        for number in range(60):
+            await sim["c"].actors(Counter)[KEYS[number % 3]].add(0.3)
+        await sim["c"].ring.leave()
+        assert [await sim["a"].actors(Counter)[key].read() for key in KEYS[:3]] == [20] * 3
+    assert not caplog.text
+
+
+async def test_a_leave_fails_while_an_actor_by_key_cannot_move():
+    async with SimCluster(2, app=with_counters) as sim:
+        counters = sim["a"].actors(Counter)
+        key = next(key for key in KEYS if counters.owner(key).name == "b")
+        reading = asyncio.create_task(counters[key].read(15))
+        await asyncio.sleep(1)
+        with pytest.raises(NotHandedOver, match="1 actors by key"):
+            await sim["b"].ring.leave()
+        assert await reading == 0
+        await sim["b"].ring.leave()
 
 
 async def test_a_close_without_draining_runs_no_callback_and_a_callback_must_be_callable():

@@ -9,7 +9,6 @@ from clusterkit.gossip.protocol.events import Effects
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.protocol.messages import Invite
 from clusterkit.gossip.protocol.reported import ReportedMembers
-from clusterkit.runtime import now
 from clusterkit.testing import simulate
 from tests.simulation.membership.verb_programs import Program
 from tests.support.encryption import encryption_required
@@ -28,7 +27,6 @@ def forget_absent_seeds(membership, name, message, receive=Membership._receive_a
 
 
 async def stop_halfway(ring, timeout):
-    await ring._metadata.hand_over(now() + timeout)
     await ring._part(timeout)
 
 
