@@ -394,7 +394,7 @@ async def test_seeds_and_names_are_checked(start_node: NodeFactory) -> None:
         node.ref(Counter, "x").with_(timeout=0)
 
 
-async def test_leaving_the_block_drains_unless_an_exception_is_raised() -> None:
+async def test_leaving_the_block_drains_unless_the_node_was_closed_without_draining() -> None:
     async with Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK) as a:
         await a.ring.join("test")
         counter = Counter()
@@ -405,15 +405,11 @@ async def test_leaving_the_block_drains_unless_an_exception_is_raised() -> None:
                 await b.ref(Counter, "counter", on="a").cast(Counter.note, number)
         await eventually(lambda: counter.seen == list(range(1000)))  # all flushed before the goodbye
         assert names(a) == ["a"]
-        with pytest.raises(RuntimeError, match="mine"):
-            async with Node("c@127.0.0.1:0", cookie=COOKIE) as c:
-                await c.start(counter2 := Counter(), name="counter")
-                stuck = asyncio.create_task(c.ref(Counter, "counter").call(Counter.wait))
-                await eventually(
-                    lambda: counter2._clusterkit_process is not None and counter2._clusterkit_process.current
-                )
-                async with asyncio.timeout(30):
-                    raise RuntimeError("mine")
+        async with Node("c@127.0.0.1:0", cookie=COOKIE) as c:
+            await c.start(counter2 := Counter(), name="counter")
+            stuck = asyncio.create_task(c.ref(Counter, "counter").call(Counter.wait))
+            await eventually(lambda: counter2._clusterkit_process is not None and counter2._clusterkit_process.current)
+            await c.aclose(drain=False)
         with pytest.raises(ServerDown) as caught:
             await stuck
         assert caught.value.executed == "maybe"

@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 from clusterkit import DeadLetter, GenServer, Ref, Refused, ServerDown, call, deadline
+from clusterkit.actors.close_plan import Stage
 from clusterkit.errors import ClusterError
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import now
@@ -43,10 +44,16 @@ async def _(scene: Scene) -> None:
     await scene.ref().call(Server.hold)
 
 
+async def stop_slowly(scene: Scene) -> None:
+    """Let b stop its actors, and then stay open for a few seconds."""
+    scene.sim["b"].close_plan.add(Stage.AFTER_PROGRAM, lambda: asyncio.sleep(3))
+    await scene.beside(scene.sim.stop("b"))
+    await asyncio.sleep(0.5)
+
+
 @of_a_call("the node is closing", "NodeDown", "no", reason="leaving")
 async def _(scene: Scene) -> None:
-    await scene.busy(scene.ref(), seconds=3)
-    await scene.beside(scene.sim.stop("b"))
+    await stop_slowly(scene)
     await scene.ref().call(Server.hold)
 
 
@@ -253,9 +260,7 @@ async def _(scene: Scene) -> None:
 
 @of_a_cast("the other node is closing, and the actor has ended", None, "Refused here", "dead letter there")
 async def _(scene: Scene) -> None:
-    await scene.busy(scene.ref(), seconds=3)
-    await scene.beside(scene.sim.stop("b"))
-    await asyncio.sleep(2.1)  # until then all its actors keep running for the busy one
+    await stop_slowly(scene)
     await scene.ref(name="drops").cast(Server.note)
 
 
