@@ -7,10 +7,8 @@ While all members run their setups, none is withdrawn. No member could take thei
 itself for the owner of every key.
 """
 
+from clusterkit.gossip.members import SETUP_KEY
 from clusterkit.gossip.ring import GossipRing
-
-SETUP_KEY = "clusterkit.setup"
-"""The metadata key of a member whose setup is running."""
 
 
 def begin_setup(ring: GossipRing, name: str) -> None:
