@@ -85,9 +85,24 @@ class ClosingActors:
             logger.warning(text, process.mailbox.shown, self._name, process.mailbox.messages)
         await self.finish_work(min(deadline, now() + stop_policy.CONCURRENT - self._backlog.duration))
 
-    async def finish_work(self, deadline: float) -> None:
-        """Wait until the program's actors have finished all their messages, except the actor that calls this."""
+    async def finish_accepted(self, deadline: float) -> list[str]:
+        """Wait for the queued messages that `finish_queued` has left, and name the actors that still have some."""
+        late = await self._wait_while(
+            lambda process: bool(process.mailbox.messages) and self._is_late(process), deadline
+        )
+        return [f"its actor {process.mailbox.shown}" for process in late]
+
+    async def finish_work(self, deadline: float, latest: float = 0.0) -> None:
+        """Wait until the program's actors have finished all their messages, except the actor that calls this.
+
+        The messages that they had accepted before `finish_queued` have until ``latest``.
+        """
         await self._wait_while(lambda process: process.has_work, deadline)
+        await self._wait_while(self._is_late, latest)
+
+    def _is_late(self, process: Process) -> bool:
+        """Return whether an actor still works on what it had accepted before `finish_queued`."""
+        return process.has_work and not process.progress.is_stalled and self._backlog.remains(process.progress)
 
     async def _wait_while(self, is_busy: Callable[[Process], bool], deadline: float) -> list[Process]:
         """Wait while an actor of the program is busy, apart from the caller. Return the actors that are still busy."""
@@ -118,15 +133,11 @@ class ClosingActors:
         The wait for that work has moved the deadline of the stop, so that each ``terminate`` keeps its time. The work
         itself must not get its time twice.
         """
-
-        def is_late(process: Process) -> bool:
-            return process.has_work and self._backlog.remains(process.progress)
-
         await asyncio.sleep(deadline - now())
         late = list(in_stop_order(self._of_program()))
-        while late := [process for process in late if is_late(process)]:
+        while late := [process for process in late if self._is_late(process)]:
             waiting = (process for process in in_stop_order(self._of_program()) if not process.is_stopping_owned)
-            due = list(takewhile(is_late, waiting))[::-1]
+            due = list(takewhile(self._is_late, waiting))[::-1]
             await StopDeadline(due.copy, now(), self._limit, limits=overtime).enforce()
             await asyncio.sleep(POLL)
 

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import GenServer, Node, NodeDown, cast
+from clusterkit import GenServer, Node, NodeDown, NotHandedOver, cast
 from tests.integration.children.child_app import Room, Witness, Worker, close_slowly, save_at_close, serve, serve_rooms
 from tests.integration.children.family import WAIT, failures, names, started_processes, worker_on
 from tests.support.nodes import QUICK, eventually
@@ -73,6 +73,12 @@ async def test_children_close_before_a_leave_and_do_not_return_with_a_join(start
     parent = await start_node("a", config=PATIENT)
     other = await start_node("b", seeds=(parent,))
     children = await parent.start_processes(serve, 1)
+    remove = parent.ring.before_leave(lambda: 1 / 0)
+    with pytest.raises(NotHandedOver):
+        await parent.ring.leave(WAIT)
+    assert len(children.nodes) == 1
+    remove()
+    caplog.clear()
     await parent.ring.leave(WAIT)
     assert (children.nodes, started_processes()) == ([], [])
     await eventually(lambda: names(other) == {"b"})

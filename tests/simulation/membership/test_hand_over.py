@@ -1,12 +1,12 @@
 """A node that leaves or closes stops being chosen, and lets its program hand over. Snapshots of the hash ring."""
 
 import asyncio
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import asdict
 
 import pytest
 
-from clusterkit import EmptyRing, GenServer, NoOffer, NotHandedOver, RingChanged, UsageError, call, cast, job
+from clusterkit import CallError, EmptyRing, GenServer, NoOffer, NotHandedOver, RingChanged, UsageError, call, cast, job
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster
 
@@ -97,6 +97,11 @@ async def test_the_callback_follows_the_accepted_writes_or_the_log_says_that_it_
         for _ in range(writes):
             await shard.cast(Shard.put)
         began = now()
+        if (how, writes) == ("leave", 500):
+            with pytest.raises(NotHandedOver):
+                await sim["b"].ring.leave()
+            assert not seen
+            return
         await sim.run("b", DEPARTURES[how](sim["b"]))
         assert now() - began <= 12.1
     assert (seen == [writes]) == (writes == 50) == ("actor shard of b is still busy" not in caplog.text)
@@ -327,3 +332,55 @@ async def test_each_event_has_the_rings_before_and_after_it():
     assert hash(left) == hash(RingChanged(left.moved))
     assert repr(left) == f"RingChanged(moved={left.moved})"
     assert RingChanged.__match_args__ == ("moved",)
+
+
+class Slow(GenServer):
+    def __init__(self):
+        self.handled = 0
+
+    @call(timeout=60)
+    async def work(self, seconds: float) -> None:
+        self.handled += await asyncio.sleep(seconds, 1)
+
+    @call(concurrent=True, timeout=60)
+    async def wait(self, seconds: float) -> str:
+        return await asyncio.sleep(seconds, "done")
+
+
+async def test_a_leave_fails_before_its_callbacks_while_accepted_messages_are_queued():
+    seen = []
+    async with SimCluster(2) as sim:
+        slow = await sim["b"].start(actor := Slow(), name="slow")
+        sim["b"].ring.before_leave(lambda: seen.append(actor.handled))
+        calls = asyncio.gather(*(slow.call(Slow.work, 0.5) for _ in range(30)))
+        await asyncio.sleep(0.1)
+        with pytest.raises(NotHandedOver, match="slow still had queued messages"):
+            await sim["b"].ring.leave()
+        await sim["b"].ring.leave()
+        await calls
+    assert seen == [30]
+
+
+@pytest.mark.parametrize("how", DEPARTURES)
+async def test_a_slow_concurrent_call_gets_its_reply(how):
+    async with SimCluster(2) as sim:
+        await sim["b"].start(Slow(), name="slow")
+        waiting = asyncio.create_task(sim["a"].ref(Slow, "slow", on="b").call(Slow.wait, 7))
+        await asyncio.sleep(0.1)
+        await sim.run("b", DEPARTURES[how](sim["b"]))
+        assert await waiting == "done"
+
+
+async def test_steady_callers_prolong_a_close_only_by_the_calls_that_it_finds():
+    async def keep_calling():
+        with suppress(CallError):
+            while True:
+                await sim["a"].ref(Slow, "slow", on="b").call(Slow.work, 2)
+
+    async with SimCluster(2) as sim:
+        await sim["b"].start(actor := Slow(), name="slow")
+        callers = asyncio.gather(keep_calling(), keep_calling())
+        await asyncio.sleep(1)
+        await sim.stop("b")
+        await callers
+    assert actor.handled <= 4
