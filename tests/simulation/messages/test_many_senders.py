@@ -95,16 +95,30 @@ async def test_a_slow_actor_refuses_a_burst_without_delay(way):
         assert await ref.call("rows") == list(range(21))
 
 
-async def test_a_line_that_an_actor_serves_too_slowly_stops_growing(monkeypatch):
+@pytest.mark.parametrize("kind", [Log, Yielding])
+async def test_a_line_that_an_actor_serves_too_slowly_stops_growing(kind, monkeypatch):
     monkeypatch.setattr("clusterkit.kernel.mailbox._LONG_WAIT", -1)  # virtual time stands still while the loop is busy
     async with SimCluster(1, config=SMALL) as sim:
-        ref, casts = await sim["a"].start(Yielding(), name="log"), []
+        ref, casts = await sim["a"].start(kind(), name="log"), []
         for _ in range(200):
-            casts += [asyncio.ensure_future(ref.cast(Log.add, 0)) for _ in range(5)]
+            casts += [asyncio.ensure_future(ref.cast(Log.add, 0)) for _ in range(30)]
             await asyncio.sleep(0)
-            assert sim["a"].kernel.find("log").lined_up < 50
+            assert sim["a"].kernel.find("log").lined_up < 100
         results = await asyncio.gather(*casts, return_exceptions=True)
         assert len(await ref.call("rows")) == results.count(None) > 150
+
+
+@pytest.mark.parametrize("kind", [Log, Yielding])
+async def test_senders_in_loops_return_to_a_line_that_has_stopped_growing(kind, monkeypatch):
+    async def feed(name):
+        for _ in range(3):
+            await ref.cast(Log.add, name)
+
+    monkeypatch.setattr("clusterkit.kernel.mailbox._LONG_WAIT", -1)
+    async with SimCluster(1, config=SMALL) as sim:
+        ref = await sim["a"].start(kind())
+        await asyncio.gather(*map(feed, range(200)))
+        assert len(await ref.call("rows")) == 600
 
 
 @pytest.mark.parametrize("iterations", range(1, 8))
