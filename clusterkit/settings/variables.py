@@ -26,7 +26,6 @@ _OF_OTHERS = (  # read by lower layers or by commands that connect to a node, or
 KNOWN = frozenset(
     {*VARIABLES.values(), *(PREFIX + name for name in (*_IN_FILE.values(), "COOKIE", "CONFIG", *_OF_OTHERS))}
 )
-_NO_REJOIN = "is no longer a setting, because a member always joins again after an automatic removal: delete it"
 
 entries_of_command: set[str] = set()
 """The entries of the file that the command of this process has read as its own options."""
@@ -45,7 +44,7 @@ class Variables:
             name.removeprefix(PREFIX): (environ[name], name) for name in KNOWN if environ.get(name, "").strip()
         }
         if environ.get("CLUSTERKIT_REJOIN", "").strip():
-            raise ConfigError(f"CLUSTERKIT_REJOIN {_NO_REJOIN}")
+            self._add_entry("rejoin", "", "CLUSTERKIT_REJOIN")  # which refuses it
         self.file: SettingsFile | None = None
         """The fields of `Config` in the file."""
         if path := self.get("CONFIG"):
@@ -59,7 +58,10 @@ class Variables:
         if name in entries_of_command:
             return
         if name == "rejoin":
-            raise ConfigError(f"{origin} {_NO_REJOIN}")
+            raise ConfigError(
+                f"{origin} is no longer a setting, because a member always joins again after an automatic removal: "
+                "delete it"
+            )
         if name not in _IN_FILE:
             warn_of_settings(
                 f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command"
