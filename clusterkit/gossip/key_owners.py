@@ -19,6 +19,7 @@ from clusterkit.gossip.members import (
     MemberUp,
     MemberUpdated,
     RingChanged,
+    is_starting,
 )
 from clusterkit.gossip.ring_events import RingEvent
 from clusterkit.hashring.ring import HashRing
@@ -33,8 +34,9 @@ _MANY = 16  # above this many changes the ring is rebuilt, because each single c
 class KeyOwners:
     """The owners of keys; ``member`` returns a member by name.
 
-    ``last_resort`` returns the node that owns all keys if no member is available, or None. ``removal`` returns why
-    this node knows no owners, or an empty text.
+    ``last_resort`` returns the owners if no member is available, given the members that are in their setups.
+    ``removal`` returns why this node knows no owners, or an empty text. While ``counts_starting`` returns true, members
+    in their setups count as available.
 
     Changes are only recorded; the tokens of new members are computed at the next lookup.
     """
@@ -42,8 +44,9 @@ class KeyOwners:
     def __init__(
         self,
         member: Callable[[str], Member | None],
-        last_resort: Callable[[], NodeId | None] = lambda: None,
+        last_resort: Callable[[list[NodeId]], list[NodeId]] = lambda _: [],
         removal: Callable[[], str] = str,
+        counts_starting: Callable[[], bool] = bool,
     ) -> None:
         self._hashes: HashRing[NodeId] = HashRing()  # up to date except for the names in `_changed`
         self._noted = self._hashes  # the owners at the last `note`
@@ -51,6 +54,7 @@ class KeyOwners:
         self._member = member
         self._last_resort = last_resort
         self._removal = removal
+        self._counts_starting = counts_starting
 
     def follow(self, name: str) -> None:
         """Record that a member changed."""
@@ -134,15 +138,17 @@ class KeyOwners:
         return self._usable(self.hashes.walk(key))
 
     def _usable(self, nodes: Iterable[NodeId]) -> Iterator[NodeId]:
-        """Yield the available nodes among ``nodes``. If there are none, yield the node that ``last_resort`` returns."""
-        is_found = False
+        """Yield the available nodes among ``nodes``. If there are none, yield those that ``last_resort`` returns."""
+        is_found, starting = False, []
         for node in nodes:
             member = self._member(node.name)
-            if member is not None and member.available:
+            if member is not None and (member.available or (is_starting(member) and self._counts_starting())):
                 is_found = True
                 yield node
-        if not is_found and (last := self._last_resort()) is not None:
-            yield last
+            elif member is not None and is_starting(member):
+                starting.append(node)
+        if not is_found:
+            yield from self._last_resort(starting)
 
 
 class KeyMoves:

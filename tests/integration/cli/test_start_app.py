@@ -79,6 +79,8 @@ async def test_a_node_gets_keys_when_its_app_has_loaded(tmp_path, app):
             while not old.ring.member("new").available:
                 await asyncio.sleep(0.02)
         assert old.ring.snapshot(alive=True).weights == {"old": 1, "new": 3}
+        process.terminate()
+        assert (b"the_app:endless has not returned" in await process.stdout.read()) == (app == "endless")
 
 
 @pytest.mark.parametrize(

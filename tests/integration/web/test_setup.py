@@ -58,7 +58,8 @@ def lifespan_with(group, setup, **settings):
 @pytest.mark.parametrize("settings", [{}, {"environ": os.environ, "ready": True}], ids=["shared", "private"])
 async def test_a_lifespan_gets_keys_after_its_setup(group, settings):
     async def setup(node):
-        assert await owners(other) == await owners(node) == {other.id.name}
+        assert await owners(other) == {other.id.name}
+        assert await owners(node) == {other.id.name, node.id.name}
 
     async with Node(group) as other, lifespan_with(group, setup, **settings):
         await until_owners(other, 2)
@@ -102,8 +103,7 @@ async def test_members_that_all_run_their_setups_agree_on_the_owners(group):
     async def slow(node):
         await agree(node)
         await first_done.wait()
-        await until_owners(node, 1)
-        seen.append(await owners(node) == {member.name for member in node.ring.nodes} - {node.id.name})
+        seen.append(await owners(node) == {member.name for member in node.ring.nodes})
         await both.wait()
 
     async def run(setup):
