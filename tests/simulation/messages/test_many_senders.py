@@ -98,7 +98,7 @@ async def test_a_slow_actor_refuses_a_burst_without_delay(way):
 @pytest.mark.parametrize("kind", [Log, Yielding])
 async def test_a_line_that_an_actor_serves_too_slowly_stops_growing(kind, monkeypatch):
     monkeypatch.setattr("clusterkit.kernel.mailbox._LONG_WAIT", -1)  # virtual time stands still while the loop is busy
-    async with SimCluster(1, config=SMALL) as sim:
+    async with SimCluster(1, config=Config(mailbox=5)) as sim:  # a `Log` empties it in every iteration
         ref, casts = await sim["a"].start(kind(), name="log"), []
         for _ in range(200):
             casts += [asyncio.ensure_future(ref.cast(Log.add, 0)) for _ in range(30)]
