@@ -1,8 +1,9 @@
 """No `trim` gives a wrong order: replicas run a history, each beside a twin that is never trimmed.
 
 Every pair of versions compares as their twins do, or is concurrent. A clock that calls everything concurrent would pass
-that, so the law also demands progress: trimmed clocks stay bounded, a write comes after all that it has read, and
-replicas that only merge and trim become equal.
+that, so the law also demands progress: trimmed clocks stay bounded, a write comes after all that it has read,
+replicas that only merge and trim become equal, a follower sees each write as newer, and a replica that never trims
+stops growing when the writes stop.
 """
 
 import json
@@ -114,6 +115,31 @@ class History:
                 return
         self.broken.append("the replicas never become equal")
 
+    def follow(self) -> None:
+        """Let one replica write under ever new names, and another only receive. Both trim with the same bounds."""
+
+        def trim(clock: VectorClock, size: int) -> VectorClock:
+            return clock.trim(self.time + 100, lower_bound=size, upper_bound=size, young_bound=0).clock
+
+        writer = follower = self.replicas[0].clock
+        for number in range(20):
+            # The writer drops its entries in one or two steps, which may be a conflict. The next write must be none.
+            writer = writer.increment(f"visitor {number}", self.time + 10 + number)
+            writer = trim(trim(writer, self.chance.choice((2, 3))), 2).increment(f"visitor {number}")
+            follower = trim(follower.merge(writer), 2)
+            if follower.compare(writer.increment(f"visitor {number}")) is not Causality.BEFORE:
+                self.broken.append(f"the follower {follower} still conflicts with {writer}")
+
+    def idle(self) -> None:
+        """Let a replica that trims exchange its clock with one that never does, without any write."""
+        trimming, keeping, sizes = self.replicas[0].clock, self.replicas[-1].clock, []
+        for _ in range(6):
+            trimming = trimming.merge(keeping).trim(self.time + 3, lower_bound=1, upper_bound=1, young_bound=0).clock
+            keeping = keeping.merge(trimming)
+            sizes.append(len(keeping.to_dict()))
+        if sizes[-1] > sizes[1]:  # the first round brings it what only the other had trimmed
+            self.broken.append(f"a replica that never trims keeps growing: {sizes}")
+
 
 def violations(seed: int) -> list[str]:
     history = History(seed)
@@ -121,6 +147,8 @@ def violations(seed: int) -> list[str]:
         history.step()
     history.compare_all()
     history.converge()
+    history.follow()
+    history.idle()
     return history.broken
 
 
@@ -185,6 +213,10 @@ def every_trim_makes_a_new_digest(plants):
     plants.setattr(vector, "_MAX_DIGESTS", 1)
 
 
+def a_repeated_trim_makes_a_new_digest(plants):
+    plants.setattr(vector, "next", lambda _known, new: new, raising=False)
+
+
 @pytest.mark.parametrize(
     ("plant", "rule"),
     [
@@ -194,6 +226,8 @@ def every_trim_makes_a_new_digest(plants):
         (more_entries_count_as_more_events, "wrong order"),
         (old_digests_stay, "exceeds its bounds"),
         (every_trim_makes_a_new_digest, "never become equal"),
+        (a_repeated_trim_makes_a_new_digest, "still conflicts"),
+        (a_repeated_trim_makes_a_new_digest, "keeps growing"),
     ],
 )
 def test_a_planted_fault_is_found(plant, rule, plants):
