@@ -187,13 +187,26 @@ async def test_a_call_to_a_running_node_that_was_just_inserted_waits_for_its_lin
         assert await sim.run("a", sim["a"].ref(Counter, "counter", on="b").proxy.add()) == 1
 
 
-async def test_members_from_the_state_directory_make_no_quorum(tmp_path):
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_converged_waits_for_an_inserted_node_only_if_it_runs(is_running):
+    async with SimCluster(["a"]) as sim:
+        ring = sim["a"].ring
+        await sim.start("b", seeds=[])
+        address = f"b@{sim.address('b')}"
+        if not is_running:
+            await sim.stop("b")
+        await ring.insert(address)
+        await sim.run("a", ring.converged())
+        assert [node.name for node in ring.alive] == (["a", "b"] if is_running else ["a"])
+
+
+async def test_members_from_the_state_directory_are_not_alive_and_make_no_quorum(tmp_path):
     async with SimCluster(3, state_dir=tmp_path) as sim:
         await asyncio.sleep(2)
         sim.partition(["a", "b"], ["c"])
         sim.crash("c")
         await sim.start("c", seeds=[])
-        assert (len(sim["c"].ring), sim["c"].ring.quorum()) == (3, False)
+        assert (len(sim["c"].ring), sim["c"].ring.quorum(), sim["c"].ring.alive) == (3, False, [sim["c"].id])
         sim.heal()
         await asyncio.sleep(15)
-        assert sim["c"].ring.quorum(3)
+        assert (sim["c"].ring.quorum(3), len(sim["c"].ring.alive)) == (True, 3)

@@ -61,6 +61,23 @@ async def test_a_publisher_that_ends_during_a_silence_causes_one_lagged_on_its_t
         assert await unread(prices) == ["next"]
 
 
+@pytest.mark.parametrize("is_frozen_at_the_end", [False, True])
+async def test_a_subscriber_that_was_frozen_cannot_vouch_for_the_link_of_a_killed_publisher(is_frozen_at_the_end):
+    async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("prices").subscribe() as prices:
+        await sim["b"].topic("prices").publish("seen")
+        sim.pause("a")
+        await asyncio.sleep(20)
+        sim["b"].topic("prices").publish_nowait("late")
+        if not is_frozen_at_the_end:
+            sim.resume("a")
+            await asyncio.sleep(20)
+        sim.crash("b", reset=True)
+        if is_frozen_at_the_end:
+            await asyncio.sleep(2)
+            sim.resume("a")
+        assert await unread(prices) == ["seen", *(GAP if is_frozen_at_the_end else ["late"])]
+
+
 @pytest.mark.parametrize("end", ["reboot", "removal"])
 async def test_a_power_failure_causes_a_lagged_once_the_publisher_is_known_to_have_ended(end):
     async with SimCluster(3, config=CONFIG) as sim, sim["a"].topic("prices").subscribe() as prices:

@@ -325,6 +325,7 @@ async def test_an_heir_that_meets_a_subscriber_later_reports_only_what_was_misse
     async with SimCluster(3, config=CONFIG) as sim, sim["c"].topic("news").subscribe() as news:
         await asyncio.sleep(3)
         await sim["a"].topic("news").publish("seen")
+        sim["c"].topic.peers.by_name["a"].published.times.clear()  # or c would itself report the end of a
         sim.pause("c")
         await asyncio.sleep(12)
         await sim.start("d", seeds=["a"])
