@@ -37,11 +37,10 @@ def test_threads_can_start_owned_actors():
         assert log == ["owner", "of the blocking API", "of a handler"]
 
 
-async def test_a_close_after_an_exception_gives_owned_actors_no_extra_time():
-    with pytest.raises(ZeroDivisionError):
-        async with Node("shop", config=QUICK) as node:
-            await node.start(owner := Part([], "hangs"))
-            await node.start(Part(log := [], "owned"), owner=owner)
-            raise ZeroDivisionError
+async def test_a_close_without_draining_gives_owned_actors_no_extra_time():
+    async with Node("shop", config=QUICK) as node:
+        await node.start(owner := Part([], "hangs"))
+        await node.start(Part(log := [], "owned"), owner=owner)
+        await node.aclose(drain=False)
     assert log == []
     assert not [info for info in node.inspect() if info.kind == "Part"]
