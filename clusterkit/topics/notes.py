@@ -12,7 +12,7 @@ A publisher that ends while it is cut off or silent hands its notes to nobody. S
 which a peer's messages have arrived, and sends a `Lagged` on those once the peer has *ended*: it has restarted, is no
 longer a member, or its address refuses a dial. Silence alone is no end, because the outbox survives a network split.
 There is no such `Lagged` if the peer's notes have arrived, or if it has crashed on a healthy link. Then its connection
-ends while it is not suspect, and the next dial shows at once that it has ended. A node that has just stalled cannot
+ends while it is not suspect, and the next dial soon shows that it has ended. A node that has just stalled cannot
 tell whether the link was healthy: the peer may have marked it down, and kept its messages in the outbox.
 """
 
