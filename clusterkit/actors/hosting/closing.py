@@ -39,7 +39,7 @@ class ClosingActors:
         self._name = kernel.id.name
         self._timeout = kernel.config.drain_timeout
         self._limit = f"{self._timeout:g} s (Config.drain_timeout)"
-        self._backlog = Backlog([], now(), self._timeout)  # of the last `finish_queued`
+        self.backlog = Backlog([], now(), self._timeout)  # of the last `finish_queued`
 
     def _of_program(self) -> list[Process]:
         return [process for process in self._table.processes.values() if process.parent is None and not is_own(process)]
@@ -61,7 +61,7 @@ class ClosingActors:
     async def finish_queued(self, deadline: float) -> None:
         """Wait while the program's actors, apart from the caller, work off their `Backlog`."""
         working = await self._look()
-        backlog = self._backlog = Backlog(working, now(), self._timeout)
+        backlog = self.backlog = Backlog(working, now(), self._timeout)
         if queued := sum(actor.queued for actor in working):
             logger.info("the actors of %s first handle their %d queued messages", self._name, queued)
 
@@ -79,11 +79,11 @@ class ClosingActors:
 
         The time of `finish_queued` counts too.
         """
-        deadline -= self._backlog.duration
+        deadline -= self.backlog.duration
         for process in await self._wait_while(_has_finite_backlog, deadline):
             text = "actor %s of %s is still busy, with %d queued messages, but the before_leave callbacks must begin"
             logger.warning(text, process.mailbox.shown, self._name, process.mailbox.messages)
-        await self.finish_work(min(deadline, now() + stop_policy.CONCURRENT - self._backlog.duration))
+        await self.finish_work(min(deadline, now() + stop_policy.CONCURRENT - self.backlog.duration))
 
     async def finish_accepted(self, deadline: float) -> list[str]:
         """Wait for the queued messages that `finish_queued` has left, and name the actors that still have some."""
@@ -102,7 +102,7 @@ class ClosingActors:
 
     def _is_late(self, process: Process) -> bool:
         """Return whether an actor still works on what it had accepted before `finish_queued`."""
-        return process.has_work and not process.progress.is_stalled and self._backlog.remains(process.progress)
+        return process.has_work and not process.progress.is_stalled and self.backlog.remains(process.progress)
 
     async def _wait_while(self, is_busy: Callable[[Process], bool], deadline: float) -> list[Process]:
         """Wait while an actor of the program is busy, apart from the caller. Return the actors that are still busy."""
@@ -118,11 +118,11 @@ class ClosingActors:
 
     async def drain_program(self, deadline: float) -> None:
         """Drain and stop the actors that the program has started, when the node closes normally."""
-        await settle(self._of_program, deadline, self._backlog.time_to_settle)
+        await settle(self._of_program, deadline, self.backlog.time_to_settle)
         overtime, tasks = stop_policy.overtime_of_node(self._timeout), Tasks("stop")
-        tasks.spawn(self._cut_backlog(deadline - self._backlog.duration, overtime), "backlog")
+        tasks.spawn(self._cut_backlog(deadline - self.backlog.worked, overtime), "backlog")
         try:
-            lost = max(0.0, self._timeout - (deadline - now()))  # to hand-overs and to settling
+            lost = max(0.0, self._timeout - (deadline - now()))  # to waits and hand-overs
             await stop_in_order(self._of_program, max(deadline, now()), self._limit, overtime, lost)
         finally:
             await tasks.aclose()

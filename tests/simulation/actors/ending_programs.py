@@ -62,8 +62,8 @@ class Program:
 
     @property
     def fits(self):
-        """Whether the backlog fits into the limit. A single handler also has to fit into a supervisor's five seconds."""
-        return self.backlog < LIMIT and not (self.is_supervised and self.pause > 4)
+        """Whether the backlog fits into the limit. The guide gives a single handler half of it with the whole node."""
+        return self.backlog < LIMIT and self.pause < LIMIT / 2
 
 
 @dataclass

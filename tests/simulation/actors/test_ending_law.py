@@ -36,8 +36,8 @@ async def drain_only_after_a_return(node, kind, *_):
 
 
 def share_the_time(actors, deadline, drain=ClosingActors.drain_program):
-    actors._timeout -= actors._backlog.duration
-    return drain(actors, deadline - actors._backlog.duration)
+    actors._timeout -= actors.backlog.worked
+    return drain(actors, deadline - actors.backlog.worked)
 
 
 def leave_in_a_hurry(ring, timeout, leave=GossipRing.leave):

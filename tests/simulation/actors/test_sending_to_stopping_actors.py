@@ -226,7 +226,7 @@ async def test_try_cast_raises_for_a_full_mailbox_and_a_wrong_argument():
         await sim["a"].resume(writer)
 
 
-@pytest.mark.parametrize(("timeout", "saving"), [(10, 4.5), (30, 14), (1, 0.9)])
+@pytest.mark.parametrize(("timeout", "saving"), [(10, 4.5), (30, 14), (1, 1.8)])
 async def test_a_long_poll_costs_other_actors_neither_their_terminate_nor_their_order(timeout, saving):
     class Stage(Writer):
         async def terminate(self, reason):
