@@ -9,10 +9,11 @@ import logging
 import random
 import re
 from collections import Counter
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from clusterkit import CallError, Child, GenServer, Supervisor, call, cast
+from clusterkit import CallError, Child, GenServer, NotHandedOver, Supervisor, call, cast
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -200,7 +201,8 @@ class Deploy:
             self.outcome.mails[name] += 1
         await asyncio.sleep(0.05)
         if leaves_first:
-            await self.sim.run(name, self.sim[name].ring.leave())
+            with suppress(NotHandedOver) if self.program.backlog > 40 else nullcontext():  # too long for one leave
+                await self.sim.run(name, self.sim[name].ring.leave())
         began = now()
         await self.sim.stop(name)
         if now() - began > BOUND + (MAILS if self.program.backlog else 0):

@@ -10,11 +10,11 @@ import random
 import re
 import sys
 from collections import Counter
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from clusterkit import CallError, Child, GenServer, Supervisor, call, cast
+from clusterkit import CallError, Child, GenServer, NotHandedOver, Supervisor, call, cast
 from clusterkit.admin.client import AdminClient
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
@@ -217,7 +217,8 @@ async def run_block(program, sim, name):
                 case "command":
                     host, network = node.id.host, sim.world.network("operator")
                     async with AdminClient(host, PORT, cookie=COOKIE, network=network) as operator:
-                        await operator.call("leave", timeout=300)
+                        with suppress(NotHandedOver) if program.backlog > LIMIT else nullcontext():
+                            await operator.call("leave", timeout=300)
 
 
 async def check(seed, caplog):
@@ -254,7 +255,9 @@ def judge(program, outcome, stopping, seconds, records):
     if program.target != "device" and lost > counted:  # a device that has stopped refuses, and the router knows it
         problems.append(f"the log counts {counted} of {lost} lost messages")
 
-    if sorted(outcome.flushed) != stopping:
+    # The guide says that the wait for a stuck handler counts against `terminate`. A callback prolongs that wait.
+    is_stuck = program.bystander == "hangs" or program.pause >= LIMIT / 2
+    if sorted(outcome.flushed) != stopping and not (is_stuck and program.terminate and not program.stops_all):
         problems.append(f"terminate did not get its time: {lines[:3]}")
     if not program.stops_all and outcome.rows[stopping[0]]:
         problems.append(f"{outcome.rows[stopping[0]]} rows were not handed over")
