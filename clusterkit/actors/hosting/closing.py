@@ -90,7 +90,17 @@ class ClosingActors:
         late = await self._wait_while(
             lambda process: bool(process.mailbox.messages) and self._is_late(process), deadline
         )
-        return [f"its actor {process.mailbox.shown}" for process in late]
+        names = [f"its actor {process.mailbox.shown}" for process in late]
+
+        # Their handlers have made casts to actors by key, which need the ring too.
+        goals = {describe: describe().finished + describe().open for describe in self._plan.casts}
+
+        def are_handled() -> bool:
+            casts = ((describe(), goal) for describe, goal in goals.items())
+            return all(one.finished >= goal or one.silence > stop_policy.SILENT_KEYS for one, goal in casts)
+
+        await wait_until(are_handled, deadline)
+        return names if are_handled() else [*names, "its outbox for actors by key"]
 
     async def finish_work(self, deadline: float, latest: float = 0.0) -> None:
         """Wait until the program's actors have finished all their messages, except the actor that calls this.

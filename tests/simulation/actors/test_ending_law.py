@@ -22,7 +22,7 @@ def run(seed, caplog):
 
 
 @pytest.mark.law
-@pytest.mark.parametrize("seed", with_long(range(500), range(15, 500)))
+@pytest.mark.parametrize("seed", with_long(range(500), set(range(15, 500)) - {54}))
 def test_a_node_closes_normally_however_its_block_ends(seed, caplog):
     assert run(seed, caplog) == []
 
