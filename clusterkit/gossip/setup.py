@@ -8,11 +8,15 @@ value. Lookups with ``alive=True`` skip it, except on two kinds of nodes:
 - A node that is leaving counts them if no member is available, because its data would otherwise be lost.
 """
 
+from typing import TYPE_CHECKING
+
 from clusterkit.gossip.members import SETUP_KEY
-from clusterkit.gossip.ring import GossipRing
+
+if TYPE_CHECKING:  # a client imports this module, and does not need the ring
+    from clusterkit.gossip.ring import GossipRing
 
 
-def begin_setup(ring: GossipRing) -> None:
+def begin_setup(ring: "GossipRing") -> None:
     """Withdraw a node that was opened with ``ready=False``, until `end_setup` or the program's `set_ready`."""
     metadata = ring.own_metadata
 
@@ -30,11 +34,11 @@ def begin_setup(ring: GossipRing) -> None:
     metadata.end_setup = end
 
 
-def is_in_setup(ring: GossipRing) -> bool:
+def is_in_setup(ring: "GossipRing") -> bool:
     """Return whether the node is between `begin_setup` and the end of its setup."""
     return SETUP_KEY in ring.own_metadata.meta
 
 
-def end_setup(ring: GossipRing) -> None:
+def end_setup(ring: "GossipRing") -> None:
     """Let the node get keys, unless the program has said that it is not ready."""
     ring.own_metadata.end_setup()

@@ -10,7 +10,7 @@ from clusterkit.gossip.setup import begin_setup, end_setup
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 
-pytestmark = [pytest.mark.simulation, pytest.mark.quick]
+pytestmark = [pytest.mark.simulation]
 KEYS = [f"key {number}" for number in range(60)]
 
 
