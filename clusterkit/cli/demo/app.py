@@ -128,6 +128,7 @@ async def main(node: Node) -> None:
     _stop_when_stdin_closes()
     async with node.topic(_TOPIC).subscribe() as messages:
         await node.start(Shop(node, announcements), name=SHOP)
+        node.ring.set_ready(True)  # the setup is complete, although this function does not return
         async for message in messages:
             if isinstance(message, TopicMessage):
                 announcements.append(message.value)  # noqa: PERF401 - the stream never ends
