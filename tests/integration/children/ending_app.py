@@ -19,8 +19,8 @@ async def setup(node: Node) -> None:
     node.command = subprocess.Popen(["sleep", "600"])
 
 
-async def main(end: str, child_is: str) -> None:
-    async with Node("shop", config=Config(drain_timeout=600, call_timeout=60)) as node:
+async def main(end: str, child_is: str, drain_timeout: str = "600") -> None:
+    async with Node("shop", config=Config(drain_timeout=float(drain_timeout), call_timeout=60)) as node:
         [child] = (await node.start_processes(setup, 1)).nodes
         calls = []
         if child_is == "blocked":

@@ -57,7 +57,7 @@ async def test_a_normal_end(tmp_path):
 
 
 async def test_an_exception(tmp_path):
-    with started(tmp_path, "exception", "blocked") as program:
+    with started(tmp_path, "exception", "blocked", "2") as program:
         await program.wait_until_ready()
         (tmp_path / "go").touch()
         assert await program.ended() == 1
@@ -65,7 +65,7 @@ async def test_an_exception(tmp_path):
 
 
 async def test_ctrl_c(tmp_path):
-    with started(tmp_path, "return", "blocked") as program:
+    with started(tmp_path, "return", "blocked", "2") as program:
         await program.wait_until_ready()
         os.killpg(program.process.pid, signal.SIGINT)
         assert await program.ended() == -signal.SIGINT
