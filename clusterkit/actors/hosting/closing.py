@@ -138,7 +138,7 @@ class ClosingActors:
             await tasks.aclose()
 
     async def _cut_backlog(self, deadline: float, overtime: OvertimeLimits) -> None:
-        """Cut short the work that was accepted before the close and misses ``deadline``, when its actor is next to stop.
+        """Cut short work from before the close that misses ``deadline``, when its actor is next to stop.
 
         The wait for that work has moved the deadline of the stop, so that each ``terminate`` keeps its time. The work
         itself must not get its time twice.
