@@ -60,7 +60,6 @@ async def compare(folder: Path, rounds: int, seconds: float) -> str:
     variables = {
         "0.9.0 over TLS": release | tls,
         "0.9.0, signed": release,
-        OURS: {"CLUSTERKIT_ENCRYPTION": "required"},
         "grpc.aio on streams over TLS": tls,
     }
     async with AsyncExitStack() as stack:

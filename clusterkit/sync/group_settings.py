@@ -13,7 +13,6 @@ from clusterkit.config import SETTINGS, Config
 from clusterkit.core.misuse import advice_for_keyword
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
-from clusterkit.settings.encryption import find_encryption
 from clusterkit.settings.variables import warn_of_settings
 from clusterkit.sync.django_settings import options_of
 from clusterkit.transport.tls import TLS
@@ -106,25 +105,6 @@ def contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
         if one.get("database") and "state_dir" in other and not other.get("database"):
             return "database"
     return next((key for key, value in first.items() if second.get(key, value) != value), "")
-
-
-def differ_in_encryption(first: dict[str, Any], second: dict[str, Any]) -> bool:
-    """Return whether one of two members would require encryption, and the other would not encrypt."""
-    configs = (settings.get("config", Config()) for settings in (first, second))
-    values = (config.encryption if config.is_set("encryption") else find_encryption(os.environ) for config in configs)
-    return {value or "off" for value in values} == {"off", "required"}
-
-
-def check_second_member(group: str, first: dict[str, Any], second: dict[str, Any]) -> None:
-    """Raise `ConfigError` if only one of a process's two members of ``group`` would require encryption.
-
-    ``first`` and ``second`` are the settings of the two members.
-    """
-    if differ_in_encryption(first, second):
-        raise ConfigError(
-            f"this process would be two members of {group!r}, of which only one has encryption='required'. Set"
-            " CLUSTERKIT_ENCRYPTION instead, or give the same Config to the lifespan, sync.Node and every back end"
-        )
 
 
 def warn_of_second_member(group: str, key: str) -> None:

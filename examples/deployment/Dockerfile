@@ -1,7 +1,7 @@
 FROM python:3.13-slim
 RUN apt-get update && apt-get install -y --no-install-recommends tini && rm -rf /var/lib/apt/lists/*
 COPY dist/ /dist/
-RUN pip install --no-cache-dir "$(ls /dist/clusterkit-*.whl)[cli,encryption]"
+RUN pip install --no-cache-dir "$(ls /dist/clusterkit-*.whl)[cli]"
 # The base image has no compiled standard library, and the user cannot write one, so each probe would compile it again.
 RUN python -m compileall -q -x 'site-packages|/test/' "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 ENV PYTHONUNBUFFERED=1

@@ -7,7 +7,6 @@ from typing import NamedTuple
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from clusterkit import Config
 from clusterkit.transport import links
 from clusterkit.transport.encrypting import encryption_of
 from clusterkit.wire.channel import Channel
@@ -36,14 +35,14 @@ both_modes = pytest.mark.parametrize("mode", [SIGNED, ENCRYPTED], ids=["signed",
 @contextmanager
 def encryption_required():
     """Let all nodes and clients of this process require encryption, and check that their connections had it."""
-    seen, init, config = set(), Channel.__init__, Config(encryption="required")
+    seen, init = set(), Channel.__init__
 
     def noting(self, keys, **options):
         seen.add(keys.is_encrypted)
         init(self, keys, **options)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(links, "encryption_of", lambda _, role: encryption_of(config, role))
+        patch.setattr(links, "encryption_of", lambda _, has_tls: encryption_of("required", has_tls=has_tls))
         patch.setattr(Channel, "__init__", noting)
         yield
     assert seen == {True}

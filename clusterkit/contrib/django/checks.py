@@ -3,7 +3,6 @@
 import logging
 import os
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from clusterkit.contrib.django.celery_settings import check_celery_settings
 from clusterkit.contrib.django.project import EXAMPLE
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.queues import is_queue_name
-from clusterkit.settings.encryption import find_encryption
 from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
 from clusterkit.store.sql.url import parse_url
 from clusterkit.sync.django_settings import configured_backends, project_settings
@@ -115,23 +113,6 @@ def check_setting(**_: Any) -> list[Any]:
     return [checks.Warning(f"{problem}.", id="clusterkit.W003") for problem in problems_of_setting()]
 
 
-def check_encryption(**_: Any) -> list[Any]:
-    """Warn if CLUSTERKIT_ENCRYPTION is written as a setting of Django, and nothing else turns encryption on."""
-    wanted = getattr(settings, "CLUSTERKIT_ENCRYPTION", None)
-    if not wanted or wanted == "off":
-        return []
-
-    # The project may pass its constant on to a `Config`, or have read it from the variable.
-    in_effect = {getattr(backend.options.get("config"), "encryption", "") for backend in configured_backends()}
-    with suppress(ConfigError):  # opening the node reports it
-        in_effect.add(find_encryption(os.environ))
-    if any(value in (wanted, "required") for value in in_effect):
-        return []
-    problem = "CLUSTERKIT_ENCRYPTION has no effect in Django's settings: clusterkit reads it only from the environment."
-    hint = "Set that environment variable, or add 'config': Config(encryption='required') to CLUSTERKIT."
-    return [checks.Warning(problem, hint, id="clusterkit.W006")]
-
-
 def _aliases() -> set[str]:
     given = [backend.options.get("database") for backend in configured_backends()]
     return {str(value).strip() for value in (*given, os.environ.get("CLUSTERKIT_DATABASE")) if is_alias(value)}
@@ -153,12 +134,11 @@ if _aliases():
 checks.register(check_sessions, checks.Tags.caches)
 checks.register(check_limits, checks.Tags.caches)
 if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one
-    for _warning in (*check_sessions(), *check_limits(), *check_paths(), *check_setting(), *check_encryption()):
+    for _warning in (*check_sessions(), *check_limits(), *check_paths(), *check_setting()):
         if not _warning.is_silenced():
             logger.warning("%s", _warning)
 else:
     checks.register(check_paths)
     checks.register(check_setting)
-    checks.register(check_encryption)
     checks.register(check_aliases)
     checks.register(check_celery_settings)

@@ -16,7 +16,6 @@ services:
       CLUSTERKIT_DATABASE: postgresql://shop@db/shop
       CLUSTERKIT_DISCOVERY: database
       CLUSTERKIT_COOKIE: ${CLUSTERKIT_COOKIE:?generate one with clusterkit keygen}
-      CLUSTERKIT_ENCRYPTION: required
       PGPASSWORD: ${POSTGRES_PASSWORD:?choose a password for the database}
     ports:
       - 127.0.0.1:8000-8002:8000 # one for each container; the cluster's own ports stay in the private network

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from clusterkit import Config, ConfigError, GenServer, Node, call, job, sync, web
+from clusterkit import Config, EncryptionRequired, GenServer, Node, call, job, sync, web
 from clusterkit.contrib.limits import Storage
 from clusterkit.sync.groups import groups
 from tests.support.nodes import eventually
@@ -161,39 +161,12 @@ async def test_a_job_in_memory_ends_before_its_result_moves_to_the_database(
     assert long_job.starts == 1
 
 
-async def test_a_lifespan_that_requires_encryption_waits_for_the_job_of_a_plain_member(
-    group, blocking, long_job, caplog
-):
-    blocking.jobs.work(long_job)
-    handle = await in_thread(blocking.jobs.enqueue, long_job)
-    await eventually(lambda: long_job.starts, WAIT)
-    creating = asyncio.create_task(in_thread(web.lifespan, group, config=Config(encryption="required")))
-    await eventually(lambda: "has to wait" in caplog.text, WAIT)
-    long_job.may_end.set()
-    async with running(await creating) as node:
-        assert (await node.jobs.handle(handle.id).info()).state == "done"
-    assert long_job.starts == 1
-
-
-@pytest.mark.parametrize("settings", [{}, {"config": Config(call_timeout=20)}], ids=["tied", "another config"])
-async def test_a_lifespan_that_requires_encryption_refuses_to_leave_a_plain_second_member(group, settings):
-    class Tied(GenServer):
-        pass
-
-    other = sync.Node(group, **settings)
-    try:
-        await in_thread(other.start, Tied(), name="tied")
-        with pytest.raises(ConfigError, match="only one has encryption"):
-            async with running(await in_thread(web.lifespan, group, config=Config(encryption="required"))):
-                pass
-    finally:
-        await in_thread(other.close)
-
-
 async def test_a_running_lifespan_that_requires_encryption_refuses_a_plain_second_member(group):
     async with running(web.lifespan(group, config=Config(encryption="required"))):
-        with pytest.raises(ConfigError, match="only one has encryption"):
-            sync.Node(group, config=Config(call_timeout=20))
+        other = sync.Node(group, config=Config(encryption="off"))
+        with pytest.raises(EncryptionRequired):
+            await in_thread(lambda: other.store("cards").put("ada", 1))
+        await in_thread(other.close)
 
 
 async def test_threads_keep_waiting_for_a_job_through_a_whole_lifespan(group, blocking):

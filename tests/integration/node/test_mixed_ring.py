@@ -1,6 +1,11 @@
 """Members of the previous release work in one ring with members of this one, through an upgrade and a rollback."""
 
 import asyncio
+import json
+import os
+import re
+import subprocess
+import sys
 from collections import defaultdict
 from contextlib import ExitStack
 from itertools import pairwise
@@ -171,3 +176,40 @@ async def test_a_ring_under_load_is_upgraded_and_rolled_back_and_loses_nothing(s
 
             check_the_lock_had_one_holder(ring)
             check_messages_kept_their_order(ring)
+
+
+async def plain_peers(address):
+    """Return the state of the row `encryption` in `clusterkit status`, and the peers that it names."""
+    command = [sys.executable, "-m", "clusterkit", "-p", address.rpartition(":")[2], "status", "--json"]
+    environment = os.environ | {"CLUSTERKIT_COOKIE": COOKIE}
+    done = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=TIMEOUT)
+    [row] = [row for row in json.loads(done.stdout)["data"]["rows"] if row["name"] == "encryption"]
+    return row["state"], set(re.findall(r"the link to (\w+) is not encrypted", str(row)))
+
+
+@pytest.mark.slow
+@pytest.mark.essential
+async def test_one_round_of_restarts_encrypts_a_ring_of_the_previous_release_and_fails_no_call(tmp_path):
+    previous, counts = unpack_previous(tmp_path / "previous"), []
+
+    async def keep_calling(client):
+        while True:
+            counts.append(await client.actors(Counter)["visits"].add())
+            await asyncio.sleep(0.01)
+
+    with ExitStack() as ports:
+        async with Processes(environment={"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}) as processes:
+            ring = BusyRing(processes, ports, "database", tmp_path)
+            for name in MEMBERS:
+                await ring.start(name, previous)
+            client = connect(list(ring.addresses.values()), cookie=COOKIE, config=PATIENT)
+            async with client, asyncio.TaskGroup() as tasks:
+                calling = tasks.create_task(keep_calling(client))
+                for upgraded, name in enumerate(MEMBERS, 1):
+                    await ring.stop(name)
+                    await ring.start(name, ROOT)
+                    await ring.progress()
+                    plain = set(MEMBERS[upgraded:])
+                    assert await plain_peers(ring.addresses[name]) == ("warn" if plain else "ok", plain)
+                calling.cancel()
+    assert counts == list(range(1, max(len(counts), 10) + 1))
