@@ -1,5 +1,8 @@
 """Supported values survive encoding. The sender rejects any other value and gives its path."""
 
+import os
+import subprocess
+import sys
 from collections import OrderedDict, namedtuple
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -61,6 +64,21 @@ def nested(depth: int, make: Callable[[Any], Any] = lambda inner: [inner]) -> An
 )
 def test_supported_value_survives_a_round_trip(value: Any, arrives: Any) -> None:
     assert decode(encode(value)) == arrives
+
+
+TIMES_IN_PURE_PYTHON = """
+from datetime import UTC, datetime
+from clusterkit.values.payload import decode, encode
+
+for time in datetime(1969, 12, 31, 23, 59, 59, 5), datetime(3000, 1, 1, 0, 0, 0, 999_999), datetime.min, datetime.max:
+    assert decode(encode([time.replace(tzinfo=UTC)])) == [time.replace(tzinfo=UTC)], time
+"""
+
+
+def test_times_are_exact_with_msgpack_in_pure_python() -> None:
+    """A second subinterpreter gets that form of msgpack. Before 1.2.2, it moved such times by a second."""
+    environment = os.environ | {"MSGPACK_PUREPYTHON": "1"}
+    subprocess.run([sys.executable, "-c", TIMES_IN_PURE_PYTHON], env=environment, check=True, timeout=60)
 
 
 @pytest.mark.parametrize("make", [lambda inner: [inner], lambda inner: (inner,), lambda inner: {"k": inner}])
