@@ -2,10 +2,11 @@
 //
 //   CLUSTERKIT_COOKIE=... node examples/call_from_javascript.mjs HOST PORT ping | members | ask NODE SERVER EVENT [JSON]
 //
-// Each call opens one session, which survives lost connections. It leaves out TLS, timestamps, the sender's checks of
-// payloads (§6.1), and the timers of §5.1, because nothing here waits longer than DEADLINE.
+// Each call opens one encrypted session, which survives lost connections. It leaves out TLS, timestamps, the sender's
+// checks of payloads (§6.1), and the timers of §5.1, because nothing here waits longer than DEADLINE.
 
-import { createHash, createHmac, hkdfSync, randomBytes, timingSafeEqual } from "node:crypto";
+import { createCipheriv, createDecipheriv, createHash, createHmac, createPublicKey, diffieHellman } from "node:crypto";
+import { generateKeyPairSync, randomBytes, timingSafeEqual } from "node:crypto";
 import { connect } from "node:net";
 
 const [DEADLINE, MAX] = [5000, 1 << 20]; // ms for a whole call, including connecting; bytes of the largest accepted record
@@ -59,67 +60,101 @@ export function unpack(bytes) {
   return at === bytes.length ? whole : fail("ProtocolError", "msgpack of another length");
 }
 
-// -- The proof (§2)
+// -- The proof (§2) and the keys (§14.1, §14.2)
+const VERSION = 2;
 const STATUS = ["ACCEPT", "VERSION", "SELF", "RING", "OLD_BOOT", "NAME_TAKEN", "CROSSED", "LEAVING", "FULL"]; // §2.3
 const sha256 = (...data) => createHash("sha256").update(join(...data)).digest();
 const hmac = (key, ...data) => createHmac("sha256", key).update(join(...data)).digest();
 const lp = (text) => join(u(1, text.length), Buffer.from(text));
-const twoKeys = (cookie, label, transcript) => {
-  const both = hkdfSync("sha256", cookie, "clusterkit/1 cookie", join(Buffer.from(`${label}\0`), transcript), 64);
-  return [Buffer.from(both, 0, 32), Buffer.from(both, 32)];
+/** HKDF-Expand for 64 bytes. Node's own `hkdf` cannot leave out the step Extract. */
+const twoKeys = (secret, label, ...transcript) => {
+  const info = join(Buffer.from(`${label}\0`), ...transcript);
+  const first = hmac(secret, info, u(1, 1));
+  return [first, hmac(secret, first, info, u(1, 2))];
+};
+const fresh = () => ({ nonce: randomBytes(32), privateKey: generateKeyPairSync("x25519").privateKey });
+const shareOf = (privateKey) => createPublicKey(privateKey).export({ format: "der", type: "spki" }).subarray(-32);
+const exchange = (privateKey, share) => {
+  const key = { kty: "OKP", crv: "X25519", x: share.toString("base64url") };
+  try {
+    return diffieHellman({ privateKey, publicKey: createPublicKey({ key, format: "jwk" }) }); // refuses a result of zeros
+  } catch {
+    return fail("ProtocolError", "a proof without a valid share");
+  }
 };
 
-/** Returns the node that answered, and the two record keys. `known` is the node of this session so far, if any. */
-export async function handshake({ read, write }, cookie, me, known, nonce = randomBytes(32)) {
+/** Returns the node that answered, and the first secret of each direction. `known` is the node of this session so far, if any. */
+export async function handshake({ read, write }, cookie, me, known, { nonce, privateKey } = fresh()) {
   const hello = join(Buffer.from("CKT1\x01"), nonce);
   write(hello);
   const chal = await read(37);
   if (chal.toString("latin1", 0, 5) !== "CKT1\x02") fail("ProtocolError", "no node of clusterkit", true);
-  const t1 = sha256(hello, chal);
-  const [mine, theirs] = twoKeys(cookie, "clusterkit/1 auth", t1);
-  const fields = join(u(1, 3), u(1, me.version), u(1, me.role), u(8, me.boot), lp(me.ring), lp(me.name));
+  if (chal.toString("latin1", 29) !== "CKT2AEAD") {
+    fail("EncryptionRequired", 'the node does not encrypt: start it with encryption="preferred" or "required"');
+  }
+  const [prk, t1] = [hmac("clusterkit/1 cookie", Buffer.from(cookie)), sha256(hello, chal)];
+  const [mine, theirs] = twoKeys(prk, "clusterkit/1 auth", t1);
+  const fields = join(u(1, 3), u(1, VERSION), u(1, me.role), u(8, me.boot), lp(me.ring), lp(me.name), shareOf(privateKey));
   const claim = join(u(2, fields.length + 32), fields);
   const authI = join(claim, hmac(mine, claim));
   write(authI);
   const length = await read(2).catch((error) => fail("AuthFailed", `${error.message}: another cookie?`, true));
   const size = length.readUInt16BE();
-  if (size < 46 || size > 173) fail("ProtocolError", "a proof of a wrong length", true);
+  if (size < 46 || size > 205) fail("ProtocolError", "a proof of a wrong length", true);
   const authR = join(length, await read(size));
   const [reply, mac] = [authR.subarray(0, -32), authR.subarray(-32)];
   if (!timingSafeEqual(mac, hmac(theirs, authI, reply))) fail("AuthFailed", "the node does not know the cookie", true);
   const [kind, version, status, boot, nameAt] = [reply[2], reply[3], reply[4], reply.readBigUInt64BE(5), 14 + reply[13]];
-  const [ring, name] = [reply.toString("latin1", 14, nameAt), reply.toString("latin1", nameAt + 1)];
+  const shareAt = nameAt + 1 + reply[nameAt];
+  const [ring, name] = [reply.toString("latin1", 14, nameAt), reply.toString("latin1", nameAt + 1, shareAt)];
   const legal = /^[\w.-]{0,64}$/.test(ring) && /^[\w.-]{1,64}$/.test(name) && reply[nameAt] === name.length;
   if (kind !== 4 || !boot || !legal || !STATUS[status]) fail("ProtocolError", "a proof with malformed fields");
   const who = `node ${name}, version ${version}, ring ${ring || "none"}`;
   if (status !== 0) fail("Refused", `${STATUS[status]} by ${who}`);
-  if (version !== me.version) fail("VersionMismatch", who);
+  if (version !== VERSION) fail("VersionMismatch", who);
   if (me.ring && ring !== me.ring) fail("WrongRing", who);
   if (known && name !== known.name) fail("WrongNode", who);
   if (known && boot < known.boot) fail("OldIncarnation", who);
-  return [{ name, boot }, twoKeys(cookie, "clusterkit/1 records", sha256(t1, authI, authR))];
+  const [salt] = twoKeys(prk, "clusterkit/2 derived");
+  const secret = hmac(salt, exchange(privateKey, reply.subarray(shareAt)));
+  return [{ name, boot }, twoKeys(secret, "clusterkit/2 records", sha256(t1, authI, authR))];
 }
 
-// -- Records (§3): lists of parts, each a pair of kind and body
+// -- Records (§3, §14.3): lists of parts, each a pair of kind and body
 const [RESUME, DATA, ACK, PING, PONG, GOODBYE] = [1, 2, 3, 4, 5, 6];
 const BODY = { [RESUME]: 28, [ACK]: 8, [PING]: 8, [PONG]: 8, [GOODBYE]: 1 };
-const tag = (key, n, signed) => hmac(key, u(8, n), signed).subarray(0, 16);
 
-export function records({ read, write }, [keyOut, keyIn]) {
-  let [sent, came] = [0, 0];
+/** Returns a function that makes the cipher for the next record of one direction. A key lasts for 1,024 records. */
+function ciphers(create, secret) {
+  let [key, n] = [null, 0];
+  return (length) => {
+    if (n % 1024 === 0) [key, secret] = twoKeys(secret, "clusterkit/2 key");
+    return create("aes-256-gcm", key, u(12, n++ % 1024), { authTagLength: 16 }).setAAD(length);
+  };
+}
+
+export function records({ read, write }, [secretOut, secretIn]) {
+  const [nextOut, nextIn] = [ciphers(createCipheriv, secretOut), ciphers(createDecipheriv, secretIn)];
+  let came = 0;
   const send = (...parts) => {
     const payload = join(...parts.flatMap(([kind, body]) => [u(4, body.length + 1), u(1, kind), body]));
-    const signed = join(u(4, payload.length), payload);
-    write(join(signed, tag(keyOut, sent++, signed)));
+    const length = u(4, payload.length);
+    const cipher = nextOut(length);
+    write(join(length, cipher.update(payload), cipher.final(), cipher.getAuthTag()));
   };
   const receive = async () => {
     const [n, length] = [came++, await read(4)];
     const size = length.readUInt32BE();
     if (n === 0 ? size !== 33 : size < 5 || size > MAX) fail("LinkLost", `a record of ${size} bytes`, true);
-    const signed = join(length, await read(size));
-    if (!timingSafeEqual(await read(16), tag(keyIn, n, signed))) fail("LinkLost", "a record with a wrong tag", true);
+    const [cipher, sealed] = [nextIn(length), await read(size + 16)];
+    const payload = cipher.update(sealed.subarray(0, size));
+    try {
+      cipher.setAuthTag(sealed.subarray(size)).final();
+    } catch {
+      fail("LinkLost", "a record with a wrong tag", true);
+    }
     const parts = [];
-    for (let rest = signed.subarray(4), end; rest.length > 0; rest = rest.subarray(end)) {
+    for (let rest = payload, end; rest.length > 0; rest = rest.subarray(end)) {
       end = rest.length < 5 ? Infinity : 4 + rest.readUInt32BE();
       const [kind, body] = [rest[4], rest.subarray(5, end)];
       const fits = end <= rest.length && (kind === DATA ? body.length > 0 : body.length === BODY[kind]);
@@ -193,7 +228,7 @@ async function converse(stream, cookie, me, session) {
 export async function call(host, port, cookie, handler, args, ring = "") {
   if (Buffer.byteLength(cookie) < 16) fail("ConfigError", "a cookie has at least 16 bytes (§1)");
   const boot = (BigInt(Date.now() - Date.UTC(2020)) << 22n) | BigInt(randomBytes(4).readUInt32BE() >>> 10);
-  const me = { version: 1, role: 2, boot, ring, name: `cli-${randomBytes(6).toString("hex")}` };
+  const me = { role: 2, boot, ring, name: `cli-${randomBytes(6).toString("hex")}` };
   const message = pack([CALL, 1, "clusterkit.command", handler, DEADLINE, pack(args)]);
   const session = { node: null, peer: 0n, received: 0n, acked: 0n, messages: join(u(1, 0x91), message) }; // of one
   for (const end = Date.now() + DEADLINE; ; await new Promise((go) => setTimeout(go, 100))) {

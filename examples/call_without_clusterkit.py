@@ -3,8 +3,9 @@
 python examples/call_without_clusterkit.py 127.0.0.1:7022 [RING]
 
 It prints the members that the node lists. Given the id of the node's ring, it also joins as a member for five seconds.
-The client checks MACs and tags, but does not resume sessions. The member has no actors, and adopts the state of the
-node that it joined through. A full member would also listen, dial the others, probe them and merge states.
+It needs the packages msgpack and cryptography. The client encrypts, but does not resume sessions. The member has no
+actors, and adopts the state of the node that it joined through. A full member would also listen, dial the others, probe
+them and merge states.
 """
 
 import hashlib
@@ -14,10 +15,13 @@ import secrets
 import socket
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgpack
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 RESUME, DATA, ACK, PING, PONG, GOODBYE = range(1, 7)
 
@@ -30,10 +34,19 @@ def mac(key: bytes, data: bytes) -> bytes:
     return hmac.digest(key, data, "sha256")
 
 
-def two_keys(prk: bytes, label: bytes, transcript: bytes) -> tuple[bytes, bytes]:
-    info = label + b"\0" + hashlib.sha256(transcript).digest()
+def two_keys(prk: bytes, label: bytes, context: bytes = b"") -> tuple[bytes, bytes]:
+    info = label + b"\0" + context
     first = mac(prk, info + b"\1")
     return first, mac(prk, first + info + b"\2")
+
+
+def ciphers(secret: bytes) -> Iterator[tuple[AESGCM, bytes]]:
+    """Yield the cipher and the nonce for each record of one direction. A key lasts for 1,024 records."""
+    while True:
+        key, secret = two_keys(secret, b"clusterkit/2 key")
+        cipher = AESGCM(key)
+        for number in range(1024):
+            yield cipher, number.to_bytes(12, "big")
 
 
 class Link:
@@ -52,8 +65,9 @@ class Link:
         self.boot = (int(time.time() * 1000) - 1_577_836_800_000) << 22 | secrets.randbits(22)
         self.sock = socket.create_connection((host, port), timeout)
         try:
+            self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or a call waits behind the last ACK
             self.prove(cookie, role, ring.encode(), name.encode())
-            self.out = self.into = self.received = self.calls = 0
+            self.received = self.calls = 0
             self.send((RESUME, bytes([0] * 7 + [1] + [0] * 16) + (1 << 20).to_bytes(4, "big")))
             self.receive()  # the node's RESUME
         except BaseException:
@@ -76,44 +90,56 @@ class Link:
         chal = self.read(37)
         if chal[:5] != b"CKT1\2":
             raise ConnectionError("no clusterkit node")
+        if not chal.endswith(b"CKT2AEAD"):
+            raise ConnectionError('the node does not encrypt: start it with encryption="preferred" or "required"')
+
+        private = X25519PrivateKey.from_private_bytes(secrets.token_bytes(32))
         t1 = hashlib.sha256(hello + chal).digest()
-        key_i, key_r = two_keys(prk, b"clusterkit/1 auth", hello + chal)
-        fields = bytes((3, 1, role)) + self.boot.to_bytes(8, "big")
-        fields += bytes((len(ring),)) + ring + bytes((len(name),)) + name
+        key_i, key_r = two_keys(prk, b"clusterkit/1 auth", t1)
+        fields = bytes((3, 2, role)) + self.boot.to_bytes(8, "big")
+        fields += bytes((len(ring),)) + ring + bytes((len(name),)) + name + private.public_key().public_bytes_raw()
         auth_i = (len(fields) + 32).to_bytes(2, "big") + fields
         auth_i += mac(key_i, auth_i)
         self.sock.sendall(auth_i)
+
         auth_r = self.read(2)
         size = int.from_bytes(auth_r, "big")
-        if not 46 <= size <= 173:
+        if not 46 <= size <= 205:
             raise ConnectionError("no proof")
         auth_r += self.read(size)
         if not hmac.compare_digest(auth_r[-32:], mac(key_r, auth_i + auth_r[:-32])):
             raise ConnectionError("the node could not prove the cookie")
-        if auth_r[3:5] != b"\1\0":
+        if auth_r[3:5] != b"\2\0":
             raise ConnectionError(f"refused: version {auth_r[3]}, status {auth_r[4]}")
-        self.key_out, self.key_in = two_keys(prk, b"clusterkit/1 records", t1 + auth_i + auth_r)
+
+        shared = private.exchange(X25519PublicKey.from_public_bytes(auth_r[-64:-32]))  # refuses a result of zeros
+        salt, _ = two_keys(prk, b"clusterkit/2 derived")
+        t2 = hashlib.sha256(t1 + auth_i + auth_r).digest()
+        self.out, self.into = map(ciphers, two_keys(mac(salt, shared), b"clusterkit/2 records", t2))
 
     def send(self, *parts: tuple[int, bytes]) -> None:
         payload = b"".join((len(body) + 1).to_bytes(4, "big") + bytes((kind,)) + body for kind, body in parts)
-        signed = len(payload).to_bytes(4, "big") + payload
-        self.sock.sendall(signed + mac(self.key_out, self.out.to_bytes(8, "big") + signed)[:16])
-        self.out += 1
+        length = len(payload).to_bytes(4, "big")
+        cipher, nonce = next(self.out)
+        self.sock.sendall(length + cipher.encrypt(nonce, payload, length))
 
     def receive(self) -> list[Any]:
         """Read one record; return the messages in it. Answers PING, acknowledges DATA."""
-        signed = self.read(4)
-        if not 5 <= int.from_bytes(signed, "big") <= 1 << 20:
+        length = self.read(4)
+        size = int.from_bytes(length, "big")
+        if not 5 <= size <= 1 << 20:
             raise ConnectionError("a record of a wrong length")
-        signed += self.read(int.from_bytes(signed, "big"))
-        if not hmac.compare_digest(self.read(16), mac(self.key_in, self.into.to_bytes(8, "big") + signed)[:16]):
-            raise ConnectionError("a record with a wrong tag")
-        self.into += 1
+        cipher, nonce = next(self.into)
+        try:
+            payload = cipher.decrypt(nonce, self.read(size + 16), length)
+        except InvalidTag:
+            raise ConnectionError("a record with a wrong tag") from None
+
         messages: list[Any] = []
-        at = 4
-        while at < len(signed):
-            end = at + 4 + int.from_bytes(signed[at : at + 4], "big")
-            kind, body = signed[at + 4], signed[at + 5 : end]
+        at = 0
+        while at < len(payload):
+            end = at + 4 + int.from_bytes(payload[at : at + 4], "big")
+            kind, body = payload[at + 4], payload[at + 5 : end]
             if kind == DATA:
                 messages += msgpack.unpackb(body)
                 self.received += len(msgpack.unpackb(body))

@@ -8,6 +8,10 @@ from typing import Any
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/contributing/wire.md").read_text(encoding="utf-8")
 CLIENT = ROOT / "examples" / "call_without_clusterkit.py"
+VECTORS = dict(
+    re.findall(r"^    (\w+) +([0-9a-f]+)$", re.sub(r"\n {5,}", "", PAGE.partition("### 14.4")[2]), re.MULTILINE)
+)
+"""The hex strings of an encrypted link, by their labels."""
 
 
 def rows(heading: str, which: int = 0) -> list[list[str]]:
