@@ -21,6 +21,7 @@ from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
 from clusterkit.topics.subscription import LATE_PAUSE
 from clusterkit.values.payload import PayloadError, decode, decode_plain, encode
+from clusterkit.values.records import serving
 from clusterkit.values.signatures import UNTYPED
 
 MAX_META = 1_024  # bytes
@@ -67,7 +68,7 @@ def unpack_meta(packed: bytes | None, kernel: Kernel) -> Any:
         with suppress(PayloadError):
             return decode(packed, "meta", UNTYPED.result, kernel)
         with suppress(PayloadError):
-            return decode_plain(packed)
+            return serving(decode_plain, packed)  # an event stream could not tell its excluded fields later
     return None
 
 

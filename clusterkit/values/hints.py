@@ -61,17 +61,17 @@ def without_modules(annotation: str) -> str:
     return re.sub(r"(?:(?:[^\W\d]\w*|<locals>)\.)+", "", annotation)
 
 
-def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
+def hints_of(owner: Any, names: Mapping[str, Any], *, include_extras: bool = False) -> dict[str, Any]:
     """Return the resolvable annotations of a function or class. ``names`` are added to its module's names."""
     names = dict(names)
     try:
-        return get_type_hints(owner, localns=names)
+        return get_type_hints(owner, localns=names, include_extras=include_extras)
     except Exception:  # noqa: BLE001 - a quoted annotation may be any expression
         hints: dict[str, Any] = {}
     for base in reversed(owner.__mro__) if isinstance(owner, type) else [owner]:
         for name, annotation in written_annotations(base).items():
             hints.pop(name, None)
-            hints.update(_one_hint(base, name, annotation, names))
+            hints.update(_one_hint(base, name, annotation, names, include_extras))
     return hints
 
 
@@ -112,11 +112,11 @@ def written_annotations(owner: Any) -> dict[str, Any]:
     return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
 
 
-def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any]) -> dict[str, Any]:
+def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any], include_extras: bool) -> dict[str, Any]:
     module = vars(sys.modules.get(owner.__module__, types))
     alone = FunctionType(_one_hint.__code__, {})
     alone.__annotations__ = {name: annotation}
     try:
-        return get_type_hints(alone, module, names)
+        return get_type_hints(alone, module, names, include_extras)
     except Exception:  # noqa: BLE001 - as above
         return {}
