@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection
 
+from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.cli.run.portal import Server
 from clusterkit.core.contexts import asynccontextmanager
@@ -15,19 +16,23 @@ _GRACE = 0.5  # seconds for running requests to finish
 
 
 def transfer_server(host: str, port: int, names: Collection[str] = (), token: str | None = None) -> Server:
-    """Return the server that creates, lists and stops workers over HTTP. ``names`` are other names of ``host``."""
+    """Return the server that creates, lists and stops workers over HTTP. ``names`` are other names of ``host``.
+
+    Raises `Failure` if ``host`` is beyond loopback and there is no token.
+    """
+    if token is None and not is_loopback(host):
+        raise usage(
+            f"anyone who can connect to {format_host_port(host, port)} could start and stop workers",
+            "create a token with `clusterkit keygen token`, and give --http-token-file token",
+        )
 
     @asynccontextmanager
     async def serve(store: AnyStore) -> AsyncIterator[str]:
         async with Transfer(StoreKeys(store)) as transfer:
             server = HttpServer(transfer_app(transfer, names=(host, *names), token=token), host, port, share=_SHARE)
-            line = f"manages workers on http://{format_host_port(host, await server.start())}"
-            if token is not None:
-                line += " with a bearer token"
-            elif not is_loopback(host):
-                line += "\n  anyone who can connect can start and stop workers: use --http-token-file, or a firewall"
+            address = format_host_port(host, await server.start())
             try:
-                yield line
+                yield f"manages workers on http://{address}{' with a bearer token' if token else ''}"
             finally:
                 transfer.end_streams()
                 await server.stop(_GRACE)

@@ -8,6 +8,7 @@ import clusterkit.sync
 from clusterkit import Conflict, Node, connect
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.testing.child import report
+from clusterkit.transport.tcp import TcpNetwork
 
 KEYS = 4  # of each kind, for each way in
 
@@ -16,7 +17,8 @@ async def member(settings):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, (stop := asyncio.Event()).set)
     async with Node(f"{settings['name']}@{settings['host']}:7022", **settings["storage"]) as node:
         await node.ring.join("shop", seeds=settings["seeds"])
-        async with Portal(node.store("s"), f"{settings['host']}:7777"):
+        # The previous release runs this too, and has no tls=False.
+        async with Portal(node.store("s"), f"{settings['host']}:7777", network=TcpNetwork()):
             report(source=clusterkit.__file__)
             await stop.wait()
 

@@ -20,6 +20,7 @@ from string import Template
 import pytest
 
 from clusterkit.testing.ports import hold_port
+from tests.certificates import Authority
 from tests.support.pages import FENCED, ROOT, blocks_of
 
 GUIDES = ROOT / "docs/guides"
@@ -32,6 +33,7 @@ NOT_RUN = {
     "python manage.py clusterkit": "it needs a Django project; tests/integration/contrib runs these commands in one",
     "--database postgresql://": "it needs a PostgreSQL server",
     "--state-dir /var/lib/": "it writes outside the test's folder",
+    "--tls-ca authority.pem": "it needs three Portals with certificates",
     "locks --admit": "it needs three machines, and a voter that has lost its disk",
     " ID": "the reader must fill in the id of a job",
 }
@@ -156,6 +158,10 @@ class Desk:
         return ADDRESS.sub(replace, text)
 
     def prepare(self, example: Example) -> None:
+        files = Authority().files(self.folder)
+        files.certificate.rename(self.folder / "node.pem")
+        files.key.rename(self.folder / "node.key")
+        files.authority.rename(self.folder / "authority.pem")
         for name, text in example.files.items():
             (self.folder / name).write_text(text, encoding="utf-8")
         if example.node:

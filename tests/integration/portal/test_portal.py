@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from clusterkit import LocalStore
-from clusterkit.errors import ListenError, UsageError
+from clusterkit.errors import ConfigError, ListenError, UsageError
 from clusterkit.portal import Portal
 from clusterkit.portal.frames import HEADER, Frames, frame
 from clusterkit.portal.keys import StoreKeys
@@ -314,3 +314,15 @@ async def test_a_subclass_of_the_local_store_may_await_anything() -> None:
         answer = await client.ask(proto.PutRequest(id=1, key="key", value="value"))
         await client.aclose()
         assert (type(answer), await store.get("key")) == (proto.PutResponse, "value")
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "192.0.2.1", "portal.example"])
+async def test_an_address_beyond_loopback_needs_a_choice_about_tls(store: LocalStore, host: str) -> None:
+    with pytest.raises(ConfigError, match="tls=False"):
+        Portal(store, f"{host}:0")
+    assert Portal(store, f"{host}:0", tls=False).address == f"{host}:0"
+
+
+@pytest.mark.parametrize("host", ["127.0.0.2", "[::1]", "localhost"])
+async def test_loopback_needs_no_choice_about_tls(store: LocalStore, host: str) -> None:
+    assert Portal(store, f"{host}:0").address == f"{host}:0"

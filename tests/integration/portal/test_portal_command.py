@@ -116,3 +116,21 @@ def test_mistakes_are_explained() -> None:
         assert done.returncode in {1, 2}, done
         assert text in done.stderr
         assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize("storage", [(), ("--database", "sqlite:///{}/keys.db"), ("a@127.0.0.1:0", "--ring", "r")])
+def test_an_unprotected_address_beyond_loopback_is_refused_before_anything_starts(tmp_path: Path, storage) -> None:
+    for options, remedy in (
+        (["--listen", "0.0.0.0:0"], "--no-tls"),
+        (["--listen", "[::]:0"], "--no-tls"),
+        (["--listen", "127.0.0.1:0", "--http", "0.0.0.0:0", "--no-tls"], "--http-token-file"),
+    ):
+        done = cli("portal", *(word.format(tmp_path) for word in storage), *options)
+        assert (done.returncode, done.stdout, list(tmp_path.iterdir())) == (2, "", [])
+        assert remedy in done.stderr
+
+
+def test_no_tls_and_a_token_allow_an_address_beyond_loopback(tmp_path: Path) -> None:
+    options = "--listen", "0.0.0.0:0", "--no-tls", "--http", "0.0.0.0:0", "--data", tmp_path / "missing/keys"
+    done = cli("portal", *options, env=environment(CLUSTERKIT_HTTP_TOKEN="0123456789abcdefghij"))
+    assert "missing" in done.stderr  # it came as far as opening the store

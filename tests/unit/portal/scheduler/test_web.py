@@ -301,3 +301,13 @@ async def test_a_restart_waits_until_the_host_has_stopped_the_worker() -> None:
         await keys.set("hosts/one", AgentHost("x", frozenset({"resize"}), 2).pack())
         await eventually(lambda: transfer.workers()[1]["state"] == "starting")
         assert Worker.read((await keys.get("workers/resize-1")).value) == Worker("resize", "one")
+
+
+@pytest.mark.parametrize(("token", "status"), [(None, 403), ("0123456789abcdefghij", 200)])
+@pytest.mark.parametrize("server", ["192.0.2.1", "[2001:db8::1]"])
+async def test_a_request_that_arrives_beyond_loopback_needs_a_token(
+    token: str | None, status: int, server: str
+) -> None:
+    async with service("resize", token=token) as (client, _, _):
+        answer = await client.get(f"http://{server}/manage/workers", headers={"Authorization": f"Bearer {token}"})
+        assert answer.status_code == status
