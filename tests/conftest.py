@@ -22,6 +22,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from clusterkit import Config, Node, hooks
+from clusterkit.disk.local_dir import local_dir
 from tests.support.cores import usable_cores
 from tests.support.nodes import COOKIE, QUICK, eventually
 from tests.support.plants import plants  # noqa: F401 - a fixture
@@ -34,6 +35,7 @@ os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # ignore the developer's saved C
 for _variable in [name for name in os.environ if name.startswith("CLUSTERKIT_")]:  # nodes would read these settings
     if not _variable.startswith("CLUSTERKIT_TEST_"):
         del os.environ[_variable]
+local_dir()  # sets CLUSTERKIT_LOCAL_DIR again, which processes of the previous release need to find the tests' folder
 
 # Background jobs of a shell script ignore SIGINT, and their children inherit that. Tests need to send it to programs.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypedDict, cast
 from clusterkit.client.target import Cookie
 from clusterkit.config import SETTINGS, Config
 from clusterkit.core.misuse import advice_for_keyword
+from clusterkit.disk.local_dir import local_dir
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.settings.variables import warn_of_settings
@@ -80,7 +81,7 @@ class OfferedSettings:
 
 def current_site() -> str:
     """Return the folder that this process has chosen for its groups, if any."""
-    return os.environ.get("CLUSTERKIT_LOCAL_DIR", "")
+    return local_dir()
 
 
 def normalized(settings: Settings) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from typing import Any
 
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ConfigError
-from clusterkit.introspection.django_tests import django_test_worker, runs_django_tests
+from clusterkit.introspection.runners import django_test_worker, runs_django_tests
 
 PREFIX = "django:"
 _VARIABLE = "CLUSTERKIT_TEST_STORAGE"

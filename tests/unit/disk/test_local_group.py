@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from clusterkit.disk import local_group
-from clusterkit.disk.local_group import LocalGroup, default_folder, running_groups, running_nodes
+from clusterkit.disk.local_dir import default_folder
+from clusterkit.disk.local_group import LocalGroup, running_groups, running_nodes
 from clusterkit.errors import ConfigError, StateError
 
 COOKIE = "the first cookie"

@@ -174,21 +174,19 @@ async def test_a_folder_that_cannot_be_made_is_an_error(tmp_path: Path) -> None:
 
 
 def test_lock_folder_does_not_depend_on_the_home_variable(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("CLUSTERKIT_LOCAL_DIR", raising=False)
-    found = one_machine.find_folder()
+    found = one_machine.find_folder({})
     monkeypatch.setenv("HOME", "/elsewhere")
-    assert one_machine.find_folder() == found
+    assert one_machine.find_folder({"HOME": "/elsewhere"}) == found
     assert str(found).endswith("/.local/state/clusterkit")
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", "/srv/shop")
     assert str(one_machine.find_folder()) == "/srv/shop/@locks"
 
 
 async def test_user_without_a_passwd_entry_gets_a_fixed_lock_folder(monkeypatch, tmp_path):
-    monkeypatch.delenv("CLUSTERKIT_LOCAL_DIR", raising=False)
     monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
     monkeypatch.setattr(one_machine, "_WITHOUT_HOME", tmp_path / "file")
     monkeypatch.setenv("HOME", "/elsewhere")
-    assert one_machine.find_folder().parent == tmp_path / "file"
+    assert one_machine.find_folder({}).parent == tmp_path / "file"
     (tmp_path / "file").touch()
     with pytest.raises(StateError, match="CLUSTERKIT_LOCAL_DIR"):
-        await open_at(one_machine.find_folder())
+        await open_at(one_machine.find_folder({}))

@@ -1,13 +1,26 @@
-"""Whether this process runs the tests of a Django project. Nothing here imports Django or pytest."""
+"""Whether this process runs tests, and those of a Django project in particular. Nothing here imports a runner."""
 
 import os
 import sys
 import threading
-from traceback import walk_stack
+from collections.abc import Iterator
+from types import FrameType
 
 _COMMAND = "django.core.management.execute"
 _SPAWNED_WORKER = "django.test.runner._init_worker"
 _PYTEST = ("_pytest.config._prepareconfig", "_pytest.main.wrap_session")
+_UNITTEST = ("unittest.main.__init__", "unittest.suite.run")
+
+
+def runs_tests() -> bool | None:
+    """Return whether pytest, unittest or Django is loading or running tests. Importing a runner does not count.
+
+    The result is None if the stack does not tell, because it ends early in a greenlet, or because Python is exiting.
+    """
+    functions = {function for function, _ in _main_stack()}
+    if functions.intersection(_PYTEST + _UNITTEST) or runs_django_tests():
+        return True
+    return False if "__main__.<module>" in functions else None
 
 
 def runs_django_tests() -> bool:
@@ -18,9 +31,7 @@ def runs_django_tests() -> bool:
     """
     if hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
         return True
-    innermost = sys._current_frames().get(threading.main_thread().ident or 0)
-    for frame, _ in walk_stack(innermost) if innermost is not None else ():
-        function = f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}"
+    for function, frame in _main_stack():
         if function == _COMMAND and frame.f_locals.get("subcommand") in ("test", "testserver"):
             return True
         if function == _SPAWNED_WORKER or (function in _PYTEST and "pytest_django" in sys.modules):
@@ -32,3 +43,11 @@ def django_test_worker() -> str:
     """Return this process's name as a worker of ``test --parallel`` or pytest-xdist; empty in any other process."""
     number = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
     return f"worker-{number}" if number else os.environ.get("PYTEST_XDIST_WORKER", "")
+
+
+def _main_stack() -> Iterator[tuple[str, FrameType]]:
+    """Yield the frames of the main thread, innermost first, each with its ``module.function``."""
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    while frame is not None:
+        yield f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}", frame
+        frame = frame.f_back

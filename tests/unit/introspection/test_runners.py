@@ -9,7 +9,7 @@ import sys
 from django.conf import settings
 from django.core.management import execute_from_command_line
 from django.test import runner, utils
-from clusterkit.introspection.django_tests import django_test_worker, runs_django_tests
+from clusterkit.introspection.runners import django_test_worker, runs_django_tests
 
 def stop(_):
     sys.exit(runs_django_tests())
@@ -34,7 +34,7 @@ def test_a_test_run_is_recognized_from_its_start():
 
 
 PLUGIN = """
-from clusterkit.introspection.django_tests import runs_django_tests
+from clusterkit.introspection.runners import runs_django_tests
 
 seen = [runs_django_tests()]
 
