@@ -54,6 +54,19 @@ def share_log(database: Path) -> None:
                 os.lchown(f"{database}{suffix}", -1, wanted.st_gid)
 
 
+def close_to_others(database: Path) -> None:
+    """Take away the access of users outside a database's group, which a copy gets from the usual umask. Never raises.
+
+    Call it only for a file that is known to be ours. A database that everyone may write is shared on purpose, and
+    stays as it is. So does a file that this user may not change.
+    """
+    for suffix in ("", "-wal", "-shm", "-journal"):  # SQLite gives the files that it creates later the database's mode
+        with suppress(OSError):  # by path, because closing a descriptor would release SQLite's locks
+            mode = (path := Path(f"{database.resolve()}{suffix}")).lstat().st_mode
+            if stat.S_ISREG(mode) and mode & stat.S_IRWXO and not database.stat().st_mode & stat.S_IWOTH:
+                path.chmod(stat.S_IMODE(mode) & ~stat.S_IRWXO)
+
+
 def _has_acl(path: Path) -> bool:
     with suppress(OSError, AttributeError):  # only Linux has this function
         return _ACL in os.listxattr(path)

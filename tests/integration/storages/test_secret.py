@@ -135,7 +135,7 @@ def test_users_who_share_a_group_share_the_database_and_its_secret(url, first, s
     share(url, 0o664)
     with running_as(first, url) as created, running_as(second, url) as found:
         assert created == found == first
-        assert can_read(READER, [], url.path)
+        assert not can_read(READER, [], url.path)
         assert not can_read(READER, [], secret_file(url))
     assert secret_file(url).read_bytes() not in url.path.read_bytes()
 
