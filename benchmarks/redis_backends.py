@@ -151,8 +151,10 @@ async def compare(options: argparse.Namespace) -> str:
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
         ports = [(await stack.enter_async_context(servers.redis(durable=mode == "synced"))).port for mode in MODES]
-        database = "" if options.memory else f"sqlite:///{folder}/bench.db"
-        environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": f"{folder}/local", "CLUSTERKIT_DATABASE": database}
+        environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": f"{folder}/local"}
+        environment["CLUSTERKIT_DATABASE"] = f"sqlite:///{folder}/bench.db"
+        if options.memory:
+            del environment["CLUSTERKIT_DATABASE"]
         urls = [f"redis://127.0.0.1:{port}" for port in ports]
         command = [sys.executable, "-m", "benchmarks.redis_backends", f"--folder={folder}", "--urls", *urls]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environment}

@@ -2,6 +2,7 @@
 
 import re
 
+REMEDY = "; hint: "  # precedes the remedy in an error message; the command line prints it on a line of its own
 _JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
 _SPACES = "\u00a0\u2009\u202f\u3000"  # no-break, thin and ideographic
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400

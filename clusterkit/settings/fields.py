@@ -14,12 +14,14 @@ from types import NoneType, UnionType
 from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 from clusterkit.config import Config
+from clusterkit.core.text import REMEDY
 from clusterkit.core.toml_text import parse_toml
 from clusterkit.core.units import parse_duration, parse_size
 from clusterkit.errors import ConfigError
+from clusterkit.settings.mistakes import check_text
 
 _MAX_SIZE = 1 << 20  # of the file, in bytes
-REMEDY = "; hint: "  # precedes the remedy in an error message; the command line prints it on a line of its own
+_FREE_TEXT = ("voters", "zone", "etcd_user")  # the other fields refuse stray characters, or are secrets
 _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 _NONE = ("none", "never", "off")
 
@@ -36,11 +38,14 @@ def read_file(path: str | Path, source: str) -> dict[str, Any]:
     """Read the TOML file that the option or variable ``source`` names. Raises `ConfigError`."""
     try:
         with Path(path).open("rb") as opened:
-            return parse_toml(opened.read(_MAX_SIZE))
+            text = opened.read(_MAX_SIZE + 1)
+        if len(text) <= _MAX_SIZE:
+            return parse_toml(text)
     except OSError as error:
         raise ConfigError(f"cannot read {source} {path}: {error.strerror or error}") from error
     except ValueError as error:
         raise ConfigError(f'{source} {path} is not TOML: {error}{REMEDY}for example: ring = "demo"') from error
+    raise ConfigError(f"{source} {path} is too large: the limit for a file of settings is {_MAX_SIZE:,} bytes")
 
 
 def _fields_of(cls: Any) -> dict[str, tuple[Any, ...]]:
@@ -99,6 +104,8 @@ def read_config(
     values: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {}
     for name, (value, origin) in given.items():
+        if name in _FREE_TEXT and origin == VARIABLES[name]:
+            check_text(origin, value)
         outer, _, inner = name.partition(".")
         try:
             if inner:

@@ -1,109 +1,96 @@
-"""Finds settings that are valid, but probably not what their author meant. Nodes log them, and commands print them.
-
-No such setting is refused or corrected: a cluster may depend on the value as it is, and have its data at that path.
-Only the text is judged, and no secret is quoted.
+"""Refuses values that are well-formed, but cannot be what their author meant.
 
 Most of these mistakes come from environment files. Docker's ``--env-file`` keeps quotes, systemd keeps a comment after
 a value, and neither expands ``$(...)``.
+
+Rules:
+
+- Nothing is corrected, because a cluster may depend on the value as it is. Each error leaves a way to keep that value:
+  a path is accepted if it exists, and the content of a cookie file is never judged.
+- No secret is quoted, or looked up as a path. Audit logs and network file systems would then see every real secret.
 """
 
+import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable
 from difflib import get_close_matches
-from typing import NamedTuple
+from urllib.parse import unquote
 
-from clusterkit.settings.variables import KNOWN, PATHS, PREFIX, warn_of_settings
+from clusterkit.core.redaction import hides_variables
+from clusterkit.core.text import REMEDY
+from clusterkit.errors import ConfigError
 
-# Kubernetes sets such variables for every service whose name begins with "clusterkit".
-_OF_SERVICE = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)")
-_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.*")
-
-# The other variables refuse quotes, name files that are then missing, or are secrets.
-_FREE_TEXT = ("VOTERS", "ZONE", "ETCD_USER", "ROLE", "STATE_DIR", "LOCAL_DIR")
-_MOVE_DATA = ", and move any data that is at the former path"
-_QUOTED = re.compile(r"""(^|,)[\s\[]*(["']).*\2[\s\]]*(,|$)""")
-_COMMENT = re.compile(r"\s#\s|\.\w+\s+#")  # but not the folder "Project #2"
-_REFERENCE = re.compile(
+_STRAY = re.compile(
     r"""
-    (~|\.\.?|/Users|/[a-z]{3,})/.*[^=]  # /run/secrets/cookie; random base64 may begin like that, but ends in "="
-    | [a-z_.-]+((/[a-z_.-]+)+|\.cookie)  # secrets/cookie, shop.cookie
-    | \$(\(.+\)|\{.+\}|[A-Z_]+)(/.+)? | `.+`  # $(cat FILE), ${COOKIE}, $HOME/cookie
+    (^|,)[\s\[]*(["']).*\2[\s\]]*(,|$)  # quotes around the value, or around an item of a list
+    | \s\#\s | \.\w+\s+\#  # a comment, but not the folder "Project #2"
+    | ^\s | \s$
+    | ^\$ | \$[({]
     """,
     re.VERBOSE,
 )
+# Random text must not match. Base64 may begin with "/etc/", and a SECRET_KEY of Django may look like "$(...)".
+_REFERENCE = re.compile(
+    r"""
+    (~|\.\.?|/Users|/home)/[\w ./@-]+  # ~/.config/shop/cookie
+    | /[a-z]{3,}/[\w/]*[._ -][\w ./@-]*  # /etc/Shop/Key.txt, with a character that base64 lacks
+    | /[\w./-]*([Cc]ookie|[Ss]ecret)[\w./-]*  # /run/secrets/Shop2
+    | /?[a-z_.-]+((/[a-z_.-]+)+|\.cookie)  # /etc/shop/key, secrets/cookie, shop.cookie
+    | \$(\(([\w./-]+([ ].+)?|<.+)\) | \{\w+([:?-].*)?\} | [A-Z_][A-Z_\d]* | [a-z_]+)  # $(cat FILE), ${KEY}, $KEY
+      (/[\w./-]+)?  # $HOME/key
+    | `[\w./-]+[ ].+` | \$?\{\{[\w .|-]+\}\}  # `cat FILE`, and the {{ variable }} of a template
+    """,
+    re.VERBOSE,
+)
+_SUFFIX = re.compile(r"_(URL|URI|DSN|PATH|FILE|DIR|NAME|ID)$")
+_SYNONYMS = {"DB": "DATABASE", "COOKY": "COOKIE", "COOKIE_PATH": "COOKIE_FILE", "STATE": "STATE_DIR"}
+_SIMILAR = 0.8  # difflib's ratio for one wrong letter in five
 
 
-class Mistake(NamedTuple):
-    """A doubtful setting, and what to do about it."""
+def meant_by(name: str, known: Iterable[str]) -> str:
+    """Return the name among ``known`` of which ``name`` is a misspelling, or ``""``.
 
-    text: str
-    remedy: str
-
-    def __str__(self) -> str:
-        return f"{self.text}. {self.remedy}"
-
-
-def report(mistakes: Iterator[Mistake]) -> None:
-    """Log each mistake that this process has not logged before."""
-    for mistake in mistakes:
-        warn_of_settings(str(mistake))
-
-
-def of_variables(environ: Mapping[str, str]) -> Iterator[Mistake]:
-    """Find the variables that nothing reads, and values with stray blanks, quotes or comments."""
-    for name in (PREFIX + name for name in (*PATHS, "LOCAL_DIR")):
-        if (path := environ.get(name, "")).strip() and path != path.rstrip():
-            text = f"{name} ends with a blank, so it names {path!r} and not {path.rstrip()!r}"
-            yield Mistake(text, f"Remove the blank{_MOVE_DATA}")
-
-    for name in (PREFIX + name for name in _FREE_TEXT):
-        value, also = environ.get(name, ""), _MOVE_DATA if name.endswith("_DIR") else ""
-        if _QUOTED.search(value):
-            yield Mistake(
-                f"{name} is {value!r}, and its quotes are part of the value", f"Write it without quotes{also}"
-            )
-        elif _COMMENT.search(value):
-            text = f"{name} is {value!r}, and its comment is part of the value"
-            yield Mistake(text, f"Put the comment on its own line{also}")
-
-    for name in sorted(name for name in environ if name.upper().startswith(PREFIX) and name not in KNOWN):
-        is_of_service = _OF_SERVICE.fullmatch(name) or _SERVICE_URL.fullmatch(environ[name])
-        if environ[name].strip() and not is_of_service and not name.startswith("CLUSTERKIT_TEST_"):
-            yield Mistake(f"{name} is not used: there is no such setting", _instead_of(name))
-
-
-def _instead_of(name: str) -> str:
-    known = [variable.removeprefix(PREFIX) for variable in KNOWN]
-    if similar := get_close_matches(name.upper().removeprefix(PREFIX), known, 1):
-        return f"Did you mean {PREFIX}{similar[0]}?"
-    return "docs/reference/settings.md lists the variables"
-
-
-def of_cookie(cookie: object, origin: str = "CLUSTERKIT_COOKIE") -> Iterator[Mistake]:
-    """Yield a `Mistake` if the text of a cookie looks like a path or a shell expression.
-
-    No file is looked up, because audit logs and network file systems would then see every real secret.
+    >>> [meant_by(name, ["database", "seeds"]) for name in ("DB_URL", "databse", "seed", "debug")]
+    ['database', 'database', 'seeds', '']
     """
-    if isinstance(cookie, str) and _REFERENCE.fullmatch(cookie.strip().strip("\"'")):
-        yield Mistake(
-            f"{origin} looks like a path or a shell expression, but that text itself is the secret,"
-            " so it can be guessed",
-            "Name the file with CLUSTERKIT_COOKIE_FILE or cookie=Path(...) instead. That changes the cookie:"
-            " docs/evaluation/security.md has the steps for a running cluster",
+    names = {_canonical(candidate): candidate for candidate in known}
+    for form in (_canonical(name), _SUFFIX.sub("", _canonical(name))):
+        if similar := get_close_matches(_SYNONYMS.get(form, form), names, 1, _SIMILAR):
+            return names[similar[0]]
+    return ""
+
+
+def _canonical(name: str) -> str:
+    return name.upper().replace("-", "_")
+
+
+def check_text(origin: str, value: str, *, path: str = "") -> None:
+    """Raise `ConfigError` if ``value`` has stray characters, unless it names a ``path`` that exists."""
+    if _STRAY.search(value) and not os.path.lexists(path):
+        raise ConfigError(
+            f"{origin} has quotes, blanks, a comment or an unexpanded variable as a part of {value!r}{REMEDY}"
+            "write only the value itself, and put a comment on its own line. A path that exists is accepted"
         )
 
 
-def of_database(url: object, origin: str = "CLUSTERKIT_DATABASE") -> Iterator[Mistake]:
-    """Yield a `Mistake` if a SQLite URL ends in a comment, which would become part of the file's name."""
-    if isinstance(url, str) and url.strip().lower().startswith("sqlite") and _COMMENT.search(url):
-        yield Mistake(
-            f"{origin} is {url!r}, and its comment is part of the file's name",
-            "Stop the members, rename the files that begin with that name, and move the comment to its own line."
-            " If the name is right, write its # as %23",
-        )
+@hides_variables
+def check_database(origin: str, url: str | None) -> None:
+    """Raise `ConfigError` if stray characters in a SQLite URL would become part of the name of a new file."""
+    if found := re.fullmatch(r"(?i)sqlite[\w+]*:///(.+)", (url or "").strip()):
+        check_text(origin, found[1], path=unquote(found[1]))
 
 
-def of_environment(environ: Mapping[str, str]) -> Iterator[Mistake]:
-    """Yield the mistakes in the environment variables that a command should report. The cookie is not checked."""
-    yield from of_variables(environ)
-    yield from of_database(environ.get("CLUSTERKIT_DATABASE"))
+@hides_variables
+def check_cookies(origin: str, cookies: object) -> None:
+    """Raise `ConfigError` if a cookie, or one in a list, is a `str` that looks like a path or a shell expression.
+
+    Bytes are not judged, because the content of a file is passed on as bytes.
+    """
+    for cookie in cookies if isinstance(cookies, list | tuple) else [cookies]:
+        if isinstance(cookie, str) and _REFERENCE.fullmatch(cookie.strip().strip("\"'")):
+            raise ConfigError(
+                f"{origin} looks like a path or an unexpanded variable, but that text itself would be the secret, and"
+                f" can be guessed{REMEDY}name the file with CLUSTERKIT_COOKIE_FILE or cookie=Path(...) instead. If a"
+                " cluster already runs with this cookie, write that text into a file of mode 0600, name that file, and"
+                " then change the cookie as docs/evaluation/security.md describes"
+            )

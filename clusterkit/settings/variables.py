@@ -2,11 +2,15 @@
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from clusterkit.core.redaction import hides_variables
+from clusterkit.core.text import REMEDY
 from clusterkit.errors import ConfigError
 from clusterkit.settings.fields import FIELDS, VARIABLES, SettingsFile, read_file
+from clusterkit.settings.mistakes import check_text, meant_by
 from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.node")
@@ -19,12 +23,25 @@ _IN_FILE = {  # the name of each entry of the file, and its variable
 }
 _SEPARATORS = {"seed": ",", "cookie-file": os.pathsep}
 PATHS = ("CONFIG", "COOKIE_FILE", "STATE_DIR", "TLS_CERT", "TLS_KEY", "TLS_CA")
-_OF_OTHERS = (  # read by lower layers or by commands that connect to a node, or set for the tasks of an agent
-    *("LOCAL_DIR", "ROLE", "HOST", "PORT", "INSTANCE", "CONTEXT", "TIMEOUT", "OUTPUT", "HTTP_TOKEN", "HTTP_TOKEN_FILE"),
+_OPTIONS_IN_FILE = (  # the entries that only a command can use; the command and a program may share one file
+    *("app", "join-timeout", "metrics", "data", "http", "http-name", "http-token-file", "node-listen", "tls"),
+    *("max-bytes", "negative-ttl", "no-own", "stale-if-error", "ttl", "all-jobs", "burst", "concurrency", "log-level"),
+    *("modules", "name", "only", "order", "queue", "reload"),
+)
+OF_NODES = frozenset(
+    {*_IN_FILE.values(), "COOKIE", "CONFIG", "LOCAL_DIR", "ROLE"}
+    | {variable.removeprefix(PREFIX) for variable in VARIABLES.values()}
+)
+_OF_OTHERS = (  # read by commands that connect to a node, or set for the tasks of an agent
+    *("HOST", "PORT", "INSTANCE", "CONTEXT", "TIMEOUT", "OUTPUT", "HTTP_TOKEN", "HTTP_TOKEN_FILE"),
     *("SLOW_HANDLER", "SLOW_LOCK", "SLOW_SUBSCRIBER", "SLOW_JOB", "WORKERS_URL", "AGENT", "WORKER", "TASK"),
 )
-KNOWN = frozenset(
-    {*VARIABLES.values(), *(PREFIX + name for name in (*_IN_FILE.values(), "COOKIE", "CONFIG", *_OF_OTHERS))}
+KNOWN = frozenset(PREFIX + name for name in (*OF_NODES, *_OF_OTHERS))
+# Matches NAME=VALUE for what Kubernetes and Docker's links set if the name of a service begins with "clusterkit", and
+# for what the tools for tests set.
+_INJECTED = re.compile(
+    r"\w*_(SERVICE_HOST=|SERVICE_PORT|PORT_\d+_(TCP|UDP|SCTP)|PORT=(tcp|udp|sctp)://|ENV_|NAME=/[\w.-]+/clusterkit)"
+    r"|CLUSTERKIT_TEST_"
 )
 
 entries_of_command: set[str] = set()
@@ -34,6 +51,37 @@ entries_of_command: set[str] = set()
 def warn_of_settings(message: str) -> None:
     """Log a warning, unless this process has logged it before."""
     warn_once(logger, "%s", message)
+
+
+@hides_variables
+def check_variables(environ: Mapping[str, str], needed: Collection[str]) -> None:
+    """Raise `ConfigError` for a misspelt variable, and for a path with stray characters.
+
+    ``needed`` has the names, without the prefix, of the settings that the caller takes from ``environ``. Any other
+    unknown variable only gets a warning, because no setting is lost, and it may be the program's own.
+    """
+    for name in (*PATHS, "LOCAL_DIR"):
+        if name in needed and (path := environ.get(PREFIX + name, "")).strip():
+            check_text(PREFIX + name, path, path=path)
+
+    for name in sorted(name for name in environ if name.upper().startswith(PREFIX) and name not in KNOWN):
+        if environ[name].strip() and not _INJECTED.match(f"{name}={environ[name]}"):
+            meant = meant_by(name[len(PREFIX) :], (*OF_NODES, *_OF_OTHERS))
+            problem = f"{name} is not used: clusterkit has no such setting"
+            if meant in needed and PREFIX + meant not in environ:
+                raise ConfigError(
+                    f"{problem}{REMEDY}rename it to {PREFIX}{meant}, or give a variable of your own another prefix"
+                )
+            warn_of_settings(problem)
+
+
+def refuse_empty_database(environ: Mapping[str, str]) -> None:
+    """Raise `ConfigError` if CLUSTERKIT_DATABASE is empty. Call it if nothing else has chosen a database, or none."""
+    if not environ.get("CLUSTERKIT_DATABASE", "unset").strip():
+        raise ConfigError(
+            f"CLUSTERKIT_DATABASE is empty, so no database would keep the data{REMEDY}if its value comes from another"
+            ' variable, such as DATABASE_URL, set that one. To use no database, unset it, or pass database=""'
+        )
 
 
 class Variables:
@@ -62,11 +110,13 @@ class Variables:
                 f"{origin} is no longer a setting, because a member always joins again after an automatic removal: "
                 "delete it"
             )
-        if name not in _IN_FILE:
-            warn_of_settings(
-                f"{origin} is not used: a node has no such setting. It is misspelt, or an option of a command"
-            )
+        if name in _OPTIONS_IN_FILE:
+            warn_of_settings(f"{origin} is not used: it is an option of a command, and no setting of a node")
             return
+        if name not in _IN_FILE:
+            raise ConfigError(
+                f"{origin}: unknown setting{REMEDY}the entries are {', '.join(_IN_FILE)}, and the fields of Config"
+            )
         if name in _SEPARATORS:
             if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
                 raise ConfigError(f"{origin} must be a list of strings")

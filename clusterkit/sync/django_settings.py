@@ -9,6 +9,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from clusterkit.errors import ConfigError
+from clusterkit.settings.mistakes import meant_by
+
+_OF_NODE = ("database", "state_dir", "cookie", "seeds", "listen", "advertise", "tls", "config")
 
 
 class Backend(NamedTuple):
@@ -44,10 +47,14 @@ def configured_backends() -> Iterator[Backend]:
 def options_of(group: str) -> list[Mapping[str, Any]]:
     """Return the options of each of a group's back ends.
 
-    Raises `ConfigError` if an ``encryption`` option asks for encryption, because that option would be ignored here.
+    Raises `ConfigError` if an ``encryption`` option asks for encryption, because that option would be ignored here,
+    and for a misspelt setting of the node in ``CLUSTERKIT``, which no back end checks.
     """
     found = [backend.options for backend in configured_backends() if backend.group == group]
     for options in found:
         if (value := options.get("encryption")) in ("preferred", "required"):
             raise ConfigError(f"Django's settings take no 'encryption': write 'config': Config(encryption={value!r})")
+    for key in project_settings():
+        if (meant := meant_by(str(key), _OF_NODE)) and meant not in project_settings():
+            raise ConfigError(f"CLUSTERKIT[{key!r}] is no setting, and would be ignored: rename it to {meant!r}")
     return found

@@ -41,7 +41,7 @@ async def run(target: str, argument: Any) -> None:
 
 async def member(argument: dict[str, Any]) -> None:
     """Run one node of a `ProcessCluster`: start its app, join, report, and wait for a signal."""
-    async with Node(argument["address"]) as node:
+    async with Node(argument["address"], database="") as node:
         if argument["app"] is not None:
             await find(argument["app"])(node)
         await node.ring.join(argument["ring"], argument["seeds"])

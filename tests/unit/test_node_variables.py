@@ -73,11 +73,12 @@ def test_fields_of_the_argument_and_of_variables_are_validated_together():
     ("address", "variables", "expected"),
     [
         ("shop", {"RING": "other", "LISTEN": "0.0.0.0"}, ["LISTEN", "RING"]),
-        (A, {"ADVERTISE": "h", "SEEDS": "h:1"}, ["ADVERTISE", "SEEDS"]),
+        (A, {"ADVERTISE": "h"}, ["ADVERTISE"]),
+        (A, {"GROUP": "shop", "SEEDS": "h:1"}, ["SEEDS"]),
         (None, {"ADDRESS": A, "GROUP": "shop"}, ["GROUP"]),
         (A, {"COOKIE_FILE": "/missing", "ROLE": "client"}, ["COOKIE_FILE", "ROLE"]),
         (A, {"DATABASE": "sqlite:///shop.db", "EXPECTED_MACHINES": 3}, ["EXPECTED_MACHINES"]),
-        (A, {"SEED": "h:1", "STATEDIR": "/d", "EMPTY": ""}, ["SEED", "STATEDIR"]),
+        (A, {"DEBUG": 1, "WORKERS": 4, "SEED": ""}, ["DEBUG", "WORKERS"]),
         (A, {"ROLE": "member", "HOST": "h", "TIMEOUT": 1, "LOCAL_DIR": "/d"}, []),
         (A, {"PORT": "tcp://h:1", "SERVICE_HOST": "h", "SERVICE_PORT_HTTP": 1, "PORT_7022_TCP_ADDR": "h"}, []),
         (A, {"SEEDS_PORT": "tcp://h:1", "SEEDS_SERVICE_PORT": 1, "SEEDS_PORT_1_UDP_PROTO": "udp"}, []),
@@ -87,12 +88,6 @@ def test_a_variable_that_cannot_apply_is_reported_once(address, variables, expec
     for _ in range(2):
         resolve_settings(address, environ=environ(**variables))
     assert unused(caplog) == expected
-
-
-def test_a_misspelt_variable_gets_a_suggestion_and_its_value_stays_secret(caplog):
-    resolve_settings("shop", environ={"CLUSTERKIT_COOKY": COOKIE})
-    assert "Did you mean CLUSTERKIT_COOKIE?" in caplog.text
-    assert COOKIE not in caplog.text
 
 
 def test_every_variable_of_the_command_line_is_known():
@@ -174,19 +169,3 @@ async def test_test_clusters_ignore_the_variables_of_a_developer(monkeypatch, tm
     async with LocalCluster(2) as local, ProcessCluster(1), isolated(GenServer()):
         assert all(node.ring.id != "real" for node in local.running)
     assert not (tmp_path / "state").exists()
-
-
-@pytest.mark.parametrize(("database", "warnings"), [(None, 1), ("", 0), ("sqlite:///shop.db", 0)])
-def test_an_empty_database_variable_gets_a_warning_unless_the_program_has_chosen(database, warnings, caplog):
-    resolve_settings("shop", database=database, environ=environ(DATABASE=" "))
-    assert sum("CLUSTERKIT_DATABASE is empty" in message for message in caplog.messages) == warnings
-
-
-@pytest.mark.parametrize("name", ["STATE_DIR", "LOCAL_DIR"])
-@pytest.mark.parametrize("blank", [" ", "\r"])
-def test_a_blank_at_the_end_of_a_path_is_kept_and_gets_a_warning(name, blank, caplog):
-    variables = environ(**{"STATE_DIR": "/my data", name: f"/my data{blank}"})
-    assert resolve_settings(A, environ=variables).state_dir == variables["CLUSTERKIT_STATE_DIR"]
-    [message] = caplog.messages
-    assert name in message
-    assert repr(f"/my data{blank}") in message

@@ -59,8 +59,8 @@ def test_invalid_option_combinations_exit_with_2(settings_of, line):
     assert raised.value.exit_code == 2
 
 
-async def test_the_command_joins_a_group_and_reports_a_misspelt_variable(folder):
-    environ = os.environ | {"CLUSTERKIT_SEED": "web1"}
+async def test_the_command_joins_a_group_and_reports_an_unknown_variable(folder):
+    environ = os.environ | {"CLUSTERKIT_COLOUR": "red"}
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
     async with Node("shop") as node, asyncio.timeout(90):
         words = ["-m", "clusterkit", "start", "--group", "shop"]
@@ -72,5 +72,5 @@ async def test_the_command_joins_a_group_and_reports_a_misspelt_variable(folder)
             process.terminate()
             _, errors = await process.communicate()
         assert process.returncode == 0
-        assert errors.startswith(b"warning: CLUSTERKIT_SEED is not used")
+        assert errors.startswith(b"warning: CLUSTERKIT_COLOUR is not used")
         await eventually(lambda: len(node.ring) == 1)

@@ -16,7 +16,7 @@ OF_MEMBERS = {
     "CLUSTERKIT_STATE_DIR": "state",
     "CLUSTERKIT_EXPECTED_MACHINES": "3",
     "CLUSTERKIT_RING": "another",
-    "CLUSTERKIT_SEDS": "misspelt",
+    "CLUSTERKIT_STATEDIR": "misspelt",
 }
 
 

@@ -60,7 +60,9 @@ def test_all_workers_share_the_session_and_what_was_cached_at_import(
     server, has_database, workers, tmp_path, monkeypatch
 ):
     isolate_group(tmp_path, monkeypatch)
-    monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/chat.db" if has_database else "")
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/chat.db")
+    if not has_database:
+        monkeypatch.delenv("CLUSTERKIT_DATABASE")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, [HERE, HERE.parents[2] / "examples" / "django_chat"])))
     with browser_of(server, log := tmp_path / "log") as browser:
         token = browser.get("/").cookies["csrftoken"]

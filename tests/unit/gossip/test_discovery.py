@@ -10,13 +10,13 @@ import pytest
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.discovery import (
     MAX_SEED_ADDRESSES,
-    DiscoverySettings,
     FoundSeeds,
     Seed,
     check_seeds,
     find_addresses,
     parse_seed,
-    read_environment,
+    read_ring,
+    read_seeds,
 )
 from clusterkit.gossip.seed_table import SeedAddress
 from clusterkit.testing.loop import SimulatedEnvironment, SimulationLoop, running_simulation
@@ -314,35 +314,24 @@ async def test_find_addresses_can_be_cancelled(seeds: Any) -> None:
 
 # -- the environment's variables
 
-ALL = {
-    "CLUSTERKIT_ADDRESS": "a@web-1.example:7022",
-    "CLUSTERKIT_LISTEN": "0.0.0.0:7022",
-    "CLUSTERKIT_RING": "demo",
-    "CLUSTERKIT_SEEDS": f" h:1 ,b@[fd00::1]:2,, {DNS},",
-    "CLUSTERKIT_STATE_DIR": "/var/lib/demo",
-}
+ALL = {"CLUSTERKIT_RING": "demo", "CLUSTERKIT_SEEDS": f" h:1 ,b@[fd00::1]:2,, {DNS},"}
+
+
+def read(environ: dict[str, str]) -> tuple[str | None, tuple[str, ...]]:
+    return read_ring(environ), read_seeds(environ)
 
 
 def test_the_variables_are_read() -> None:
-    seeds = ("h:1", "b@[fd00::1]:2", DNS)
-    expected = DiscoverySettings("a@web-1.example:7022", "0.0.0.0:7022", "demo", seeds, "/var/lib/demo")
-    assert read_environment(ALL | {"CLUSTERKIT_COOKIE": "x", "HOME": "/"}) == expected
+    assert read(ALL) == ("demo", ("h:1", "b@[fd00::1]:2", DNS))
 
 
 def test_unset_or_empty_variables_give_the_defaults() -> None:
-    assert read_environment({}) == read_environment(dict.fromkeys(ALL, "")) == DiscoverySettings()
-    assert read_environment({"CLUSTERKIT_SEEDS": " , ", "CLUSTERKIT_RING": " "}) == DiscoverySettings()
-
-
-def test_a_node_may_ask_for_a_free_port() -> None:
-    assert read_environment({"CLUSTERKIT_ADDRESS": "a@h:0"}).address == "a@h:0"
+    assert read({}) == read({"CLUSTERKIT_SEEDS": " , ", "CLUSTERKIT_RING": " "}) == (None, ())
 
 
 @pytest.mark.parametrize(
     ("name", "value", "kind", "says"),
     [
-        ("CLUSTERKIT_ADDRESS", "h:1", AddressError, "no '@'"),
-        ("CLUSTERKIT_LISTEN", "h", AddressError, "no port"),
         ("CLUSTERKIT_RING", "a ring", ConfigError, "ring id 'a ring' has ' ' in it"),
         ("CLUSTERKIT_SEEDS", "h:1,h:0", AddressError, "'h:0': port 0 cannot be dialled"),
     ],
@@ -351,5 +340,5 @@ def test_error_for_an_invalid_value_names_the_variable(
     name: str, value: str, kind: type[ConfigError], says: str
 ) -> None:
     with pytest.raises(kind, match=f"^{name}: .*{says}") as caught:
-        read_environment(ALL | {name: value})
+        read(ALL | {name: value})
     assert type(caught.value) is kind

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import ConfigError
-from clusterkit.transport.secret_files import exposed_mode, find_cookies
+from clusterkit.transport.secret_files import exposed_mode, read_private_cookie
 
 TEXT = b"0123456789abcdef"
 as_root = pytest.mark.skipif(
@@ -43,7 +43,7 @@ def mounted(folder: Path, mode: int) -> Path:
 
 
 def found(path: Path) -> list[bytes]:
-    return find_cookies({"CLUSTERKIT_COOKIE_FILE": str(path)})
+    return [read_private_cookie(str(path), "CLUSTERKIT_COOKIE_FILE")]
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o400, 0o440, 0o444])
@@ -76,15 +76,15 @@ def test_a_file_that_root_gave_to_one_group_is_taken(open_folder: Path, mode: in
     assert exposed_mode(path, path.stat()) == ("" if taken else f"{mode:04o}")
 
 
-def test_cookie_variable_takes_precedence_over_the_cookie_file_variable(tmp_path: Path) -> None:
-    one, other = secret(tmp_path / "one", 0o600), secret(tmp_path / "other", 0o600)
-    environ = {"CLUSTERKIT_COOKIE_FILE": f"{one}{os.pathsep}{other}"}
-    assert find_cookies(environ) == [TEXT, TEXT]
-    assert find_cookies(environ | {"CLUSTERKIT_COOKIE": "of the variable"}) == [b"of the variable"]
+def test_a_file_above_the_size_limit_is_refused_and_not_cut(tmp_path: Path) -> None:
+    path = secret(tmp_path / "cookie", 0o600)
+    path.write_bytes(b"x" * 65_536)
+    assert found(path) == [b"x" * 65_536]
+    path.write_bytes(b"x" * 65_537)
+    with pytest.raises(ConfigError, match="head -c 65536"):
+        found(path)
 
 
-def test_error_names_the_unreadable_or_missing_cookie_source(tmp_path: Path) -> None:
+def test_error_names_the_unreadable_cookie_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"CLUSTERKIT_COOKIE_FILE: cannot read .*no-such"):
         found(tmp_path / "no-such")
-    with pytest.raises(ConfigError, match="no cookie: .*CLUSTERKIT_COOKIE_FILE"):
-        find_cookies({"CLUSTERKIT_COOKIE_FILE": ""})

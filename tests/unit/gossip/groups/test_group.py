@@ -29,18 +29,12 @@ def test_names_are_valid_whatever_the_machine_is_called() -> None:
         assert name.endswith("-12")
 
 
-def test_only_a_name_without_an_address_denotes_a_group() -> None:
-    assert Group.of("a@127.0.0.1:7022", (), {}) is None
-    assert Group.of("a:7022", (), {}) is None  # an address without a name, reported elsewhere
-    group = Group.of("chat", (), {"CLUSTERKIT_SEEDS": "10.0.0.1, chat.example:7000"})
-    assert group is not None
-    assert group.seeds == ("10.0.0.1:7022", "chat.example:7000")
-    with pytest.raises(ConfigError, match="ring.join"):
-        Group.of("a@127.0.0.1:7022", ["10.0.0.1"], {})
+def test_a_group_completes_its_seeds_and_checks_its_arguments() -> None:
+    assert Group("chat", ["10.0.0.1", "chat.example:7000"]).seeds == ("10.0.0.1:7022", "chat.example:7000")
     with pytest.raises(ConfigError, match="group"):
-        Group.of("my chat", (), {})
+        Group("my chat")
     with pytest.raises(AddressError, match="scheme"):
-        Group.of("chat", ["http://x:1"], {})
+        Group("chat", ["http://x:1"])
 
 
 async def test_the_first_free_port_is_taken() -> None:
