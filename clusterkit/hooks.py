@@ -13,7 +13,7 @@ Rules:
 
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -74,7 +74,7 @@ SENDING: Final[dict[str, tuple[Registered, ...]]] = {}
 RUNNING: Final[dict[str, tuple[Registered, ...]]] = {}
 FAILING: Final[set[Callable[[Work, BaseException], AbstractContextManager[Any]]]] = set()
 """For clusterkit's own adapters; see `failing`."""
-_TRACING: Final = {"traceparent", "tracestate", "baggage", "sentry-trace"}
+_TRACING: Final = {"traceparent", "tracestate", "sentry-trace"}
 
 
 def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
@@ -125,7 +125,8 @@ def remove(hook: Hook) -> None:
 def mark_tracing(*names: str) -> None:
     """Mark headers that only trace where work came from, such as a request id, and do not change what the work does.
 
-    Calls of a unique job that differ only in such headers become one job without a warning.
+    Calls of a unique job that differ only in such headers become one job. Call this in every process that enqueues.
+    A name may also be that of an entry of the header "baggage", or "baggage" for all its entries.
     """
     if not all(isinstance(name, str) for name in names):
         raise ConfigError(f"the names of headers are {names!r:.80}: give each as a string")
@@ -162,9 +163,17 @@ class Wait:
     """Whether a hook that sees the wait as an ordinary exit has raised, as when a commit fails."""
 
 
-def is_tracing(name: str) -> bool:
-    """Return whether a header belongs to a standard for tracing, or was given to `mark_tracing`."""
-    return name.lower() in _TRACING
+def without_tracing(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return the names and values of the headers that may change what work does, in sorted order.
+
+    Each entry of W3C's "baggage" is judged separately, because a program may keep its tenant there, next to the entries
+    in which Sentry describes the trace.
+    """
+    kept = [(name, value) for name, value in headers.items() if name.lower() not in _TRACING]
+    baggage = [entry.strip() for name, value in kept if name.lower() == "baggage" for entry in value.split(",")]
+    baggage = [entry for entry in baggage if entry and not entry.startswith("sentry-")]
+    entries = [("baggage", entry) for entry in baggage if entry.partition("=")[0].strip().lower() not in _TRACING]
+    return sorted([header for header in kept if header[0].lower() != "baggage"] + entries)
 
 
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:

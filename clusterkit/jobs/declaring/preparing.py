@@ -1,11 +1,14 @@
 """Checks the arguments and options of a new job, and makes its record. It needs no node."""
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from hashlib import sha256
 from types import MappingProxyType
 from typing import Any, NamedTuple, TypedDict, cast
 
+from clusterkit import hooks
 from clusterkit.errors import ConfigError, MessageTooLarge
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.definition import ENQUEUE_OPTIONS, JobType, check_flag, check_int, check_stored_seconds
@@ -108,7 +111,18 @@ def prepare(
         record = in_queue(record, check_queue(options["queue"]))
     if options or kind.options.key_limit or kind.options.unique or kind.options.expires:
         record = _with_deadline(_with_keys(record, kind, args, kwargs, options), kind, options.get("expires"))
-    return record._replace(headers=headers) if headers else record
+    return with_headers(record, headers) if headers else record
+
+
+def with_headers(record: JobRecord, headers: Mapping[str, str]) -> JobRecord:
+    """Give a new job its headers. Those that do not just trace it, such as a tenant, become part of its unique key.
+
+    Their digest is stored in the key, so that all members agree on it, whichever headers they have marked as tracing.
+    """
+    if record.is_unique and (significant := hooks.without_tracing(headers)):
+        digest = sha256(json.dumps(significant).encode()).hexdigest()[:32]
+        record = record._replace(unique=f"{record.unique}\t{digest}")
+    return record._replace(headers=headers)
 
 
 def _keys(

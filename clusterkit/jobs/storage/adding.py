@@ -4,16 +4,12 @@ For a unique job, `clusterkit.jobs.model.uniqueness.next_step` decides, and `Add
 """
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from clusterkit import hooks
-from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
 from clusterkit.jobs.model import uniqueness
-from clusterkit.jobs.model.django_tasks import title_of
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_key
 from clusterkit.jobs.model.uniqueness import POINTERS, Pointer, Step, pointer_key
 from clusterkit.jobs.storage.expiry import Expiry
@@ -21,8 +17,6 @@ from clusterkit.jobs.storage.table import BATCH, JobTable, Stored, check_owner
 from clusterkit.runtime import entropy, gather_all, in_batches, wall_time
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Item
-
-logger = logging.getLogger("clusterkit.jobs")
 
 _TIDY_INTERVAL, _TIDY_PER_KEY = 300.0, 0.02  # seconds between two looks at all pointers, and more for each that stays
 
@@ -213,7 +207,6 @@ class Adder:
             return None
 
         # The holder waits, so the new job is a duplicate.
-        warn_of_other_headers(table, held.record, record)
         if step is Step.REPLACE_HOLDER:
             if later is not None and (stored_as := await asyncio.shield(later.stored_as)):
                 return Added(stored_as, is_duplicate=True)
@@ -225,22 +218,6 @@ class Adder:
             await self._expiry.announce(holder_id, extended)
             await table.write(holder_id, extended, held.version)
         return Added(holder_id, is_duplicate=True)
-
-
-def warn_of_other_headers(table: JobTable, holder: JobRecord, duplicate: JobRecord) -> None:
-    """Warn if one job does the work of two calls whose headers differ, such as their tenants.
-
-    It warns once for each job name or Django task.
-    """
-    names = {name for name, _ in holder.headers.items() ^ duplicate.headers.items() if not hooks.is_tracing(name)}
-    if names and table.warnings.allows(title := title_of(duplicate)):
-        shown = ", ".join(map(repr, sorted(names)))  # the values may be secret
-        text = (
-            f"two calls of the unique job {title} have become one job, although their headers differ in {shown}. It"
-            " runs with those of one call only. If that matters, add their values to the job's unique_key, as in"
-            f" unique_key=lambda order: (tenant.get(), order). If not, call hooks.mark_tracing({shown})"
-        )
-        logger.warning("%s", one_line(text))
 
 
 async def add_prepared(table: JobTable, job_id: str, record: JobRecord) -> None:

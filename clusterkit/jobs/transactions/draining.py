@@ -24,7 +24,7 @@ from clusterkit.errors import Conflict, MessageTooLarge, ValueUnreadable
 from clusterkit.jobs.model.outbox import DUPLICATE, Placeholder, Row, hold, placeholder_in
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord, job_in, job_key
 from clusterkit.jobs.model.uniqueness import as_duplicate, duplicates, outlasting
-from clusterkit.jobs.storage.adding import Adder, warn_of_other_headers
+from clusterkit.jobs.storage.adding import Adder
 from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import entropy, gather_all, wall_time
 
@@ -247,7 +247,6 @@ class Drain:
         while stored := await self._placeholder(row_id):
             record = stored.record
             for duplicate in (self._decided[other].record for other in others):
-                warn_of_other_headers(self._table, record, duplicate)
                 if duplicate.enqueued >= record.enqueued:  # a call that replaces ends the earlier ones
                     record = outlasting(record, duplicate)
             with suppress(Conflict):

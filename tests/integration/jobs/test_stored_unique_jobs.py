@@ -1,6 +1,9 @@
 """Unique and expiring jobs that were stored in their first format keep their keys and deadlines.
 
 `samples/unique_1.sqlite.gz` was made with the jobs below. The digest of arguments is part of that format.
+
+`samples/unique_2.sqlite.gz` has two jobs with the same key and headers. Release 0.12.0 stored "former", without a
+digest of the headers in its key. "tenant" has that digest.
 """
 
 import gzip
@@ -42,3 +45,15 @@ async def test_stored_keys_and_deadlines_still_count(tmp_path, monkeypatch):
         assert (await jobs.submit(render, [7, "final"], replace=True)).id == "by key"
         jobs.work(render)
         assert await jobs.handle("by key").result(60) == "final"
+
+
+@pytest.mark.stored
+async def test_stored_keys_with_and_without_a_digest_of_headers_still_count(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    (tmp_path / "shop.db").write_bytes(gzip.decompress(SAMPLE.with_name("unique_2.sqlite.gz").read_bytes()))
+    async with Node("shop", database=f"sqlite:///{tmp_path}/shop.db") as node:
+        jobs, headers = node.jobs, {"tenant": "é", "baggage": "plan=gold,sentry-trace_id=2"}
+        assert (await jobs.submit(render, [7], headers=headers)).id == "tenant"
+        assert not (await jobs.submit(render, [7], headers={"tenant": "bob"})).is_duplicate
+        jobs.work(render)
+        assert [await jobs.handle(name).result(60) for name in ("former", "tenant")] == ["former", "tenant"]

@@ -82,6 +82,7 @@ def test_with_a_key_function_all_calls_are_checked_before_the_first_is_stored(jo
     assert [tuple(handle.info().args) for handle in handles] == rows
     stored = jobs._with_producer(lambda producer: producer.table.read_many([handle.id for handle in handles]))
     assert [one.record.headers for one in stored.values()] == [{"tenant": "ada"}] * 5
+    assert not any(handle.is_duplicate for handle in jobs.enqueue_many(load, rows))  # these have no tenant
 
 
 def test_no_passed_slot_overtakes_an_urgent_job_that_a_thread_has_written_itself(tmp_path, monkeypatch):

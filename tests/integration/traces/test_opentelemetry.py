@@ -170,3 +170,12 @@ async def test_too_much_baggage_is_left_out_and_the_trace_continues(start_node, 
         assert await till.baggage() == expected
         context.detach(token)
     assert all(span.parent for span in provider.spans(SpanKind.SERVER))
+
+
+async def test_unique_jobs_are_kept_apart_by_their_baggage_but_not_by_their_traces(start_node, provider):
+    node, duplicates = await start_node("a"), []
+    for tenant in ("ada", "bob", "ada"):
+        token = context.attach(baggage.set_baggage("tenant", tenant))
+        duplicates.append((await node.jobs.submit(flaky, unique=True)).is_duplicate)
+        context.detach(token)
+    assert duplicates == [False, False, True]

@@ -195,6 +195,15 @@ async def test_a_handle_waits_for_its_job_and_says_why_it_does_not_come(node, ur
     assert await later.cancel()
 
 
+async def test_the_unique_jobs_of_two_tenants_in_one_transaction_stay_two(node, url):
+    async with transaction("psycopg-async", url) as tx:
+        options = {"connection": tx.connection, "unique_key": "a"}
+        jobs = [await node.jobs.submit(note, [name], headers={"tenant": name}, **options) for name in ("ada", "bob")]
+        await tx.end("commit")
+    node.jobs.work(note)
+    assert [await handle.result(60) for handle in jobs] == ["ada", "bob"]
+
+
 async def test_ids_unique_keys_deadlines_and_headers_go_through(node, url):
     def sending(work):
         work.headers["user"] = "ada"

@@ -286,24 +286,32 @@ async def test_concurrent_duplicates_share_the_write_that_extends_a_deadline(mon
 
 
 @pytest.mark.parametrize("replace", [False, True])
-async def test_a_duplicate_with_other_headers_of_the_application_is_reported_once(replace, caplog, monkeypatch):
+async def test_each_tenant_has_its_own_unique_job(replace):
+    async with SimCluster(2) as sim:
+        calls = [({"tenant": "ada"}, "a"), ({"tenant": "bob"}, "b"), ({}, "c"), ({"tenant": "ada"}, "d")]
+        ada, bob, nobody, again = [
+            await sim[name].jobs.submit(render, [7, text], headers=headers, replace=replace)
+            for name, (headers, text) in zip("abab", calls, strict=True)
+        ]
+        assert (again.id, (await bob.info()).unique_key) == (ada.id, "7")
+        sim["a"].jobs.work(render)
+        assert [await handle.result() for handle in (ada, bob, nobody)] == ["d" if replace else "a", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_duplicate"),
+    [
+        ({}, {"traceparent": "1", "tracestate": "2", "sentry-trace": "3", "baggage": "sentry-trace_id=4"}, True),
+        ({"tenant": "ada", "request-id": "1"}, {"Request-ID": "2", "tenant": "ada"}, True),
+        ({"a": "1", "b": "2"}, {"b": "2", "a": "1"}, True),
+        ({"a": "1", "b": "2"}, {"a": "2", "b": "1"}, False),
+        ({"baggage": "tenant=ada,sentry-trace_id=1"}, {"baggage": "request-id=2, tenant=ada"}, True),
+        ({"baggage": "tenant=ada,sentry-trace_id=1"}, {"baggage": "tenant=bob,sentry-trace_id=1"}, False),
+    ],
+)
+async def test_only_headers_of_tracing_are_left_out_of_the_key(first, second, is_duplicate, monkeypatch):
     monkeypatch.setattr(hooks, "_TRACING", set(hooks._TRACING))
-    monkeypatch.setattr(hooks, "SENDING", {})
-    headers = {}
-    hooks.on_send(lambda work: work.headers.update(headers))
     hooks.mark_tracing("Request-Id")
-
-    async def warnings_after(tenant, key):
-        headers.update({"tenant": tenant, "traceparent": headers.get("traceparent", "") + "0"})
-        headers["request-id"] = headers["traceparent"]
-        await sim["a"].jobs.submit(render, [7], unique_key=key, replace=replace)
-        return [record.getMessage() for record in caplog.records if "headers" in record.getMessage()]
-
     async with SimCluster(1) as sim:
-        for tenant in ("ada", "ada", "bob", "bob"):
-            assert await warnings_after(tenant, (tenant, 7)) == []
-        await warnings_after("ada", 7)
-        await warnings_after("bob", 7)
-        [warning] = await warnings_after("eve", 7)
-        assert all(word in warning for word in ("render", "'tenant'", "unique_key", "mark_tracing"))
-        assert "bob" not in warning
+        await sim["a"].jobs.submit(render, [7], headers=first)
+        assert (await sim["a"].jobs.submit(render, [7], headers=second)).is_duplicate == is_duplicate
