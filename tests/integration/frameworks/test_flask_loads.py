@@ -1,15 +1,18 @@
-"""The session of a load, in a group that was created inside an application context."""
+"""The context and the session of a load, in a group that was created inside an application context."""
 
+import asyncio
+import gc
 from contextlib import ExitStack
 from unittest.mock import MagicMock
 
 import pytest
-from flask import Flask, g
+from flask import Flask, current_app, g, has_request_context
 from flask.globals import app_ctx
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import insert
+from sqlalchemy import insert, update
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
+import clusterkit.sync
 from clusterkit import CacheGroup, LoadFailed, Node, register_type
 
 db = SQLAlchemy()
@@ -17,6 +20,7 @@ db = SQLAlchemy()
 
 class Player(db.Model):
     name = db.Column(db.String, primary_key=True)
+    score = db.Column(db.Integer, default=0)
 
 
 @pytest.fixture
@@ -28,7 +32,7 @@ async def node():
 @pytest.fixture
 def app(request, tmp_path):
     app = Flask("game")
-    app.config["SQLALCHEMY_DATABASE_URI"] = getattr(request, "param", f"sqlite:///{tmp_path}/game.db")
+    app.config["SQLALCHEMY_DATABASE_URI"] = getattr(request, "param", "sqlite:///{}/game.db").format(tmp_path)
     db.init_app(app)
     with app.app_context():
         db.create_all()
@@ -43,8 +47,19 @@ def count(_):
     return Player.query.count()
 
 
-async def count_later(key):
-    return count(key)
+def as_async(load):
+    async def load_later(key):
+        await asyncio.sleep(0)
+        return load(key)
+
+    return load_later
+
+
+LOADERS = pytest.mark.parametrize(
+    "kind",
+    [lambda load: load, as_async, lambda load: lambda key: as_async(load)(key.lower())],
+    ids=["plain", "async", "wrapped"],
+)
 
 
 @pytest.mark.quick
@@ -61,20 +76,74 @@ async def test_a_row_is_packed_while_it_can_still_load_its_fields(node, app):
 
 
 @pytest.mark.quick
-async def test_loads_share_g_and_end_nothing_but_their_own_session(node, app):
+@LOADERS
+async def test_each_load_has_a_new_context_that_is_torn_down(node, app, kind):
     def load(key):
-        g.loads += count(key)
-        return g.loads * int(key)
+        seen = [current_app.name, has_request_context(), list(g)]
+        g.count = count(key)
+        return seen * int(key)
 
     ended = []
-    app.teardown_appcontext(ended.append)
-    with app.app_context():
-        g.loads = 0
-        group = CacheGroup(node, "labels", load)
-        assert await group.get("2") == 2
+    app.teardown_appcontext(lambda error: ended.append(type(error)))
+    with app.test_request_context():
+        g.tenant = "ada"
+        group = CacheGroup(node, "labels", kind(load))
         with pytest.raises(LoadFailed):
             await group.get("two")
-        assert (g.loads, ended, db.engine.pool.checkedout()) == (2, [], 0)
+        assert await group.get("1") == ["game", False, []]
+        assert (list(g), ValueError in ended, db.engine.pool.checkedout()) == (["tenant"], True, 0)
+
+
+def test_a_blocking_node_that_a_request_opens_gives_loads_nothing_of_it(app, tmp_path, monkeypatch):
+    def read(member):
+        return CacheGroup(member, "seen", lambda key: [has_request_context(), list(g), count(key)]).get("a")
+
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    with app.test_request_context():
+        g.tenant = "ada"
+        with clusterkit.sync.Node("flask-loads") as node:
+            assert node.run(read) == [False, [], 1]
+
+
+async def test_a_failing_teardown_function_is_logged_and_leaks_no_connection(node, app, caplog):
+    app.teardown_appcontext(lambda _: g.connection)
+    with app.app_context():
+        g.connection = None
+        assert await CacheGroup(node, "torn", count).get("a") == 1
+        assert (db.engine.pool.checkedout(), "AttributeError" in caplog.text) == (0, True)
+
+
+@LOADERS
+@pytest.mark.parametrize("app", ["sqlite://", "sqlite:///{}/game.db"], indirect=True)
+async def test_a_load_gets_no_old_row_from_an_earlier_load(node, app, kind):
+    def load(_):
+        held.append(db.session.scalars(db.select(Player)).one())
+        return held[-1].score
+
+    held = []
+    with app.app_context():
+        group = CacheGroup(node, "scores", kind(load))
+        assert await group.get("a") == 0
+        db.session.execute(update(Player).values(score=1))
+        db.session.commit()
+        assert await group.get("b") == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"isolation_level": "SERIALIZABLE"}])
+async def test_async_loads_have_their_own_sessions_and_never_wait_for_each_others_connections(
+    node, app, monkeypatch, options
+):
+    async def load(key):
+        db.session.connection(execution_options=options)
+        sessions.add(db.session())
+        await all_have_begun.wait()
+        return count(key)
+
+    sessions, all_have_begun = set(), asyncio.Barrier(30)  # twice the size of the pool
+    with app.app_context():
+        monkeypatch.setattr(db.engine.pool, "_timeout", 0.01)
+        found = await CacheGroup(node, "counts", load).get_many(map(str, range(30)))
+        assert (list(found.values()), len(sessions), db.engine.pool.checkedout()) == ([1] * 30, 30, 0)
 
 
 @pytest.mark.parametrize("app", ["sqlite://"], indirect=True)
@@ -83,44 +152,17 @@ async def test_a_load_does_not_roll_back_its_view_on_sqlite_in_memory(node, app)
         db.session.add(Player(name="bob"))
         db.session.flush()
         await CacheGroup(node, "counts", count).get("all")
+        gc.collect()
         db.session.commit()
         assert Player.query.count() == 2
 
 
-@pytest.mark.parametrize(
-    ("name", "loader", "warnings"),
-    [("plain", count, 0), ("async", count_later, 1), ("wrapped", lambda key: count_later(key.lower()), 1)],
-)
-async def test_a_loader_that_shares_the_session_gets_one_warning(node, app, caplog, name, loader, warnings):
-    CacheGroup(node, "outside", loader)
-    with app.app_context():
-        assert await CacheGroup(node, name, loader).get_many(["a", "b"]) == {"a": 1, "b": 1}
-    assert caplog.text.count("its loader is async") == warnings
-
-
-async def test_an_application_without_the_extension_keeps_its_transaction_and_gets_no_warning(node, app, caplog):
-    async def load_later(key):
-        return key
-
-    with app.app_context():
-        session = Session(db.engine)
-    plain = Flask("plain")
-    plain.teardown_appcontext(lambda _: session.close())
-    with plain.app_context():
-        session.add(Player(name="bob"))
-        await CacheGroup(node, "upper", str.upper).get("a")
-        await CacheGroup(node, "later", load_later).get("a")
-        session.commit()
-        assert session.query(Player).count() == 2
-    assert "its loader is async" not in caplog.text
-
-
-async def test_loads_open_nothing_else_that_the_program_keeps_for_each_context(node, app):
+async def test_a_teardown_function_closes_the_programs_own_scoped_session(node, app):
+    app.teardown_appcontext(lambda _: replica.remove())
     with app.app_context():
         replica = scoped_session(sessionmaker(db.engine), scopefunc=app_ctx._get_current_object)
         group = CacheGroup(node, "counts", lambda _: replica.query(Player).count())
         assert [await group.get(key) for key in "abc"] == [1, 1, 1]
-        replica.remove()
         assert db.engine.pool.checkedout() == 0
 
 
