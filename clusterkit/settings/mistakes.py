@@ -53,15 +53,11 @@ def meant_by(name: str, known: Iterable[str]) -> str:
     >>> [meant_by(name, ["database", "seeds"]) for name in ("DB_URL", "databse", "seed", "debug")]
     ['database', 'database', 'seeds', '']
     """
-    names = {_canonical(candidate): candidate for candidate in known}
-    for form in (_canonical(name), _SUFFIX.sub("", _canonical(name))):
+    names = {candidate.upper(): candidate for candidate in known}
+    for form in (name.upper(), _SUFFIX.sub("", name.upper())):
         if similar := get_close_matches(_SYNONYMS.get(form, form), names, 1, _SIMILAR):
             return names[similar[0]]
     return ""
-
-
-def _canonical(name: str) -> str:
-    return name.upper().replace("-", "_")
 
 
 def check_text(origin: str, value: str, *, path: str = "") -> None:

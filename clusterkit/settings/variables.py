@@ -129,7 +129,7 @@ class Variables:
 
     def origin(self, name: str) -> str:
         """Return where a value was set, for messages; empty if it is not set."""
-        return self._found[name][1] if name in self._found else ""
+        return self._found.get(name, ("", ""))[1]
 
     def get(self, name: str, check: Callable[[str], object] = str) -> str | None:
         """Return the value of the variable ``name``, or None if it is not set.

@@ -55,6 +55,7 @@ def options_of(group: str) -> list[Mapping[str, Any]]:
         if (value := options.get("encryption")) in ("preferred", "required"):
             raise ConfigError(f"Django's settings take no 'encryption': write 'config': Config(encryption={value!r})")
     for key in project_settings():
-        if (meant := meant_by(str(key), _OF_NODE)) and meant not in project_settings():
+        meant = meant_by(str(key), _OF_NODE)
+        if meant and meant not in project_settings() and project_settings()["group"] == group:
             raise ConfigError(f"CLUSTERKIT[{key!r}] is no setting, and would be ignored: rename it to {meant!r}")
     return found

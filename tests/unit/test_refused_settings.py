@@ -99,6 +99,15 @@ def test_a_command_starts_no_node_with_a_mistake(words, name, value, remedy, mon
     assert remedy in errors
 
 
+@pytest.mark.parametrize(("name", "value"), [("CLUSTERKIT_DATABASE", ""), ("CLUSTERKIT_DATABASE_URL", URL)])
+def test_a_standalone_portal_does_not_fall_back_to_memory(name, value, monkeypatch, capsys):
+    monkeypatch.setattr("clusterkit.cli.run.portal.run_alone", lambda *_, **__: 0)
+    monkeypatch.setenv(name, value)
+    assert run(["portal"])[0] == 2
+    assert name in capsys.readouterr().err
+    assert run(["portal", "--database", ""])[0] == 0
+
+
 @pytest.mark.parametrize("command", ["ping", "jobs list"])
 @pytest.mark.parametrize(
     ("name", "value", "is_refused"),
