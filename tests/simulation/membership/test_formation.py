@@ -411,7 +411,7 @@ def test_a_cookie_that_is_corrected_later_lets_the_node_join():
 
 
 @pytest.mark.parametrize("expected", [None, 2])
-@pytest.mark.parametrize(("theirs", "ours"), [("required", ""), ("", "required")])
+@pytest.mark.parametrize(("theirs", "ours"), [("required", "off"), ("off", "required")])
 def test_added_machines_wait_if_a_seed_refuses_them_over_encryption(theirs, ours, expected):
     async def story(machines):
         old = await machines.start("a", "a", encryption=theirs)
@@ -432,7 +432,7 @@ def test_two_members_that_refuse_each_other_over_encryption_accuse_nobody(caplog
         middle.ring.on(MemberDown, (accused := []).append)
         middle.ring.on(MemberSuspect, accused.append)
         await machines.start("b", "a", encryption="required")
-        await machines.start("c", "a")
+        await machines.start("c", "a", encryption="off")
         await asyncio.sleep(30)
         assert (len(middle.ring.alive), accused) == (3, [])
         assert "'b' requires encryption" in caplog.text
