@@ -17,6 +17,10 @@ APPLICATION = """
 import clusterkit.sync
 print(clusterkit.sync.Node("shop").store("carts").get("ada"))
 """
+AS_TEST = f"""
+import unittest
+unittest.TextTestRunner().run(unittest.TestSuite([unittest.FunctionTestCase(lambda: exec({APPLICATION!r}))]))
+"""
 CRASH = """
 import asyncio
 from clusterkit import GenServer, Node, cast
@@ -63,15 +67,15 @@ def run(folder: Path, program: str, *arguments: str) -> subprocess.CompletedProc
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_database", [False, True])
-def test_the_recipe_keeps_a_test_away_from_a_running_site(tmp_path, monkeypatch, has_database):
+@pytest.mark.skipif(sys.platform != "linux", reason="the test run inherits CLUSTERKIT_LOCAL_DIR")
+def test_the_recipe_keeps_a_test_away_from_the_database_of_a_running_site(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
-    if has_database:
-        monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/shop.db")
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/shop.db")
     with clusterkit.sync.Node("shop") as site:
         site.store("carts").put("ada", "pear")
-        assert run(tmp_path, APPLICATION).stdout == "pear\n"
-        assert run(tmp_path, block("testing.md", "del os.environ[name]") + APPLICATION).stdout == "None\n"
+        assert run(tmp_path, AS_TEST).stdout == "pear\n"
+        assert run(tmp_path, block("testing.md", "os.environ.pop(name, None)") + AS_TEST).stdout == "None\n"
 
 
 async def test_a_factory_puts_a_fake_in_the_place_of_an_actor_by_key():

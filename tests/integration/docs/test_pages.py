@@ -41,7 +41,7 @@ ELSEWHERE = {
     "# migrations/env.py": "integration/docs/test_flask_page.py",
     "# game/": "integration/frameworks/test_recipes.py",
     "# shop/": "integration/contrib/test_django_workers.py",
-    "del os.environ[name]": "integration/docs/test_desk_pages.py",
+    "os.environ.pop(name, None)": "integration/docs/test_desk_pages.py",
     'if "node" in globals()': "integration/docs/test_desk_pages.py",
     "logging.config.dictConfig(": "integration/docs/test_desk_pages.py",
     "node.start_processes(": "integration/docs/test_pages.py",  # as files, which the children import

@@ -67,6 +67,7 @@ async def server(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     async with Node("shop") as node:
         await node.store("carts").put("ada", "of the server")
+        assert (tmp_path / "local/shop").is_dir()  # this test has named the folder
         yield node
 
 
