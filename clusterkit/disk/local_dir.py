@@ -28,7 +28,7 @@ def local_dir(environ: Mapping[str, str] = os.environ) -> str:
     """Return the folder for this process's groups and locks, or "" for the default folders."""
     given, is_runner = os.environ.get(_VARIABLE, ""), runs_tests()
     if not (is_runner or "PYTEST_CURRENT_TEST" in os.environ):
-        if given in _replaced and is_runner is False:  # the program has run some tests, and now goes on
+        if given in _replaced and is_runner is False:  # the program has run some tests, and now continues
             os.environ[_VARIABLE] = _replaced[given]
     elif os.name == "posix" and given not in _replaced and (not given or (is_runner and _is_inherited(given))):
         _keep_apart(given)
@@ -43,9 +43,8 @@ def default_folder() -> Path:
 
 def _keep_apart(given: str) -> None:
     """Replace ``given``. If that is the folder of the controller of pytest-xdist, this worker's is next to it."""
-    outer = Path(
-        given.removesuffix(f"{_PREFIX}{os.getuid()}") or default_folder()
-    ).absolute()  # tests may change the working directory
+    # The path is absolute, because tests may change the working directory.
+    outer = Path(given.removesuffix(f"{_PREFIX}{os.getuid()}") or default_folder()).absolute()
     with suppress(OSError):  # the first node reports it
         outer.mkdir(mode=0o700)
     folder = str(outer / f"{_PREFIX}{os.getuid()}{os.environ.get('PYTEST_XDIST_WORKER', '')}")
