@@ -126,7 +126,7 @@ def mark_tracing(*names: str) -> None:
     """Mark headers that only trace where work came from, such as a request id, and do not change what the work does.
 
     Calls of a unique job that differ only in such headers become one job. Call this in every process that enqueues.
-    A name may also be that of an entry of the header "baggage", or "baggage" for all its entries.
+    You can also name an entry of the header "baggage", or "baggage" itself for all its entries.
     """
     if not all(isinstance(name, str) for name in names):
         raise ConfigError(f"the names of headers are {names!r:.80}: give each as a string")

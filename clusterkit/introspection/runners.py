@@ -1,4 +1,4 @@
-"""Whether this process runs tests, and those of a Django project in particular. Nothing here imports a runner."""
+"""Whether this process runs tests, and whether they are a Django project's. Nothing here imports a runner."""
 
 import os
 import sys
