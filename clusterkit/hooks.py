@@ -74,7 +74,7 @@ SENDING: Final[dict[str, tuple[Registered, ...]]] = {}
 RUNNING: Final[dict[str, tuple[Registered, ...]]] = {}
 FAILING: Final[set[Callable[[Work, BaseException], AbstractContextManager[Any]]]] = set()
 """For clusterkit's own adapters; see `failing`."""
-_TRACING: Final = {"traceparent", "tracestate", "sentry-trace"}
+_TRACING: Final = {"traceparent", "tracestate", "baggage", "sentry-trace"}
 
 
 def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
@@ -126,7 +126,6 @@ def mark_tracing(*names: str) -> None:
     """Mark headers that only trace where work came from, such as a request id, and do not change what the work does.
 
     Calls of a unique job that differ only in such headers become one job. Call this in every process that enqueues.
-    You can also name an entry of the header "baggage", or "baggage" itself for all its entries.
     """
     if not all(isinstance(name, str) for name in names):
         raise ConfigError(f"the names of headers are {names!r:.80}: give each as a string")
@@ -164,16 +163,8 @@ class Wait:
 
 
 def without_tracing(headers: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Return the names and values of the headers that may change what work does, in sorted order.
-
-    Each entry of W3C's "baggage" is judged separately, because a program may keep its tenant there, next to the entries
-    in which Sentry describes the trace.
-    """
-    kept = [(name, value) for name, value in headers.items() if name.lower() not in _TRACING]
-    baggage = [entry.strip() for name, value in kept if name.lower() == "baggage" for entry in value.split(",")]
-    baggage = [entry for entry in baggage if entry and not entry.startswith("sentry-")]
-    entries = [("baggage", entry) for entry in baggage if entry.partition("=")[0].strip().lower() not in _TRACING]
-    return sorted([header for header in kept if header[0].lower() != "baggage"] + entries)
+    """Return the names and values of the headers that may change what work does, in sorted order."""
+    return sorted(header for header in headers.items() if header[0].lower() not in _TRACING)
 
 
 def sending(work: Work) -> AbstractContextManager[dict[str, str]]:

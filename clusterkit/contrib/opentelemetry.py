@@ -82,7 +82,7 @@ def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
     """
     _Tracing.provider = tracer_provider
     _Tracing.tracer = trace.get_tracer("clusterkit", tracer_provider=tracer_provider)
-    hooks.mark_tracing(*{*propagate.get_global_textmap().fields} - {"baggage"})  # baggage may name a tenant
+    hooks.mark_tracing(*propagate.get_global_textmap().fields)
     hooks.on_send(_sending)
     hooks.around(_running, kinds=["call", "cast", "job", "step"], on_wait="raise")
     hooks.FAILING.add(_failing)
@@ -101,8 +101,7 @@ def _sending(work: hooks.Work) -> Iterator[None]:
         headers: dict[str, str] = {}
         propagate.inject(headers)
         if work.kind == "job":
-            # The propagators may have been set after `instrument`.
-            hooks.mark_tracing(*{*propagate.get_global_textmap().fields} - {"baggage"})
+            hooks.mark_tracing(*propagate.get_global_textmap().fields)  # they may have been set after `instrument`
         room = _MAX_BYTES  # baggage comes from outside, and too much of it must not fail a request
         for name, value in sorted(headers.items(), key=lambda header: len(header[1])):
             if (room := room - len(f"{name}{value}".encode())) >= 0:

@@ -2,9 +2,9 @@
 
 Otherwise a test that opens ``Node("shop")`` would join the development server, and change its data. The rules:
 
-- Tests use the folder ``@tests-UID`` inside the folder that the run would otherwise use. Each worker of pytest-xdist
-  has its own. The name is the same in every run, so nothing piles up, and a process that a test starts finds the
-  folder even if the runner has not imported clusterkit.
+- Tests use the folder ``@tests-UID`` inside the folder that the run would otherwise use. The name is the same in
+  every run, so nothing piles up, and a process that a test starts finds the folder even if the runner has not imported
+  clusterkit.
 - A value that the tests have set themselves is kept. The value that the runner was started with is the server's too.
 - The choice is stored in the environment, for the processes that the tests start.
 
@@ -42,19 +42,17 @@ def default_folder() -> Path:
 
 
 def _keep_apart(given: str) -> None:
-    """Replace ``given``. If that is the folder of the controller of pytest-xdist, this worker's is next to it."""
-    # The path is absolute, because tests may change the working directory.
-    outer = Path(given.removesuffix(f"{_PREFIX}{os.getuid()}") or default_folder()).absolute()
+    outer = Path(given or default_folder()).absolute()  # tests may change the working directory
     with suppress(OSError):  # the first node reports it
         outer.mkdir(mode=0o700)
-    folder = str(outer / f"{_PREFIX}{os.getuid()}{os.environ.get('PYTEST_XDIST_WORKER', '')}")
+    folder = str(outer / f"{_PREFIX}{os.getuid()}")
     os.environ[_VARIABLE], _replaced[folder] = folder, given
 
 
 def _is_inherited(given: str) -> bool:
-    """Return whether the run was started with this value, which only Linux tells, or it is a controller's folder."""
+    """Return whether the run was started with this value, which only Linux tells, and no outer run has chosen it."""
     runner = os.getppid() if "PYTEST_XDIST_WORKER" in os.environ else "self"
     with suppress(OSError):
-        if os.fsencode(f"{_VARIABLE}={given}") in Path(f"/proc/{runner}/environ").read_bytes().split(b"\0"):
-            return True
-    return Path(given).name == f"{_PREFIX}{os.getuid()}"
+        variables = Path(f"/proc/{runner}/environ").read_bytes().split(b"\0")
+        return os.fsencode(f"{_VARIABLE}={given}") in variables and not Path(given).name.startswith(_PREFIX)
+    return False

@@ -9,7 +9,7 @@ from types import FrameType
 _COMMAND = "django.core.management.execute"
 _SPAWNED_WORKER = "django.test.runner._init_worker"
 _PYTEST = ("_pytest.config._prepareconfig", "_pytest.main.wrap_session")
-_UNITTEST = ("unittest.main.__init__", "unittest.suite.run")
+_UNITTEST = "unittest.main.__init__"  # not any suite: a server may run one as a check at its start
 
 
 def runs_tests() -> bool | None:
@@ -18,7 +18,7 @@ def runs_tests() -> bool | None:
     The result is None if the stack does not tell, because it ends early in a greenlet, or because Python is exiting.
     """
     functions = {function for function, _ in _main_stack()}
-    if functions.intersection(_PYTEST + _UNITTEST) or runs_django_tests():
+    if functions.intersection((*_PYTEST, _UNITTEST)) or runs_django_tests():
         return True
     return False if "__main__.<module>" in functions else None
 

@@ -1,5 +1,6 @@
 """Reads only the setting ``Config.encryption``, for tools that take no other field of `Config` from the environment."""
 
+import os
 from collections.abc import Mapping
 
 from clusterkit.config import Config
@@ -25,3 +26,8 @@ def find_encryption(environ: Mapping[str, str]) -> str:
             entries[name] = entry  # the line was appended below this table, which `read_config` refuses
     file = SettingsFile(f"CLUSTERKIT_CONFIG {path}", entries)
     return read_config(file, {VARIABLE: value}, {}, base=Config(), defaults={}).encryption
+
+
+def only_encryption() -> dict[str, str]:
+    """Return the environment for the nodes of a test, which must also start where ``cryptography`` cannot work."""
+    return {VARIABLE: os.environ.get(VARIABLE, "")}

@@ -13,7 +13,7 @@ Rules:
 import os
 import re
 from collections.abc import Iterable
-from difflib import get_close_matches
+from difflib import SequenceMatcher, get_close_matches
 from urllib.parse import unquote
 
 from clusterkit.core.redaction import hides_variables
@@ -23,9 +23,9 @@ from clusterkit.errors import ConfigError
 _STRAY = re.compile(
     r"""
     (^|,)[\s\[]*(["']).*\2[\s\]]*(,|$)  # quotes around the value, or around an item of a list
-    | \s\#\s | \.\w+\s+\#  # a comment, but not the folder "Project #2"
+    | \s\#(?!\d) | \.\w+\s+\#  # a comment, but not the folder "Project #2"
     | ^\s | \s$
-    | ^\$ | \$[({]
+    | (^|/)\$ | \$[({]
     """,
     re.VERBOSE,
 )
@@ -35,16 +35,18 @@ _REFERENCE = re.compile(
     (~|\.\.?|/Users|/home)/[\w ./@-]+  # ~/.config/shop/cookie
     | /[a-z]{3,}/[\w/]*[._ -][\w ./@-]*  # /etc/Shop/Key.txt, with a character that base64 lacks
     | /[\w./-]*([Cc]ookie|[Ss]ecret)[\w./-]*  # /run/secrets/Shop2
-    | /?[a-z_.-]+((/[a-z_.-]+)+|\.cookie)  # /etc/shop/key, secrets/cookie, shop.cookie
+    | /?[a-z\d_.-]+((/[a-z\d_.-]+)+|\.cookie)  # /etc/shop/key, secrets/cookie, shop.cookie
     | \$(\(([\w./-]+([ ].+)?|<.+)\) | \{\w+([:?-].*)?\} | [A-Z_][A-Z_\d]* | [a-z_]+)  # $(cat FILE), ${KEY}, $KEY
       (/[\w./-]+)?  # $HOME/key
     | `[\w./-]+[ ].+` | \$?\{\{[\w .|-]+\}\}  # `cat FILE`, and the {{ variable }} of a template
     """,
     re.VERBOSE,
 )
+_AROUND_REFERENCE = re.compile(r"^file://|\s+#.*|:/.*")  # a URL's scheme, a comment, or further paths of a list
 _SUFFIX = re.compile(r"_(URL|URI|DSN|PATH|FILE|DIR|NAME|ID)$")
 _SYNONYMS = {"DB": "DATABASE", "COOKY": "COOKIE", "COOKIE_PATH": "COOKIE_FILE", "STATE": "STATE_DIR"}
 _SIMILAR = 0.8  # difflib's ratio for one wrong letter in five
+_SIMILAR_START = 0.7  # and for one in four
 
 
 def meant_by(name: str, known: Iterable[str]) -> str:
@@ -55,8 +57,11 @@ def meant_by(name: str, known: Iterable[str]) -> str:
     """
     names = {candidate.upper(): candidate for candidate in known}
     for form in (name.upper(), _SUFFIX.sub("", name.upper())):
-        if similar := get_close_matches(_SYNONYMS.get(form, form), names, 1, _SIMILAR):
-            return names[similar[0]]
+        for similar in get_close_matches(_SYNONYMS.get(form, form), names, 1, _SIMILAR):
+            # A common last word, such as TIMEOUT, makes any two names similar.
+            (first, _, last), (other_first, _, other_last) = form.rpartition("_"), similar.rpartition("_")
+            if last != other_last or SequenceMatcher(None, first, other_first).ratio() >= _SIMILAR_START:
+                return names[similar]
     return ""
 
 
@@ -77,13 +82,19 @@ def check_database(origin: str, url: str | None) -> None:
 
 
 @hides_variables
+def is_reference(secret: str) -> bool:
+    """Return whether the text of a secret looks like a path or a shell expression, and so can be guessed."""
+    return bool(_REFERENCE.fullmatch(_AROUND_REFERENCE.sub("", secret.strip()).strip("\"'")))
+
+
+@hides_variables
 def check_cookies(origin: str, cookies: object) -> None:
     """Raise `ConfigError` if a cookie, or one in a list, is a `str` that looks like a path or a shell expression.
 
     Bytes are not judged, because the content of a file is passed on as bytes.
     """
     for cookie in cookies if isinstance(cookies, list | tuple) else [cookies]:
-        if isinstance(cookie, str) and _REFERENCE.fullmatch(cookie.strip().strip("\"'")):
+        if isinstance(cookie, str) and is_reference(cookie):
             raise ConfigError(
                 f"{origin} looks like a path or an unexpanded variable, but that text itself would be the secret, and"
                 f" can be guessed{REMEDY}name the file with CLUSTERKIT_COOKIE_FILE or cookie=Path(...) instead. If a"

@@ -49,7 +49,15 @@ def requirements_of(extra: str) -> Iterator[Requirement]:
 
 def installed_by_the_extra() -> dict[str, Requirement]:
     requirements = [*map(Requirement, PROJECT["dependencies"]), *requirements_of("bench")]
-    return {canonicalize_name(requirement.name): requirement for requirement in requirements}
+    return {
+        canonicalize_name(requirement.name): requirement for requirement in requirements if is_for_linux(requirement)
+    }
+
+
+def is_for_linux(requirement: Requirement) -> bool:
+    return requirement.marker is None or requirement.marker.evaluate(
+        {"sys_platform": "linux", "python_version": "3.13"}
+    )
 
 
 def names_used_by(path: Path) -> Iterator[str]:

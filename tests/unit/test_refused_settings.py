@@ -2,7 +2,9 @@
 
 import base64
 import json
+import os
 import random
+import subprocess
 import sys
 from types import SimpleNamespace
 
@@ -10,15 +12,17 @@ import click
 import pytest
 
 from clusterkit import Config, ConfigError, Node, connect, sync
+from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.transfer import find_token
 from clusterkit.cli.commands.doctor import examine
 from clusterkit.cli.commands.start import _is_global, _names
 from clusterkit.cli.main import run
 from clusterkit.cli.table import TABLE, load
 from clusterkit.contrib.django.management.commands.clusterkit_worker import _UNKNOWN_TO_NODE
-from clusterkit.settings.mistakes import check_cookies
+from clusterkit.settings.mistakes import check_cookies, meant_by
 from clusterkit.settings.node import resolve_settings
-from clusterkit.settings.variables import Variables
+from clusterkit.settings.variables import OF_NODES, Variables
 from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.testing import ProcessCluster
 
@@ -26,6 +30,8 @@ COOKIE = "the cookie of all tests"
 A = "a@127.0.0.1:0"
 URL = "postgresql://app:s3cret@db/shop"
 REFERENCES = [
+    *("/run/secrets/cookie # prod", "$(cat /run/secrets/cookie) #prod", "/etc/shop/cookie:/etc/shop/cookie.next"),
+    *("/etc/k8s/shop/key", "config/cookie2.txt", "file:///run/secrets/cookie"),
     *("/run/secrets/cookie", "/Users/ada/shop/cookie", "~/.config/shop/cookie", "./secrets/Cookie-1.txt"),
     *("secrets/prod/cookie", "production.cookie", '"/run/secrets/cookie"', "$(cat /etc/shop/cookie)"),
     *("${CLUSTER_SECRET_1}", "$THE_CLUSTER_SECRET", "$HOME/.shop/cookie", "`cat /etc/shop/cookie`"),
@@ -294,3 +300,51 @@ def test_a_program_can_share_the_file_of_every_command(tmp_path):
                 names |= {name for option in command.params if not _is_global(option) for name in _names(option)}
     (tmp_path / "node.toml").write_text("\n".join(f'{name} = ""' for name in names - {"seed", "cookie-file"}))
     Variables(variables(CONFIG="node.toml"))
+
+
+@pytest.mark.parametrize("name", ["DB_PASSWORD", "JOIN_TIMEOUT", "CACHE_TIMEOUT", "READY_TIMEOUT", "CAL_TIMEOUT"])
+def test_a_common_last_word_does_not_make_a_variable_a_misspelling(name):
+    assert meant_by(name, OF_NODES) == ("CALL_TIMEOUT" if name == "CAL_TIMEOUT" else "")
+
+
+@pytest.mark.parametrize("path", ["/srv/shop #prod", "/srv/$APP/shop"])
+def test_a_short_comment_and_a_variable_inside_a_path_are_refused(path):
+    with pytest.raises(ConfigError, match="CLUSTERKIT_STATE_DIR"):
+        resolve_settings("shop", environ={"CLUSTERKIT_STATE_DIR": path})
+
+
+def test_a_reference_is_no_token():
+    with pytest.raises(Failure) as caught:
+        find_token(None, {"CLUSTERKIT_HTTP_TOKEN": "/run/secrets/http-token"})
+    assert "CLUSTERKIT_HTTP_TOKEN_FILE" in caught.value.hint
+
+
+GIVEN_ONCE = """
+import asyncio, os
+from clusterkit import job, sync, web
+
+def read():
+    return sync.Node("shop").store("carts").get("ada")
+
+@job(process="spawn", retries=0)
+def read_in_a_child():
+    return read()
+
+async def main():
+    async with web.lifespan("shop", database=os.environ.get("CLUSTERKIT_DATABASE_URL", ""))(None) as state:
+        node = state["node"]
+        await node.store("carts").put("ada", 3)
+        node.jobs.work(read_in_a_child)
+        print(await asyncio.to_thread(read), await (await node.jobs.enqueue(read_in_a_child)).result(60))
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variable", [{"CLUSTERKIT_DATABASE_URL": "sqlite:///shop.db"}, {"CLUSTERKIT_DATABASE": ""}])
+def test_the_argument_of_a_lifespan_also_counts_for_its_views_and_children(variable, tmp_path):
+    (tmp_path / "shop.py").write_text(GIVEN_ONCE)
+    environ = os.environ | variable | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    assert subprocess.check_output([sys.executable, "shop.py"], cwd=tmp_path, env=environ, timeout=90) == b"3 3\n"

@@ -97,6 +97,13 @@ async def test_a_program_that_only_imports_the_runners_finds_its_group(server, t
     await asyncio.to_thread(run, tmp_path, "-c", f"{READ}\ntest_read()")
 
 
+async def test_a_program_that_runs_a_suite_as_a_check_finds_its_group(server, tmp_path):
+    check = "unittest.TestSuite([unittest.FunctionTestCase(test_read)])"
+    await asyncio.to_thread(
+        run, tmp_path, "-c", f"{READ}\nassert unittest.TextTestRunner().run({check}).wasSuccessful()"
+    )
+
+
 @pytest.mark.parametrize("runner", [PYTEST, XDIST], ids=["pytest", "xdist"])
 async def test_a_folder_that_the_tests_name_is_kept(server, tmp_path, runner):
     (tmp_path / "conftest.py").write_text(f"import os; os.environ['CLUSTERKIT_LOCAL_DIR'] = '{tmp_path}/local'")
@@ -104,7 +111,7 @@ async def test_a_folder_that_the_tests_name_is_kept(server, tmp_path, runner):
     await asyncio.to_thread(run, tmp_path, *runner, without="CLUSTERKIT_LOCAL_DIR")
 
 
-def test_each_worker_has_one_folder_for_all_runs(tmp_path, monkeypatch):
+def test_all_workers_share_one_folder_for_all_runs(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     (tmp_path / "conftest.py").write_text("import clusterkit")
     (tmp_path / "test_shop.py").write_text(
@@ -113,7 +120,8 @@ def test_each_worker_has_one_folder_for_all_runs(tmp_path, monkeypatch):
     for _ in range(2):
         run(tmp_path, *PYTEST, "-p", "xdist", "-n2", "--dist=each")
     names = sorted(path.name for path in (tmp_path / "local").iterdir())
-    assert names == [f"@tests-{os.getuid()}gw{number}" for number in range(2)]
+    assert names == [f"@tests-{os.getuid()}"]
+    assert list((tmp_path / "local" / names[0]).iterdir()) == []
 
 
 def test_a_process_agrees_with_a_runner_that_imports_clusterkit_later(tmp_path):

@@ -172,10 +172,10 @@ async def test_too_much_baggage_is_left_out_and_the_trace_continues(start_node, 
     assert all(span.parent for span in provider.spans(SpanKind.SERVER))
 
 
-async def test_unique_jobs_are_kept_apart_by_their_baggage_but_not_by_their_traces(start_node, provider):
+async def test_unique_jobs_are_not_kept_apart_by_their_traces_or_baggage(start_node, provider):
     node, duplicates = await start_node("a"), []
-    for tenant in ("ada", "bob", "ada"):
-        token = context.attach(baggage.set_baggage("tenant", tenant))
+    for session in "abc":
+        token = context.attach(baggage.set_baggage("session.id", session))
         duplicates.append((await node.jobs.submit(flaky, unique=True)).is_duplicate)
         context.detach(token)
-    assert duplicates == [False, False, True]
+    assert duplicates == [False, True, True]

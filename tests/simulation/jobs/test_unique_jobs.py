@@ -305,8 +305,7 @@ async def test_each_tenant_has_its_own_unique_job(replace):
         ({"tenant": "ada", "request-id": "1"}, {"Request-ID": "2", "tenant": "ada"}, True),
         ({"a": "1", "b": "2"}, {"b": "2", "a": "1"}, True),
         ({"a": "1", "b": "2"}, {"a": "2", "b": "1"}, False),
-        ({"baggage": "tenant=ada,sentry-trace_id=1"}, {"baggage": "request-id=2, tenant=ada"}, True),
-        ({"baggage": "tenant=ada,sentry-trace_id=1"}, {"baggage": "tenant=bob,sentry-trace_id=1"}, False),
+        ({"baggage": "session.id=1"}, {"baggage": "session.id=2"}, True),
     ],
 )
 async def test_only_headers_of_tracing_are_left_out_of_the_key(first, second, is_duplicate, monkeypatch):
