@@ -6,7 +6,8 @@ Otherwise a test that opens ``Node("shop")`` would join the development server, 
   every run, so nothing piles up, and a process that a test starts finds the folder even if the runner has not imported
   clusterkit.
 - A value that the tests have set themselves is kept. The value that the runner was started with is the server's too.
-- The choice is stored in the environment, for the processes that the tests start.
+- The main thread chooses, at the import and whenever it creates or first uses a node. The choice is stored in the
+  environment, for the other threads and for the processes that the tests start.
 
 `clusterkit` imports this module early, so it must import little.
 """

@@ -15,8 +15,10 @@ _UNITTEST = "unittest.main.__init__"  # not any suite: a server may run one as a
 def runs_tests() -> bool | None:
     """Return whether pytest, unittest or Django is loading or running tests. Importing a runner does not count.
 
-    The result is None if the stack does not tell, because it ends early in a greenlet, or because Python is exiting.
+    The result is None if the stack does not tell: outside the main thread, in a greenlet, or while Python is exiting.
     """
+    if threading.current_thread() is not threading.main_thread():
+        return None  # CPython 3.11 may return freed memory for the frames of another thread that is running
     functions = {function for function, _ in _main_stack()}
     if functions.intersection((*_PYTEST, _UNITTEST)) or runs_django_tests():
         return True

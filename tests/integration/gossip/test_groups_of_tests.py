@@ -93,6 +93,21 @@ async def test_a_run_has_a_group_of_its_own(server, tmp_path, runner):
     assert await server.store("carts").get("ada") == "of the server"
 
 
+async def test_a_blocking_node_that_a_script_has_created_before_its_runner_is_apart_too(server, tmp_path):
+    program = """
+import unittest
+from clusterkit import sync
+node = sync.Node("shop")
+
+class Shop(unittest.TestCase):
+    def test_apart(self):
+        assert node.store("carts").get("ada") is None
+
+unittest.main()
+"""
+    await asyncio.to_thread(run, tmp_path, "-c", program)
+
+
 async def test_a_program_that_only_imports_the_runners_finds_its_group(server, tmp_path):
     await asyncio.to_thread(run, tmp_path, "-c", f"{READ}\ntest_read()")
 

@@ -1,8 +1,11 @@
 """Django's test command and its parallel workers are recognized, and other commands are not."""
 
+import asyncio
 import os
 import subprocess
 import sys
+
+from clusterkit.introspection.runners import runs_tests
 
 PROGRAM = """
 import sys
@@ -49,3 +52,7 @@ def test_pytest_is_recognized_while_it_loads_the_plugin_for_django_and_collects(
     options = {"cwd": tmp_path, "env": os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}}
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, **options)
     assert "seen True True" in done.stdout, done.stderr
+
+
+async def test_no_other_thread_reads_the_stack_of_the_main_thread():
+    assert (runs_tests(), await asyncio.to_thread(runs_tests)) == (True, None)
