@@ -169,6 +169,7 @@ async def test_an_unreadable_row_harms_only_itself(node, url, caplog):
     assert await (await commit(node.jobs, url, "last")).result(60) == "last"
     await drained(url, left=252)
     assert sorted(RAN) == ["first", "last"]
+    await eventually(lambda: "row '00' stays" in caplog.text)  # at the end of the pass, which the job may overtake
     assert caplog.text.count("row '00' stays") == 1
     assert "not in a known format" in await status(url)
     await node.jobs.handle("taken").cancel()
